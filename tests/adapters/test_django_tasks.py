@@ -7,9 +7,13 @@ import os
 import signal
 import subprocess
 import sys
+import threading
+import time
+import uuid
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -22,6 +26,11 @@ from importlib.util import find_spec
 import django
 from django.conf import settings
 from django.test import override_settings
+
+import marram
+from tests.api.queues.failures import *  # noqa: F403 - they are tests of this file, too
+from tests.api.queues.failures import number_of
+from tests.upgrade.releases import released
 
 TASKS = "django.tasks" if find_spec("django.tasks") else "django_tasks"
 pytest.importorskip(TASKS)
@@ -39,7 +48,7 @@ TASKS = {"default": {
 """
 
 WORK = f"""
-import multiprocessing, os, signal, sys, time
+import asyncio, collections, multiprocessing, os, signal, sys, time
 from {TASKS} import task
 
 @task
@@ -53,6 +62,24 @@ async def fail():
 @task(takes_context=True)
 def fall(context):
     os.kill(os.getpid(), signal.SIGKILL)
+
+@task
+def call(number):
+    from tests.api.queues import failures
+    failures.call(number)
+
+@task
+async def await_a_cancelled_task():
+    other = asyncio.ensure_future(asyncio.sleep(120))
+    other.cancel()
+    await other
+
+@task
+def make(kind):
+    return dict(
+        bytes=b"text", deque=collections.deque([(1, 2)]), mapping=collections.UserDict(a=1),
+        infinity=float("inf"), set={{1}},
+    )[kind]
 
 @task
 def leave():
@@ -79,6 +106,7 @@ def outlast(context, signals):
     if context.attempt == 1:
         for _ in range(signals):
             signal.raise_signal(signal.SIGTERM)
+            time.sleep(1)
         time.sleep(120)
 
 @task
@@ -89,7 +117,7 @@ def stop_the_worker():
 
 
 @pytest.fixture(scope="module")
-def site(directory: Path, db: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+def app(directory: Path, db: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
     """A site's settings, and the module that has its tasks."""
     folder = tmp_path_factory.mktemp("site")
     (folder / "tasks_site.py").write_text(SITE)
@@ -110,10 +138,35 @@ def site(directory: Path, db: Any, tmp_path_factory: pytest.TempPathFactory) -> 
             yield tasks_work
 
 
-def test_what_came_of_a_task_is_there_for_every_process(site: Any) -> None:
-    result = site.add.enqueue(1, two=2)
-    backend = site.add.get_backend()
-    assert site.add.get_result(result.id).status == "READY"
+@pytest.fixture
+def site(app: Any, db: Any) -> Any:
+    """For the tests of failures.py."""
+
+    def failure(id_: str) -> str:
+        result = app.call.get_result(id_)
+        assert (result.status, result.attempts) == ("FAILED", 1)
+        return result.errors[0].traceback
+
+    backend = app.call.get_backend()
+    return SimpleNamespace(
+        db=db,
+        queue=backend.queue("default"),
+        put=lambda function: app.call.enqueue(number_of(function)).id,
+        worker=backend.worker,
+        is_done=lambda id_: app.call.get_result(id_).status == "SUCCESSFUL",
+        failure=failure,
+    )
+
+
+@pytest.fixture(autouse=True)
+def _no_tasks_of_other_tests(place: str) -> None:
+    """`place` empties the store."""
+
+
+def test_what_came_of_a_task_is_there_for_every_process(app: Any) -> None:
+    result = app.add.enqueue(1, two=2)
+    backend = app.add.get_backend()
+    assert app.add.get_result(result.id).status == "READY"
     assert backend.work("default", 30.0)
     result.refresh()
     assert (result.status, result.return_value, result.attempts) == ("SUCCESSFUL", 3, 1)
@@ -121,123 +174,230 @@ def test_what_came_of_a_task_is_there_for_every_process(site: Any) -> None:
     assert not backend.work("default", 0.0)
 
 
-def test_a_task_that_raises_has_failed_and_says_why(site: Any) -> None:
-    result = site.fail.enqueue()
-    assert site.fail.get_backend().work("default", 30.0)
+def test_a_task_that_raises_has_failed_and_says_why(app: Any) -> None:
+    result = app.fail.enqueue()
+    assert app.fail.get_backend().work("default", 30.0)
     result.refresh()
     (error,) = result.errors
     assert result.status == "FAILED"
     assert error.exception_class is LookupError
     assert "not here" in error.traceback
-    assert not site.fail.get_backend().work("default", 0.0)
+    assert not app.fail.get_backend().work("default", 0.0)
 
 
-def test_a_task_whose_function_is_gone_fails_and_its_worker_goes_on(
-    site: Any, monkeypatch: pytest.MonkeyPatch
+def test_a_task_that_cannot_be_imported_waits_for_a_newer_worker(
+    app: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    lost, backend = site.add.enqueue(1), site.add.get_backend()
-    site.fail.enqueue()
-    monkeypatch.delattr(site, "add")
-    assert backend.work("default", 30.0)
-    record = json.loads(backend._location.view[lost.id])
-    assert record["status"] == "FAILED"
-    assert "ImportError" in record["errors"][0][1]
-    assert backend.work("default", 30.0)
+    new, backend = app.add.enqueue(1), app.add.get_backend()
+    app.fail.enqueue()
+    with monkeypatch.context() as older:
+        older.delattr(app, "add")
+        assert backend.work("default", 30.0)
+        assert backend.work("default", 30.0)
     assert not backend.work("default", 0.0)
+    assert app.add.get_result(new.id).status == "READY"
+    monkeypatch.setattr(marram.Handle, "_wall_ms", lambda _: int(time.time() + 61) * 1000)
+    assert backend.work("default", 30.0)
+    assert app.add.get_result(new.id).return_value == 1
 
 
-def test_a_task_waits_until_it_is_due(site: Any) -> None:
+def test_values_and_failures_are_as_with_djangos_own_backend(app: Any) -> None:
+    def outcome(result: Any) -> tuple[Any, ...]:
+        errors = [error.exception_class_path for error in result.errors]
+        return result.status, result._return_value, errors, result.attempts, result.args
+
+    calls = [(app.make, kind) for kind in ("bytes", "deque", "mapping", "infinity", "set")]
+    calls += [(app.await_a_cancelled_task,), (app.leave,), (app.add, (1,), [2])]
+    ours = [task.enqueue(*args) for task, *args in calls]
+    app.add.get_backend().worker().run(until_empty=True)
+    own = import_module(f"{TASKS}.backends.immediate").ImmediateBackend("default", {})
+    for result, (task, *args) in zip(ours, calls, strict=True):
+        result.refresh()
+        assert outcome(result) == outcome(own.enqueue(task, args, {}))
+
+
+def test_unknown_and_dropped_tasks_have_no_result(app: Any) -> None:
+    dropped, backend = app.add.enqueue(1), app.add.get_backend()
+    assert backend.queue("default").entries()[0].value["args"] == [1]
+    assert backend.queue("default").drop(dropped.id)
+    for id_ in (dropped.id, uuid.uuid4(), 7, "", "x" * 100_000):
+        with pytest.raises(import_module(f"{TASKS}.exceptions").TaskResultDoesNotExist):
+            backend.get_result(id_)
+
+
+def test_a_dead_job_is_a_failed_task_until_it_is_revived(app: Any) -> None:
+    result, backend = app.add.enqueue(1), app.add.get_backend()
+    while job := backend.queue("default").take(0):
+        job.retry(0, "by hand")
+    result.refresh()
+    assert (result.status, result.errors[0].exception_class) == ("FAILED", marram.TaskFailed)
+    assert ("by hand" in result.errors[0].traceback, bool(result.finished_at)) == (True, True)
+    assert backend.queue("default").revive(result.id)
+    assert backend.work("default", 30.0)
+    assert app.add.get_result(result.id).return_value == 1
+
+
+def backend_with(app: Any, place: Path, **options: Any) -> Any:
+    """A backend on a store of its own, which takes queues of any name."""
+    options = {"location": place, "shared": False, "durability": "none", **options}
+    return type(app.add.get_backend())("default", {"OPTIONS": options, "QUEUES": []})
+
+
+def test_a_full_cache_evicts_neither_tasks_nor_results(app: Any, tmp_path: Path) -> None:
+    backend = backend_with(app, tmp_path, max_bytes=200_000, eviction="lru")
+    with backend._location.db as db:
+        results = [backend.enqueue(app.add, [number], {}) for number in range(5)]
+        for _ in range(2):
+            for number in range(50):
+                db.put(b"page/%d" % number, b"x" * 10_000)
+            backend.worker().run(until_empty=True)
+        assert [backend.get_result(each.id).return_value for each in results] == [*range(5)]
+        assert 604_000 < db.ttl(next(key for key in db if b"/result/" in key)) <= 604_800
+
+
+def test_schedules_and_the_time_limit_are_passed_on(app: Any, tmp_path: Path) -> None:
+    is_over = threading.Event()
+    hang = {"task": "tasks_work.call", "args": [number_of(is_over.wait)], "every": 0.01}
+    backend = backend_with(app, tmp_path, time_limit=0.5, schedules={"often": hang})
+    with backend._location.db:
+        with pytest.raises(marram.WorkerStuck):
+            backend.worker(grace=0).run()
+        (entry,) = backend.queue("default").entries()
+        result = backend.get_result(entry.id)
+        is_over.set()
+    assert ("time limit" in entry.reason, result.status, result.attempts) == (True, "READY", 1)
+    assert timedelta(0) <= result.started_at - result.enqueued_at < timedelta(minutes=1)
+
+
+def test_a_task_waits_until_it_is_due(app: Any) -> None:
     from django.utils import timezone
 
-    later = site.add.using(run_after=timezone.now() + timedelta(hours=1)).enqueue(1)
-    assert not site.add.get_backend().work("default", 0.0)
-    assert site.add.get_result(later.id).task.run_after == later.task.run_after
+    later = app.add.using(run_after=timezone.now() + timedelta(hours=1)).enqueue(1)
+    assert not app.add.get_backend().work("default", 0.0)
+    assert app.add.get_result(later.id).task.run_after == later.task.run_after
 
 
-def test_a_task_that_kills_its_workers_fails_in_the_end(site: Any) -> None:
-    result = site.fall.enqueue()
+def test_a_task_that_kills_its_workers_fails_in_the_end(app: Any) -> None:
+    result = app.fall.enqueue()
     worker = [sys.executable, "-m", "marram.adapters.django_tasks"]
     for _ in range(2):
         assert subprocess.run(worker, check=False).returncode < 0
-    assert site.fall.get_backend().work("default", 60.0)
+    assert app.fall.get_backend().work("default", 60.0)
     result.refresh()
-    assert (result.status, result.attempts) == ("FAILED", 2)
+    assert (result.status, len({*result.worker_ids})) == ("FAILED", 2)
+    assert result.started_at < result.last_attempted_at < result.finished_at
 
 
-def test_tasks_run_in_the_order_of_their_priorities(site: Any) -> None:
-    results = [site.add.using(priority=each).enqueue(each) for each in (-100, 0, 100, 1)]
-    site.add.get_backend().worker().run(until_empty=True)
+def test_tasks_run_in_the_order_of_their_priorities(app: Any) -> None:
+    results = [app.add.using(priority=each).enqueue(each) for each in (-100, 0, 100, 1)]
+    app.add.get_backend().worker().run(until_empty=True)
     for result in results:
         result.refresh()
         assert len(result.id) < 64  # Django's limit
     results.sort(key=lambda result: result.started_at)
     assert [result.return_value for result in results] == [100, 1, 0, -100]
-    assert site.add.get_result(results[0].id).task.priority == 100
+    assert app.add.get_result(results[0].id).task.priority == 100
 
 
-def test_a_task_that_was_stored_without_a_priority_runs(site: Any) -> None:
-    result, backend = site.add.enqueue(4), site.add.get_backend()
-    record = json.loads(backend._location.view[result.id])
-    del record["priority"]
-    backend._location.view[result.id] = json.dumps(record).encode()
-    backend.worker().run(until_empty=True)
-    assert site.add.get_result(result.id).return_value == 4
+@pytest.mark.parametrize("how", ["work", "worker"])
+def test_a_task_that_an_earlier_release_has_stored_runs(app: Any, db: Any, how: str) -> None:
+    id_ = db.queue("django-tasks/default/default", attempts=10**6).put(None)
+    times = dict.fromkeys(["started_at", "finished_at", "last_attempted_at", "run_after"])
+    record = {
+        "function": "tasks_work.add",
+        "args": [4],
+        "kwargs": {},
+        "queue_name": "default",
+        "backend": "default",
+        "status": "READY",
+        "value": None,
+        "errors": [],
+        "worker_ids": [],
+        "times": times | {"enqueued_at": "2027-01-01T00:00:00+00:00"},
+    }
+    key, backend = f"django-tasks/{id_}".encode(), app.add.get_backend()
+    db.put(key, json.dumps(record).encode())
+    assert app.add.get_result(id_).status == "READY"
+    backend.work("default") if how == "work" else backend.worker().run(until_empty=True)
+    assert app.add.get_result(id_).return_value == 4
+    assert json.loads(db[key]).keys() >= record.keys()  # so that release can read the result
+    assert db.ttl(key) > 0
 
 
-def test_receivers_see_the_exception_of_a_task_also_if_it_exits(site: Any) -> None:
+def test_a_site_of_the_last_release_works_with_new_workers_and_its_workers_lose_no_task(
+    app: Any,
+) -> None:
+    def in_the_last_release(statement: str) -> str:
+        old = released()
+        environment = old.environment() | {"MARRAM_PLACE": os.environ["MARRAM_PLACE"]}
+        paths = old.variables.get("PYTHONPATH"), os.path.dirname(app.__file__)
+        environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
+        program = f"import django; django.setup(); from tasks_work import add; print({statement})"
+        return subprocess.check_output([old.python, "-c", program], env=environment, text=True)
+
+    new = app.add.enqueue(1)
+    steps = "add.enqueue(2).id, add.get_backend().work('default', 0), add.enqueue(3).id"
+    finished, _, waiting = in_the_last_release(steps).split()
+    assert app.add.get_result(finished).return_value == 2
+    app.add.get_backend().worker().run(until_empty=True)
+    assert app.add.get_result(new.id).return_value == 1
+    assert in_the_last_release(f"add.get_result({waiting!r}).return_value") == "3\n"
+
+
+def test_receivers_see_the_exception_of_a_task_also_if_it_exits(app: Any) -> None:
     finished, seen = import_module(f"{TASKS}.signals").task_finished, []
 
     def receive(task_result: Any, **_: Any) -> None:
-        seen.append((task_result.status, sys.exc_info()[0]))
+        seen.append((task_result.task.get_result(task_result.id).status, sys.exc_info()[0]))
 
-    site.leave.enqueue()
-    site.fail.enqueue()
-    site.add.enqueue(1)
+    app.leave.enqueue()
+    app.fail.enqueue()
+    app.add.enqueue(1)
     finished.connect(receive)
     try:
-        site.add.get_backend().worker().run(until_empty=True)
+        app.add.get_backend().worker().run(until_empty=True)
     finally:
         finished.disconnect(receive)
     assert seen == [("FAILED", SystemExit), ("FAILED", LookupError), ("SUCCESSFUL", None)]
 
 
-def test_a_task_that_was_released_keeps_its_attempts(site: Any) -> None:
-    result, backend = site.add.enqueue(5), site.add.get_backend()
+def test_a_task_that_was_released_keeps_its_attempts(app: Any) -> None:
+    result, backend = app.add.enqueue(5), app.add.get_backend()
     for _ in range(3):
         backend.queue("default").take(30).release()
     assert backend.work("default", 30.0)
-    assert site.add.get_result(result.id).return_value == 5
+    assert app.add.get_result(result.id).return_value == 5
 
 
-def test_the_worker_serves_several_queues_and_finishes_its_task_on_sigterm(site: Any) -> None:
-    first = site.add.enqueue(1)
-    site.add.enqueue(2)
-    last = site.stop_the_worker.using(queue_name="other").enqueue()
+def test_the_worker_serves_several_queues_and_finishes_its_task_on_sigterm(app: Any) -> None:
+    first = app.add.enqueue(1)
+    app.add.enqueue(2)
+    last = app.stop_the_worker.using(queue_name="other").enqueue()
     worker = [sys.executable, "-m", "marram.adapters.django_tasks"]
     subprocess.run([*worker, "--queue", "default", "--queue", "other"], check=True, timeout=60)
-    assert site.add.get_result(first.id).return_value == 1
-    assert site.stop_the_worker.get_result(last.id).return_value == "finished"
-    site.add.get_backend().worker().run(until_empty=True)
+    assert app.add.get_result(first.id).return_value == 1
+    assert app.stop_the_worker.get_result(last.id).return_value == "finished"
+    app.add.get_backend().worker().run(until_empty=True)
 
 
-def test_a_child_that_a_task_has_forked_can_exit(site: Any) -> None:
-    result = site.fork.enqueue()
-    site.fork.get_backend().worker().run(until_empty=True)
-    assert site.fork.get_result(result.id).return_value == 3
+def test_a_child_that_a_task_has_forked_can_exit(app: Any) -> None:
+    result = app.fork.enqueue()
+    app.fork.get_backend().worker().run(until_empty=True)
+    assert app.fork.get_result(result.id).return_value == 3
 
 
-def test_the_worker_runs_tasks_on_its_main_thread(site: Any) -> None:
-    result = site.use_signals.enqueue()
+def test_the_worker_runs_tasks_on_its_main_thread(app: Any) -> None:
+    result = app.use_signals.enqueue()
     subprocess.run([sys.executable, "-m", "marram.adapters.django_tasks"], check=True, timeout=30)
-    assert site.use_signals.get_result(result.id).return_value == -signal.SIGTERM
+    assert app.use_signals.get_result(result.id).return_value == -signal.SIGTERM
 
 
 @pytest.mark.parametrize(("signals", "grace_s"), [(1, 0.1), (2, 100)])
 def test_a_task_is_released_after_the_grace_period_or_a_second_signal(
-    site: Any, signals: int, grace_s: float
+    app: Any, signals: int, grace_s: float
 ) -> None:
-    site.outlast.enqueue(signals)
+    app.outlast.enqueue(signals)
     program = f"import marram.adapters.django_tasks as m; m._GRACE_S = {grace_s}; m.main()"
     subprocess.run([sys.executable, "-c", program], check=True, timeout=30)
-    with site.outlast.get_backend().queue("default").take(0) as job:
+    with app.outlast.get_backend().queue("default").take(0) as job:
         assert job.releases == 1

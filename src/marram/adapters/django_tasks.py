@@ -6,16 +6,19 @@ Tasks are part of Django 6; earlier versions need the package django-tasks. Star
 
 OPTIONS, besides those of marram.open():
 
-    location   a directory, or marram://host:port
-    keep       seconds that a result is kept (a week)
-    attempts   how many workers may die while running a task before it counts as failed (3)
-    lease      seconds until another worker gets the task of one that died (30)
+    location     a directory, or marram://host:port
+    keep         seconds that a result is kept (a week)
+    attempts     how many workers may die while running a task before it counts as failed (3)
+    lease        seconds until another worker gets the task of one that died (30)
+    time_limit   seconds that a task may run, as for db.queue() (none)
+    schedules    by name, dicts with "task", "args", "kwargs", and the times of Worker.schedule()
 
-* A task is enqueued together with its result record, atomically. It is also finished together with
-  storing its outcome.
-* A task runs again if its worker dies before it has recorded the outcome. A task that raises has
-  failed, and does not run again.
-* Each step of priority orders a task as if it had been enqueued an hour earlier.
+A task is a job whose value is its TaskResult, in JSON. The last form of that is the job's result,
+also if the task has raised: it has failed then, and does not run again. All else is the Worker's
+business. Each step of priority orders a task as if it had been enqueued an hour earlier.
+
+Up to 0.5 the job was empty, and the TaskResult was at PREFIX + its id. Those workers complete a job
+that has no such key, so today's queues have other names. Workers serve the former queues, too.
 
 Threading: any thread. main() and work() run tasks on the caller's, and worker() on its own.
 """
@@ -25,20 +28,15 @@ from __future__ import annotations
 import argparse
 import json
 import logging
+import math
 import os
-import signal
 import socket
-import sys
-import threading
 import traceback
-from collections.abc import Callable, Sequence
-from concurrent.futures import Future
+from collections.abc import Sequence
 from contextlib import suppress
-from datetime import datetime
-from functools import partial
+from datetime import datetime, timedelta
 from importlib import import_module
 from importlib.util import find_spec
-from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Final
 
 from django.db import close_old_connections
@@ -47,6 +45,7 @@ from django.utils.module_loading import import_string
 
 import marram
 from marram.adapters.location import Location
+from marram.api.queues import hosting
 
 _TASKS: Final = "django.tasks" if find_spec("django.tasks") else "django_tasks"
 _base: Any = import_module(f"{_TASKS}.base")
@@ -56,18 +55,16 @@ if TYPE_CHECKING:
     from django_tasks.backends.base import BaseTaskBackend
 else:
     BaseTaskBackend = import_module(f"{_TASKS}.backends.base").BaseTaskBackend
-_Missing: Any = _errors.TaskResultDoesNotExist
 _Status: Any = _base.TaskResultStatus
 
 _logger = logging.getLogger("marram.adapters")
 
 PREFIX = "django-tasks/"
 _TIMES = ("enqueued_at", "started_at", "finished_at", "last_attempted_at")
-_PLAIN = ("args", "kwargs", "worker_ids")
 _WEEK_S = 7 * 86400.0
 _PRIORITY_STEP_S = 3600
 _GRACE_S = 25.0
-_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+_BACKOFF_S = 60.0  # so that the attempts of a task that cannot be imported outlast a deployment
 
 
 class MarramBackend(BaseTaskBackend):
@@ -84,133 +81,159 @@ class MarramBackend(BaseTaskBackend):
         options = dict(self.options)
         self._keep_s = options.pop("keep", _WEEK_S)
         self._attempts = options.pop("attempts", 3)
-        self._lease_s = options.pop("lease", 30.0)
+        self._schedules = options.pop("schedules", {})
+        self._terms = {
+            "lease": options.pop("lease", 30.0),
+            "time_limit": options.pop("time_limit", None),
+            "attempts": self._attempts + 1,  # the last one only records that its workers died
+            "backoff": _BACKOFF_S,
+        }
         self._location = Location(options.pop("location"), PREFIX, **options)
+        self._queue_prefix = f"django/{alias}/"
 
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
         self.validate_task(task)
         now = timezone.now()
+        result = self._new_result(task, args, kwargs, now)
         delay = 0.0 if task.run_after is None else (task.run_after - now).total_seconds()
-        ahead_s = task.priority * _PRIORITY_STEP_S
-        queue, view = self.queue(task.queue_name), self._location.view
-
-        def put(transaction: marram.Transaction) -> Any:
-            found = _base.TaskResult(
-                task=task,
-                id=queue.put(None, max(0.0, delay), on=transaction, ahead=ahead_s),
-                args=[*args],
-                kwargs=kwargs,
-                status=_Status.READY,
-                enqueued_at=now,
-                started_at=None,
-                finished_at=None,
-                last_attempted_at=None,
-                backend=self.alias,
-                errors=[],
-                worker_ids=[],
-            )
-            view.on(transaction).put(found.id, _written(found))
-            return found
-
-        result = self._location.db.run(put)
+        queue, ahead_s = self._jobs(task.queue_name), task.priority * _PRIORITY_STEP_S
+        _set(result, id=queue.put(_written(result), max(0.0, delay), ahead=ahead_s))
         _signals.task_enqueued.send(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> Any:
-        data = self._location.view.get(result_id)
+        id_ = str(result_id)
+        for name in self.queues or self._stored_queues():
+            if found := hosting.find(self._jobs(name), id_):
+                result = _read(id_, found.data)
+                if found.status == "READY":  # also if an attempt has begun, and was lost
+                    _set(result, status=_Status.READY)
+                elif found.status == "FAILED":
+                    cause = found.deliveries.traceback or found.deliveries.reason
+                    result.errors.append(_error(marram.TaskFailed(cause)))
+                    finished_at = result.last_attempted_at or result.enqueued_at
+                    _set(result, status=_Status.FAILED, finished_at=finished_at)
+                return result
+        data = None
+        with suppress(marram.InvalidArgument):  # no key is like that
+            data = self._location.view.get(id_)
         if data is None:
-            raise _Missing(result_id)
-        return _read(result_id, data)
+            raise _errors.TaskResultDoesNotExist(result_id)
+        return _read(id_, data)
 
-    def queue(self, name: str) -> marram.Queue[None]:
-        """Return the db.queue() behind a task queue. A job's id is the key of its task's record."""
-        # _handle() counts the attempts itself, so that a task that kills its workers gets a result.
-        return self._location.db.queue(
-            f"{PREFIX}{self.alias}/{name}", "json", lease=self._lease_s, attempts=10**6
-        )
+    def queue(self, name: str) -> marram.Queue[Any]:
+        """Return the db.queue() behind a task queue. A job's id is that of its task's result."""
+        return self._location.db.queue(self._queue_prefix + name, "json", **self._terms)
 
     def work(self, name: str, timeout: Any = None, *, timeout_s: Any = None) -> bool:
         """Run the next task of a queue; False if there was none within `timeout` (timeout_s)."""
-        job = self.queue(name).take(timeout_s if timeout is None else timeout)
-        if job is None:
-            return False
+        left = timeout_s if timeout is None else timeout
+        left_s = left.total_seconds() if isinstance(left, timedelta) else left
+        left_s = math.inf if left_s is None else left_s
+        former, jobs = self._former_jobs(name), self._jobs(name)
+        while (job := former.take(0) or jobs.take(min(left_s, 1))) is None:
+            if (left_s := left_s - 1) <= 0:
+                return False
         with job:
             self._handle(job)
         return True
 
-    def worker(self, *names: str, concurrency: int = 1, grace: float = _GRACE_S) -> marram.Worker:
+    def worker(
+        self, *names: str, concurrency: int = 1, grace: float = _GRACE_S, **options: Any
+    ) -> marram.Worker:
         """Return a Worker for these task queues, or for "default"; see marram.Worker."""
-        queues = [self.queue(name) for name in dict.fromkeys(names or ["default"])]
+        served = dict.fromkeys(names or ["default"])
+        queues = [of(name) for name in served for of in (self._former_jobs, self._jobs)]
         handlers = dict.fromkeys(queues, self._handle)
-        return marram.Worker(handlers, concurrency=concurrency, grace=grace)
+        worker = marram.Worker(handlers, concurrency=concurrency, grace=grace, **options)
+        for name, schedule in self._schedules.items():
+            times = dict(schedule)
+            task = import_string(times.pop("task"))
+            result = self._new_result(task, times.pop("args", ()), times.pop("kwargs", {}), None)
+            worker.schedule(self._jobs(task.queue_name), name, _written(result), **times)
+        return worker
 
-    def _handle(self, job: marram.Job[None]) -> None:
-        """Run a job's task, and complete the job."""
-        data = self._location.view.get(job.id)
-        try:
-            if data is None:
-                raise _Missing(job.id)
-            result = _read(job.id, data)
-        except Exception as error:  # its record is missing, or its function was renamed
-            self._fail(job, error)
+    def _jobs(self, name: str) -> marram.Queue[bytes]:
+        return self._location.db.queue(self._queue_prefix + name, bytes, **self._terms)
+
+    def _former_jobs(self, name: str) -> marram.Queue[bytes]:
+        return self._location.db.queue(f"{PREFIX}{self.alias}/{name}", bytes, **self._terms)
+
+    def _stored_queues(self) -> list[str]:
+        prefix, names = self._queue_prefix, self._location.db.queues()
+        return [name.removeprefix(prefix) for name in names if name.startswith(prefix)]
+
+    def _new_result(self, task: Any, args: Sequence[Any], kwargs: Any, now: datetime | None) -> Any:
+        return _base.TaskResult(
+            task=task,
+            id="",
+            args=[*args],
+            kwargs=kwargs,
+            status=_Status.READY,
+            backend=self.alias,
+            errors=[],
+            worker_ids=[],
+            **dict.fromkeys(_TIMES) | {"enqueued_at": now},
+        )
+
+    def _handle(self, job: marram.Job[bytes]) -> None:
+        """Run a job's task, and complete the job with its result."""
+        data = self._location.view.get(job.id) if _is_former(job) else job.value
+        if data is None:
+            _logger.error("task %s cannot be run: its record was evicted or deleted", job.id)
             return
-        has_attempts = job.attempt - job.releases <= self._attempts
-        if has_attempts:
-            self._start(result)
-        pid = _pid()
         try:
-            if not has_attempts:
+            result = _read(job.id, data)
+        except Exception as error:  # a newer worker may have its function
+            _logger.error("task %s cannot be loaded: %s", job.id, error)
+            job.retry(reason=f"cannot be loaded: {error}")
+            return
+        deaths, pid = min(len(result.worker_ids), job.attempt - job.releases - 1), _pid()
+        if deaths < self._attempts:
+            self._start(job, result)
+        try:
+            if deaths >= self._attempts:
                 raise RuntimeError("its workers died")
-            value = _call(result)
-        except (Exception, SystemExit) as error:
-            if _pid() != pid:  # a child that the task has forked
+            _set(result, _return_value=_call(result))
+        except BaseException as error:
+            if isinstance(error, KeyboardInterrupt) or _pid() != pid:  # or a forked child's
                 raise
             result.errors.append(_error(error))
             # In this block, because receivers of task_finished log the exception being handled.
             self._finish(job, result, _Status.FAILED)
         else:
-            _set(result, _return_value=value)
-            self._finish(job, result, _Status.SUCCESSFUL)
+            if _pid() == pid:
+                self._finish(job, result, _Status.SUCCESSFUL)
 
-    def _start(self, result: Any) -> None:
+    def _start(self, job: marram.Job[bytes], result: Any) -> None:
         now = timezone.now()
         _set(result, status=_Status.RUNNING, last_attempted_at=now)
         _set(result, started_at=result.started_at or now)
         result.worker_ids.append(f"{socket.gethostname()}/{_pid()}")
-        self._location.view[result.id] = _written(result)
+        if _is_former(job):
+            self._location.view[job.id] = _written(result, "function")
+        else:
+            hosting.update(job, _written(result))
         _signals.task_started.send(type(self), task_result=result)
 
-    def _finish(self, job: marram.Job[None], result: Any, status: Any) -> None:
-        _set(result, status=status, finished_at=timezone.now())
-
-        def end(transaction: marram.Transaction) -> None:
-            self._location.view.on(transaction).put(job.id, _written(result), self._keep_s)
-            job.done(on=transaction)
-
-        self._location.db.run(end)
-        _signals.task_finished.send(type(self), task_result=result)
-
-    def _fail(self, job: marram.Job[None], error: Exception) -> None:
-        """Mark a task that cannot be loaded as failed, so that no other worker takes it."""
-        _logger.error("task %s cannot be run: %s", job.id, error)
-
-        def end(transaction: marram.Transaction) -> None:
+    def _finish(self, job: marram.Job[bytes], result: Any, status: Any) -> None:
+        def end_former(transaction: marram.Transaction) -> None:
             view = self._location.view.on(transaction)
-            data = view.get(job.id)
-            if data is not None:
-                record = json.loads(data)
-                record["status"] = _Status.FAILED.value
-                record["errors"].append(
-                    [
-                        f"{type(error).__module__}.{type(error).__qualname__}",
-                        "".join(traceback.format_exception(error)),
-                    ]
-                )
-                record["times"]["finished_at"] = timezone.now().isoformat()
-                view.put(job.id, json.dumps(record).encode(), self._keep_s)
+            view.put(job.id, _written(result, "function"), self._keep_s)
             job.done(on=transaction)
 
-        self._location.db.run(end)
+        _set(result, status=status, finished_at=timezone.now())
+        if _is_former(job):
+            is_stored = hosting.complete(job, lambda: self._location.db.run(end_former))
+        else:
+            hosting.set_result(job, result.task.module_path, _written(result), self._keep_s)
+            is_stored = hosting.complete(job, job.done)
+        if is_stored:
+            _signals.task_finished.send(type(self), task_result=result)
+
+
+def _is_former(job: marram.Job[bytes]) -> bool:
+    return job.value == b"null"
 
 
 def _call(result: Any) -> Any:
@@ -218,7 +241,8 @@ def _call(result: Any) -> Any:
     context = [_base.TaskContext(task_result=result)] if result.task.takes_context else []
     close_old_connections()
     try:
-        return json.loads(json.dumps(result.task.call(*context, *result.args, **result.kwargs)))
+        value = result.task.call(*context, *result.args, **result.kwargs)
+        return json.loads(json.dumps(_base.normalize_json(value)))
     finally:
         close_old_connections()
 
@@ -241,11 +265,14 @@ def _error(error: BaseException) -> Any:
     )
 
 
-def _written(result: Any) -> bytes:
+def _written(result: Any, path_member: str = "task") -> bytes:
+    """Return a TaskResult in JSON. It begins as the job of marram's own tasks does."""
     task = result.task
     times = {name: getattr(result, name) for name in _TIMES} | {"run_after": task.run_after}
     record = {
-        "function": f"{task.func.__module__}.{task.func.__qualname__}",
+        path_member: task.module_path,
+        "args": result.args,
+        "kwargs": result.kwargs,
         "queue_name": task.queue_name,
         "priority": task.priority,
         "backend": result.backend,
@@ -253,15 +280,17 @@ def _written(result: Any) -> bytes:
         "value": result._return_value,
         "errors": [[error.exception_class_path, error.traceback] for error in result.errors],
         "times": {name: time and time.isoformat() for name, time in times.items()},
-        **{name: getattr(result, name) for name in _PLAIN},
+        "worker_ids": result.worker_ids,
     }
-    return json.dumps(record).encode()
+    return json.dumps(record, separators=(",", ":")).encode()
 
 
 def _read(id_: str, data: bytes) -> Any:
     record = json.loads(data)
     times = {name: time and datetime.fromisoformat(time) for name, time in record["times"].items()}
-    task = import_string(record["function"]).using(
+    if times["enqueued_at"] is None:  # a schedule has put it, at the time that begins its id
+        times["enqueued_at"] = datetime.fromtimestamp(int(id_[:15]) / 1000, timezone.now().tzinfo)
+    task = import_string(record.get("task") or record["function"]).using(
         priority=record.get("priority", 0),  # 0.4 stored none
         queue_name=record["queue_name"],
         backend=record["backend"],
@@ -271,85 +300,19 @@ def _read(id_: str, data: bytes) -> Any:
         task=task,
         id=id_,
         status=_Status(record["status"]),
-        backend=record["backend"],
         errors=[
             _base.TaskError(exception_class_path=kind, traceback=text)
             for kind, text in record["errors"]
         ],
         **times,
-        **{name: record[name] for name in _PLAIN},
+        **{name: record[name] for name in ("args", "kwargs", "backend", "worker_ids")},
     )
     _set(found, _return_value=record["value"])
     return found
 
 
-class _MainThread:
-    """A Worker on a thread, which hands each task to the main thread.
-
-    Only there can a task use signal.alarm() and asyncio.get_event_loop(), and only there does it
-    see the thread-local state that the site has set up, such as the context of `decimal`.
-    """
-
-    def __init__(self, backend: MarramBackend, names: Sequence[str]) -> None:
-        self._backend = backend
-        self._calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
-        self._busy = threading.Lock()
-        self._pid = _pid()
-        handlers = {backend.queue(name): self._hand_over for name in dict.fromkeys(names)}
-        self._worker = marram.Worker(handlers, grace=_GRACE_S)
-
-    def run(self) -> None:
-        """Run tasks until the process is to end."""
-        for number in _STOP_SIGNALS:
-            signal.signal(number, self._stop)
-        threading.Thread(target=self._work, daemon=True).start()  # noqa: TID251 - as in _pid()
-        with suppress(KeyboardInterrupt):
-            while True:
-                self._calls.get()()
-
-    def _stop(self, number: int, _: object) -> None:
-        """Begin the grace period. The next signal interrupts the task, which releases it."""
-        if _pid() == self._pid:
-            self._worker.stop()
-            for each in _STOP_SIGNALS:
-                signal.signal(each, signal.default_int_handler)
-        else:  # a pool of forked processes is being terminated
-            signal.signal(number, signal.SIG_DFL)
-            signal.raise_signal(number)
-
-    def _work(self) -> None:
-        code = 0
-        try:
-            self._worker.run()
-        except Exception:
-            _logger.exception("the worker has failed")
-            code = 1
-        if self._busy.locked():  # the task has outlasted the grace period, and has been released
-            with suppress(OSError):
-                sys.stdout.flush()
-            os._exit(code)
-        self._calls.put(partial(sys.exit, code))
-
-    def _hand_over(self, job: marram.Job[None]) -> None:
-        ended: Future[None] = Future()
-        with self._busy:
-            self._calls.put(partial(self._handle, job, ended))
-            ended.result()
-
-    def _handle(self, job: marram.Job[None], ended: Future[None]) -> None:
-        try:
-            with job:
-                self._backend._handle(job)
-        except Exception as error:
-            if _pid() != self._pid:
-                raise
-            ended.set_exception(error)
-        else:
-            ended.set_result(None)
-
-
 def main() -> None:
-    """Run tasks until SIGTERM or Ctrl-C."""
+    """Run tasks on the main thread, until SIGTERM or Ctrl-C."""
     import django
 
     parser = argparse.ArgumentParser(prog="python -m marram.adapters.django_tasks")
@@ -360,7 +323,7 @@ def main() -> None:
     arguments = parser.parse_args()
     django.setup()
     backend = import_module(_TASKS).task_backends[arguments.backend]
-    _MainThread(backend, arguments.queue or ["default"]).run()
+    hosting.run_as_process(backend.worker(*arguments.queue, grace=_GRACE_S, same_thread=True))
 
 
 if __name__ == "__main__":

@@ -12,6 +12,7 @@
     calls.py       how their arguments and results are stored
     registry.py    the tasks of a queue, and the handler that runs them
     results.py     TaskResult and AsyncTaskResult
+    hosting.py     what an adapter needs for the tasks of another library
     workers/       Worker and AsyncWorker, which call a handler for each job
 
 Not here: the steps that change a queue's keys (commands/queue_steps.py). Servers run them, too.

@@ -1,0 +1,52 @@
+"""What an adapter needs to run another library's tasks as jobs with results.
+
+Such a library has its own registry, its own encoding and its own kind of result, and may have work
+to do once a result is stored. So its handler gets each job's bytes, and completes the job itself.
+adapters/django_tasks.py is the only user.
+
+Threading: as the queue, the job or the worker that is passed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from marram.api.queues.queue import Job, Queue
+from marram.api.queues.results import Found, look_up
+from marram.api.queues.workers.worker import Worker
+from marram.api.recipes.coroutines import done, finished
+from marram.errors import Error
+from marram.foundation.arguments import Duration, check_seconds
+
+
+def find(queue: Queue[bytes], job_id: str) -> Found | None:
+    """Return a job's status with its value, or its result; None if it has neither."""
+    return finished(look_up(queue._waited._terms, job_id))
+
+
+def update(job: Job[bytes], value: bytes) -> None:
+    """Replace the value of a job that still exists, unless the store is away or full."""
+    terms = job._delivery.terms
+    with suppress(Error):
+        terms.db.compare_and_set(terms.keys.job + job.id.encode(), job.value, value)
+
+
+def set_result(job: Job[bytes], task: str, record: bytes, keep: Duration | None) -> None:
+    """Make the job's completion store a result. keep: None for no limit."""
+    delivery = job._delivery
+    delivery.task, delivery.record = task, record
+    delivery.keep_ms = check_seconds(10**9 - 1 if keep is None else keep, "keep")
+
+
+def complete(job: Job[bytes], commit: Callable[[], object]) -> bool:
+    """Call what completes the job, and again after errors that pass. Return whether it has."""
+    delivery = job._delivery
+    finished(delivery.patiently(lambda: done(commit()), gives_up=lambda: False))
+    return delivery.has_ended and delivery.may_retry
+
+
+def run_as_process(worker: Worker) -> None:
+    """Run a worker that is all that this process does. A handler that outlasts it ends both."""
+    worker._plan.owns_process = True
+    worker.run()
