@@ -26,7 +26,7 @@ from typing import Protocol, TypeAlias
 import marram
 from benchmarks.kit.children import in_child
 from benchmarks.kit.contenders import wait_for_owner
-from benchmarks.kit.rounds import Failed
+from benchmarks.kit.rounds import Failed, check
 from marram.lab.bench.comparisons.peers import Redis
 
 Value: TypeAlias = dict[str, object]
@@ -84,6 +84,32 @@ class _Marram:
         worker = marram.Worker({self._queue: lambda job: handler(job.value)})
         _call_after(is_over, worker.stop)
         worker.run()
+
+    def close(self) -> None:
+        self._db.close()
+
+
+class _MarramTasks:
+    def __init__(self, folder: str, is_synced: bool) -> None:
+        self._db = shared(folder, is_synced)
+        self._queue = self._db.queue("jobs")
+        self._task = self._queue.task(task_with_result)
+
+    def put(self, value: Value) -> None:
+        self._task.enqueue(value)
+
+    def fill(self, count: int) -> None:
+        for size in _chunks(count):
+            with self._db.batch() as batch:
+                for _ in range(size):
+                    self._task.using(on=batch).enqueue(VALUE)
+
+    def work(self, handler: Handler, is_over: Event) -> None:
+        _handlers[:] = [handler]
+        worker = marram.Worker(self._queue)
+        _call_after(is_over, worker.stop)
+        worker.run()
+        check(self._db.count(b"marram-queues/{jobs}/result/") > 0, "the results of marram")
 
     def close(self) -> None:
         self._db.close()
@@ -164,11 +190,11 @@ class _Stream:
 
 
 class _Huey:
-    def __init__(self, folder: str, is_synced: bool) -> None:
+    def __init__(self, folder: str, is_synced: bool, *, results: bool = False) -> None:
         self._huey = import_module("huey").SqliteHuey(
-            filename=f"{folder}/huey", fsync=is_synced, results=False, timeout=60
+            filename=f"{folder}/huey", fsync=is_synced, results=results, timeout=60
         )
-        self._task = self._huey.task()(task)
+        self._task = self._huey.task()(task_with_result if results else task)
 
     def put(self, value: Value) -> None:
         self._task(value)
@@ -189,6 +215,7 @@ class _Huey:
         consumer.start()
         is_over.wait()
         consumer.stop(graceful=True)
+        check(bool(self._huey.result_count()) == self._huey.results, "the results of huey")
 
     def close(self) -> None:
         self._huey.storage.close()
@@ -231,7 +258,12 @@ TAKEN: dict[str, Callable[[str, bool], Taken]] = {
     "Redis stream": _Stream,
     "huey": _Huey,
 }
-QUEUES: dict[str, Callable[[str, bool], Jobs]] = {**TAKEN, "rq": _Rq}
+QUEUES: dict[str, Callable[[str, bool], Jobs]] = {
+    **TAKEN,
+    "rq": _Rq,
+    "marram tasks": _MarramTasks,
+    "huey with results": partial(_Huey, results=True),
+}
 """By name, what opens a queue in a folder, synced or not. Call it in a child, within running()."""
 
 _handlers: list[Handler] = []
@@ -240,6 +272,12 @@ _handlers: list[Handler] = []
 def task(value: Value) -> None:
     """The function that huey and rq call for each job."""
     _handlers[0](value)
+
+
+def task_with_result(value: Value) -> Value:
+    """The same, for the queues that store what it returns."""
+    task(value)
+    return {"order": value["order"], "is_sent": True}
 
 
 def shared(folder: str, is_synced: bool) -> marram.Handle:
@@ -270,7 +308,7 @@ def running(name: str, folder: str, is_synced: bool) -> Iterator[None]:
             yield
     else:
         yield
-        if name == "marram":
+        if name.startswith("marram"):
             in_child(partial(wait_for_owner, f"{folder}/marram"))
 
 

@@ -14,6 +14,7 @@ from benchmarks.parts import (
     processes,
     replicas,
     server,
+    tasks,
     workers,
 )
 
@@ -22,6 +23,7 @@ PARTS = (
     processes.PART,
     everyday.PART,
     workers.PART,
+    tasks.PART,
     cache.PART,
     large.PART,
     opening.PART,

@@ -8,7 +8,8 @@ from __future__ import annotations
 import shutil
 import threading
 import time
-from contextlib import closing
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from functools import partial
 from multiprocessing import Event
 from statistics import median, quantiles
@@ -39,13 +40,9 @@ def measure(run: Run) -> None:
     """Each backlog is written once, and each turn has a copy of it."""
     run.versions |= queues.versions("huey", "rq")
     names = "marram", *_PEERS
-    with run.folder() as backlogs:
-        for name in names:
-            with run.folder() as folder:
-                queues.create(name, folder, _backlog(run, name))
-                shutil.copytree(folder, f"{backlogs}/{name}")
+    with backlogs_of(run, names) as backlogs:
         for count in _WORKERS:
-            run.alternate(names, partial(_drain, run, backlogs, count), rounds=3)
+            run.alternate(names, partial(drain, run, backlogs, count), rounds=3)
     run.alternate(names, partial(_wait, run), rounds=3)
     with run.folder() as folder:
         jobs = run.size(1_000_000, 100)
@@ -56,11 +53,22 @@ def measure(run: Run) -> None:
         )
 
 
+@contextmanager
+def backlogs_of(run: Run, names: Sequence[str]) -> Iterator[str]:
+    """Yield a folder that has a queue full of jobs for each contender."""
+    with run.folder() as backlogs:
+        for name in names:
+            with run.folder() as folder:
+                queues.create(name, folder, _backlog(run, name))
+                shutil.copytree(folder, f"{backlogs}/{name}")
+        yield backlogs
+
+
 def _backlog(run: Run, name: str) -> int:
     return run.size(10_000 if name == "rq" else 100_000, 20)
 
 
-def _drain(run: Run, backlogs: str, count: int, name: str) -> Figures:
+def drain(run: Run, backlogs: str, count: int, name: str) -> Figures:
     """The rate counts from the first job to the last, so a worker's start and stop don't."""
     workers, is_over = run.size(count, min(count, 2)), Event()
     share = _backlog(run, name) // workers

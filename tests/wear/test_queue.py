@@ -34,8 +34,8 @@ FAULTS = (
 class Site:
     """The processes. Those that this test kills and nothing else restarts, it restarts."""
 
-    def __init__(self, db, directory, log):
-        self.db, self.directory, self.log = db, directory, log
+    def __init__(self, db, directory, log, work="tests.wear.queue_app:worker --processes 4"):
+        self.db, self.directory, self.log, self.work = db, directory, log, work
         self.random = random.Random(SEED)
         self.processes = {}
         self.stuck = 0
@@ -43,8 +43,7 @@ class Site:
     def start(self, name):
         arguments = ["tests.wear.queue_app", self.directory, name]
         if name == "parent":
-            work = "queue work tests.wear.queue_app:worker --processes 4"
-            arguments = ["marram.cli.main", *work.split()]
+            arguments = ["marram.cli.main", "queue", "work", *self.work.split()]
         self.processes[name] = subprocess.Popen(
             [sys.executable, "-m", *arguments],
             cwd=Path(__file__).parents[2],
