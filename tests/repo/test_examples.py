@@ -28,6 +28,8 @@ EXPECTED = {
     "as of: 2026-01-05 6.0\nmean: 0.5\nleft: 3 1000\n",
     "thumbnails.py": "waiting: 2\nto alan: alan/dog.png is online\nto ada: ada/cat.png is online\n"
     "thumbnails: 2\n",
+    "invoices.py": "Receipt(number=1, attempts=1)\nReceipt(number=2, attempts=2)\n"
+    "FAILED ValueError: alan cannot pay 70.00\nincome: 25.00 left: 75.00\n",
     "agent_memory.py": "tokens: [4, 9, 12]\nrecent: ['Book a flight']\n"
     "recalled: My cat is called Tom 1\nexpiring: 2\nleft: 0\n",
 }
@@ -35,10 +37,11 @@ EXPECTED = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.name)
-def test_the_example_runs(path: pathlib.Path) -> None:
+def test_the_example_runs(path: pathlib.Path, tmp_path: pathlib.Path) -> None:
     if "diskcache" in path.name:
         pytest.importorskip("diskcache")
-    out = subprocess.run([sys.executable, str(path)], capture_output=True, text=True, check=False)
+    command = [sys.executable, str(path)]
+    out = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert out.returncode == 0, out.stderr
     assert out.stdout == EXPECTED[path.name]
 

@@ -24,7 +24,7 @@ INTRODUCTION = """# Metrics
 A server has these at `GET /metrics`, for Prometheus. If it has a password, send that as HTTP Basic
 ([users](access.md#users)). The names are stable. Metrics of the `lsm` engine, of clusters and of
 replicas appear only where these are in use. Job queues have
-[gauges of their own](workers.md#watching-queues).
+[gauges of their own](watching-queues.md#gauges).
 """
 
 SERVERS: tuple[dict[str, Any], ...] = (
