@@ -37,7 +37,8 @@ class Site:
         """Let time pass, and each worker do what its keeper does; return the number of jobs."""
         self.env.advance(minutes * MINUTE_MS)
         for schedule in self.workers:
-            finished(schedule.keep())
+            while not finished(schedule.keep()):
+                pass
         return sum(self.jobs.counts())
 
     def firings(self, minutes):

@@ -111,7 +111,7 @@ def test_a_call_is_stored_as_json_by_the_names_of_its_arguments(db, jobs):
 
 def test_wrong_arguments_are_refused_by_enqueue(jobs):
     @jobs.task
-    def send(mail: Mail, text: str = "", extra=None): ...
+    def send(mail: Mail, text: str = "", extra=None, *, headers: dict | None = None): ...
 
     mail = Mail("ada", date.min)
     for args, kwargs, text in (
@@ -121,6 +121,7 @@ def test_wrong_arguments_are_refused_by_enqueue(jobs):
         (("ada",), {}, "the argument 'mail' of .*send"),
         ((mail, b"bytes"), {}, "the argument 'text'"),
         ((mail,), {"extra": [mail]}, "a Mail is not plain data"),
+        ((mail,), {"headers": {"day": date.min}}, "declare its type$"),
     ):
         with pytest.raises(marram.InvalidType, match=text):
             send.enqueue(*args, **kwargs)

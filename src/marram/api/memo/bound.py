@@ -35,6 +35,7 @@ from typing import Any, Final, NamedTuple, get_args, get_origin
 
 from marram.api.codecs.declared import has_fields
 from marram.api.codecs.plain_classes import name_of
+from marram.api.codecs.signatures import signature_of
 from marram.api.memo.classes import annotation_form, fields_form
 from marram.api.memo.forms import (
     NOTHING,
@@ -46,7 +47,7 @@ from marram.api.memo.forms import (
     json_of,
     package_of,
 )
-from marram.api.memo.layers import is_wrapper, layers_of, signature_of
+from marram.api.memo.layers import is_wrapper, layers_of
 from marram.api.recipes.warning import warn
 from marram.errors import InvalidType
 

@@ -28,6 +28,7 @@ from types import EllipsisType, NoneType
 from typing import Any, Final
 from urllib.parse import quote
 
+from marram.api.codecs.signatures import signature_of
 from marram.api.memo.arguments import CHOSEN, ArgumentForms
 from marram.api.memo.bound import Memo
 from marram.api.memo.forms import digest_of, json_of
@@ -38,7 +39,6 @@ from marram.api.memo.layers import (
     decorators_of,
     function_name,
     handling_of,
-    signature_of,
 )
 from marram.api.recipes.warning import warn_once
 from marram.errors import InvalidArgument, InvalidType

@@ -13,20 +13,14 @@ import dis
 import enum
 import inspect
 import re
-import sys
-import typing
-from collections.abc import Callable
 from functools import lru_cache, partial
-from types import CellType, FunctionType, MethodType, SimpleNamespace
+from types import CellType, FunctionType, MethodType
 from typing import Any, Final
 
 from marram.api.codecs.plain_classes import name_of
+from marram.api.codecs.signatures import resolved, signature_of
 from marram.errors import InvalidArgument, InvalidType
 
-# From Python 3.14 on, signature() evaluates annotations. 3 is annotationlib.Format.FORWARDREF.
-_UNEVALUATED: Final[dict[str, Any]] = (
-    {"annotation_format": 3} if sys.version_info >= (3, 14) else {}
-)
 _TRANSPARENT: Final = (staticmethod, type(lru_cache(abs)))
 # The instructions with which one version of Python or another assembles f(x, *args, **kwargs).
 _ASSEMBLING: Final = frozenset(
@@ -128,11 +122,6 @@ def handling_of(layer: Any) -> Handling:
     return Handling.ADDS if call in text else Handling.FORWARDS
 
 
-def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
-    """Like inspect.signature(), also if an annotation has names that don't exist."""
-    return inspect.signature(function, follow_wrapped=follow_wrapped, **_UNEVALUATED)
-
-
 def return_type(function: Any) -> Any:
     """Return a function's return annotation, or Any if it has none. Raises InvalidType."""
     functions = [layer for layer in layers_of(function) if type(layer) is FunctionType]
@@ -141,9 +130,8 @@ def return_type(function: Any) -> Any:
     annotation = signature_of(functions[0], follow_wrapped=False).return_annotation
     if annotation is inspect.Signature.empty:
         return Any
-    only_return = SimpleNamespace(__annotations__={"return": annotation})
     try:
-        return typing.get_type_hints(only_return, functions[-1].__globals__)["return"]
+        return resolved(annotation, functions[-1].__globals__)
     except NameError as error:
         raise InvalidType(f"{functions[0].__qualname__}: {error}; pass value=") from error
 

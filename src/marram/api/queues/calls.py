@@ -15,17 +15,17 @@ from __future__ import annotations
 
 import inspect
 import json
-import sys
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from inspect import BoundArguments, Parameter
-from types import NoneType, SimpleNamespace
-from typing import Any, Final, get_type_hints
+from types import NoneType
+from typing import Any, Final
 
 from marram.api.codecs.plain import NotPlain
 from marram.api.codecs.shapes import shape_of
+from marram.api.codecs.signatures import resolved, signature_of
 from marram.api.codecs.values import REFUSALS, Codec, value_codec
 from marram.errors import InvalidType
 
@@ -33,8 +33,6 @@ _BINARY: Final = "$base64"
 _RETURN: Final = "return"  # which no parameter can be called
 _BY_PLACE: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 _BY_NAME: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
-# From Python 3.14 on, signature() evaluates annotations. 3 is annotationlib.Format.FORWARDREF.
-_LAZILY: Final[dict[str, Any]] = {"annotation_format": 3} if sys.version_info >= (3, 14) else {}
 _dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
 
 
@@ -47,7 +45,7 @@ class Function:
         self.name = name
         self.takes_job = takes_job
         self.keep_ms = keep_ms
-        signature = inspect.signature(call, **_LAZILY)
+        signature = signature_of(call)
         parameters = list(signature.parameters.values())
         if takes_job and not (parameters and parameters.pop(0).kind in _BY_PLACE):
             raise InvalidType(f"with takes_job=True, {name}() needs a first parameter for the job")
@@ -122,7 +120,7 @@ class Function:
             data = self._codecs[parameter].encode(value)
         except REFUSALS as error:
             what = "the result" if parameter == _RETURN else f"the argument {parameter!r}"
-            cause = str(error)
+            cause = str(error).partition(", or pass value=")[0]  # which a task has not
             if isinstance(error, NotPlain):
                 cause = (
                     f"a {error.kind.__name__} is not plain data; convert it, or annotate it with "
@@ -147,7 +145,7 @@ def _is_binary(stored: object) -> bool:
 def _codec_of(annotation: object, names: dict[str, Any]) -> Codec[Any]:
     """Return the codec for an annotation. names: those of its module."""
     try:
-        kind = get_type_hints(SimpleNamespace(__annotations__={"it": annotation}), names)["it"]
+        kind = resolved(annotation, names)
     except Exception:  # it may have names that exist only for type checkers
         kind = Any
     if kind in (str, bytes):  # whose own codecs write no JSON

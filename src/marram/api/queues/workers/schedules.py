@@ -66,7 +66,7 @@ class Schedule:
     async def keep(self) -> float:
         """Put the job if it is due, and no other worker is quicker. Return the seconds to wait."""
         try:
-            while self.is_due:
+            if self.is_due:
                 await self._fire()
             self._outage.end()
         except Error as error:
