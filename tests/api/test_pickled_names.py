@@ -50,7 +50,7 @@ def test_every_former_name_imports_the_present_module_in_a_new_process():
 
 def test_public_classes_that_have_moved_report_the_module_of_0_5():
     features = tuple(f"marram.api.{name}." for name in ("codecs", "locks", "queues", "typed"))
-    public = [getattr(marram, name) for name in marram.__all__]
+    public = [getattr(marram, name) for name in marram.__all__ if "Task" not in name]  # of 0.6
 
     assert not [each for each in public if getattr(each, "__module__", "").startswith(features)]
     assert marram.Queue.__module__ == "marram.api.recipes.queue"
