@@ -233,6 +233,14 @@ def test_a_class_in_a_field_may_be_defined_again_and_may_gain_code(notebook):
         returned(codec, notebook.Site([notebook.Page("a")], older))
 
 
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
+def test_an_annotation_may_have_a_name_that_only_type_checkers_know(notebook):
+    notebook.run(CELLS["dataclass"] + "    client: Client | None = None")
+    with pytest.raises(marram.InvalidType, match="have to be global names"):
+        value_codec(notebook.Page)
+    assert returned(marram.PlainCodec([notebook.Page]), notebook.Page("a")) == notebook.Page("a")
+
+
 def test_a_class_that_only_has_the_name_of_a_global_one_is_not_replaced():
     kind = namedtuple("Price", "euros")
     assert type(returned(kind, kind(1))) is kind

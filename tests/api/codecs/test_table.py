@@ -54,7 +54,7 @@ class Text(str):
     __slots__ = ()
 
 
-MODULES = (typing, collections, datetime, decimal, fractions, pathlib, uuid, zoneinfo, numpy.typing)
+MODULES = (typing, collections, decimal, fractions, pathlib, uuid, zoneinfo, numpy.typing, datetime)
 NAMES = {name: value for each in MODULES for name, value in vars(each).items()}
 NAMES |= {"np": np, "re": re, "json": json, "berlin": zoneinfo.ZoneInfo("Europe/Berlin")}
 NAMES |= {each.__name__: each for each in (Order, Point, Options, Model, Struct, Color, Text)}

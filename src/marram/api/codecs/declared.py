@@ -60,6 +60,10 @@ def field_types(kind: Any) -> dict[str, Any]:
     try:
         return typing.get_type_hints(kind)
     except Exception:  # an annotation may be any text
+        if sys.version_info >= (3, 14):  # reading __annotations__ would evaluate them
+            from annotationlib import Format, get_annotations
+
+            return get_annotations(kind, format=Format.STRING)
         return dict(getattr(kind, "__annotations__", {}))
 
 

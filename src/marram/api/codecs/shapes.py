@@ -36,7 +36,6 @@ Threading: pure functions; a Shape does not change once it is built.
 from __future__ import annotations
 
 import dataclasses
-import inspect
 import json
 import types
 import typing
@@ -58,6 +57,7 @@ from marram.api.codecs.leaves import (
     leaf_of,
     wrong_type,
 )
+from marram.api.codecs.signatures import signature_of
 from marram.errors import InvalidType
 from marram.foundation.native.json_text import member_columns
 
@@ -320,7 +320,7 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
         return list(map(kind, *map(Shape.read_all, shapes.values(), given)))
 
     names = [name.encode() for name in fields]
-    parameters = inspect.signature(kind).parameters.values()
+    parameters = signature_of(kind).parameters.values()
     places = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
     is_positional = bool(fields) and places == fields
     known[kind] = shape = Shape(write, read, read_column, load_column)

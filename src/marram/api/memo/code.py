@@ -34,7 +34,7 @@ PYTHON: Final = "{}-{}.{}.{}{}".format(
 
 _PADDING: Final = ("NOP", "EXTENDED_ARG")  # a NOP marks a line that has no other instruction
 _ABOUT_A_CLASS: Final = ("__doc__", "__firstlineno__")
-_FUSED: Final = re.compile(r"(?:LOAD|STORE)_FAST(?:_BORROW)?")
+_FUSED: Final = re.compile(r"(?:LOAD|STORE)_FAST")
 
 
 def hash_of(function: object, values: Codec[Any]) -> str:
@@ -78,14 +78,15 @@ def _code_hash(code: CodeType) -> str:
 
 def _parts(step: dis.Instruction, code: CodeType) -> Iterator[tuple[int, str, int | str]]:
     """Yield the offset, name and argument of an instruction. Only a jump's argument is an int."""
+    name = step.opname.replace("_BORROW", "")  # whether a load borrows depends on its fusing
     if step.opcode in dis.hasjrel:
-        yield step.offset, step.opname, step.argval
+        yield step.offset, name, step.argval
     elif step.opcode in dis.hasconst:  # by value, because a docstring shifts the indexes
-        yield step.offset, step.opname, _constant(code.co_consts[step.arg or 0])
-    elif len(names := _FUSED.findall(step.opname)) > 1:  # Python fuses two only within a line
+        yield step.offset, name, _constant(code.co_consts[step.arg or 0])
+    elif len(names := _FUSED.findall(name)) > 1:  # Python fuses two only within a line
         yield from ((step.offset, *each) for each in zip(names, step.argval, strict=True))
     else:
-        yield step.offset, step.opname, step.argrepr or str(step.arg)
+        yield step.offset, name, step.argrepr or str(step.arg)
 
 
 def _constant(value: object) -> str:
