@@ -15,6 +15,7 @@ from decimal import Decimal
 from fractions import Fraction
 from pathlib import Path, PureWindowsPath
 from typing import Annotated, Any, NotRequired, TypedDict
+from unittest import mock
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -216,6 +217,35 @@ def test_an_object_of_an_older_definition_is_stored_or_the_error_says_why_not(no
     notebook.run(CELLS[name] + "    size: int")
     with pytest.raises(marram.InvalidType, match="defined again"):
         returned(codec, older)
+
+
+@pytest.mark.parametrize("name", CELLS)
+def test_no_field_is_lost_between_two_classes_of_one_name(notebook, name):
+    notebook.run(CELLS[name] + "    size: int = 0")
+    wide, codec = notebook.Page, value_codec(notebook.Page)
+    notebook.run(CELLS[name])
+    assert returned(codec, wide(title="a", size=7)) == wide(title="a", size=7)
+    with pytest.raises(marram.InvalidType, match="defined again"):
+        returned(notebook.Page, wide(title="a", size=7))
+
+    alias = list[notebook.Page]
+    notebook.run(CELLS[name] + "    size: int = 0")
+    with pytest.raises(marram.InvalidType, match="Page was defined again since this type"):
+        returned(alias, [notebook.Page(title="a", size=7)])
+
+
+@for_each(["collections.namedtuple('Row', names)", "enum.Enum('Row', names)"])
+def test_a_loop_may_make_different_classes_of_one_name(source):
+    script = types.ModuleType("script")
+    with mock.patch.dict(sys.modules, script=script):
+        codecs = {}
+        for script.names in ("id size", "id title", "id"):
+            exec(f"import collections, enum; Row = {source}", vars(script))  # noqa: S102
+            is_enum = issubclass(script.Row, enum.Enum)
+            row = [*script.Row][-1] if is_enum else script.Row(*script.names.split())
+            codecs[row] = value_codec(script.Row)
+        for row, codec in codecs.items():
+            assert repr(returned(codec, row)) == repr(row)
 
 
 def test_a_class_in_a_field_may_be_defined_again_and_may_gain_code(notebook):

@@ -1,7 +1,9 @@
 """The classes that a declared type names, and what a program has defined in their place since.
 
 A notebook's cell that runs again, or a module that is reloaded, makes a new class of the same name.
-Stored values know only that name, so the new class takes the place of the old one.
+Stored values know only that name, so the new class takes the place of the old one. In a declared
+type it does so only if it has all the old fields: a loop may make different classes of one name,
+and reading a value as the wrong one would drop a field.
 
 Not here: how the objects of these classes are stored (shapes.py, plain_classes.py).
 Threading: pure functions.
@@ -67,6 +69,15 @@ def field_types(kind: Any) -> dict[str, Any]:
         return dict(getattr(kind, "__annotations__", {}))
 
 
+def lost_fields(old: type, new: type) -> set[str]:
+    """Return the fields of `old` that `new` lacks; of an enum, the members."""
+
+    def names(kind: type) -> set[str]:
+        return {*field_types(kind), *getattr(kind, "_fields", getattr(kind, "__members__", ()))}
+
+    return set() if old is new else names(old) - names(new)
+
+
 def classes_named(annotations: Iterable[Any], *, are_newest: bool = False) -> list[type]:
     """Return the classes in these annotations, in those of their fields, and so on.
 
@@ -101,10 +112,11 @@ def newest(kind: type) -> type:
 
 
 def with_newest(annotation: Any) -> Any:
-    """Return an annotation such as list[Page], with the newest definition of each class."""
+    """Return an annotation such as list[Page], with each newest class that has lost no field."""
     origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
     if origin is None:
-        return newest(annotation) if isinstance(annotation, type) else annotation
+        found = newest(annotation) if isinstance(annotation, type) else annotation
+        return annotation if lost_fields(annotation, found) else found
     new_parts = tuple(map(with_newest, parts))
     if all(new is old for new, old in zip(new_parts, parts, strict=True)):
         return annotation

@@ -46,7 +46,13 @@ from typing import Any, Final
 
 from marram.api.codecs.checks import check_unread_fields, unread_fields
 from marram.api.codecs.columns import if_all
-from marram.api.codecs.declared import is_named_tuple, is_typed_dict, newest, with_newest
+from marram.api.codecs.declared import (
+    is_named_tuple,
+    is_typed_dict,
+    lost_fields,
+    newest,
+    with_newest,
+)
 from marram.api.codecs.leaves import (
     ANY,
     EXACT_FLOAT,
@@ -340,9 +346,11 @@ def _hints(kind: type) -> dict[str, Any]:
 
 
 def _check_redefined(value: object, kind: type, fields: list[str]) -> None:
-    """Accept only an object of another definition of `kind` that has all its fields."""
+    """Accept only an object of another definition of `kind` that has the same fields."""
     if newest(type(value)) is not newest(kind):
         raise wrong_type(value, kind)
     for name in fields:
         if not hasattr(value, name):
             raise ValueError(f"it has no {name}")
+    if lost := lost_fields(type(value), kind):
+        raise ValueError(f"its {min(lost)} would be lost")

@@ -136,11 +136,16 @@ class _Declared:
         try:
             return self._newest().encode(value)
         except (ValueError, TypeError) as error:
-            if newest(type(value)) is type(value):
-                raise
-            raise ValueError(
-                f"{error}. Its class was defined again since it was made: make it once more"
-            ) from error
+            if older := [kind for kind in self._classes if newest(kind) is not kind]:
+                raise ValueError(
+                    f"{error}. {older[0].__name__} was defined again since this type was "
+                    "declared: declare it once more, with the new class"
+                ) from error
+            if newest(type(value)) is not type(value):
+                raise ValueError(
+                    f"{error}. Its class was defined again since it was made: make it once more"
+                ) from error
+            raise
 
     def decode(self, data: bytes) -> Any:
         return self._newest().decode(data)
@@ -159,6 +164,7 @@ class _Declared:
         classes = [*filter(has_fields, classes_named([kind], are_newest=True))]
         encode, decode, decode_many = _functions_of(kind, classes)
         decode_many = decode_many or (lambda column: list(map(decode, column)))
+        self._classes = classes
         self.present = KindCodec(encode, decode, kind, decode_many)
         self.bindings = [*map(binding_of, classes)]  # last: other threads read these first
 
