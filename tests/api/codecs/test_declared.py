@@ -121,6 +121,7 @@ def test_a_value_that_its_class_would_change_is_refused_with_a_format_that_keeps
         (int | float, lambda x: x * 1.5, 2),
         (list[int], lambda x: x.append(0) or x, [1]),
         (list[int], lambda x: x[::-1], [1, 2]),
+        (Any, lambda x: [x], [1]),
         (set[int], lambda x: {each + 1 for each in x}, {1}),
         (dict[str, int], lambda x: {f"_{key}": x[key] for key in x}, {"a": 1}),
         (NDArray[np.int64], lambda x: x + (np.arange(2000) == 1000), np.zeros(2000, int)),
@@ -129,6 +130,13 @@ def test_a_value_that_its_class_would_change_is_refused_with_a_format_that_keeps
 def test_every_kind_of_change_is_found(case):
     value = changing(*case)
     with pytest.raises(marram.InvalidType, match=r"Made\.x.* would come back changed"):
+        returned(type(value), value)
+
+
+@for_each([(list[str], lambda x: x.split(), ["a"]), (date, date.fromisoformat, date.min)])
+def test_a_class_that_cannot_take_its_own_field_is_refused_with_the_ways_out(case):
+    value = changing(*case)
+    with pytest.raises(marram.InvalidType, match=r"__post_init__.*PlainCodec\(\[Made\]\)"):
         returned(type(value), value)
 
 
@@ -172,7 +180,8 @@ def test_code_that_changes_nothing_at_a_read_is_accepted_beside_the_formats_conv
 def test_only_a_class_that_runs_code_is_read_back(monkeypatch):
     monkeypatch.setattr("marram.api.codecs.values.check_unchanged", None)
     for options in ({}, {"frozen": True, "slots": True}):
-        kind = dataclasses.make_dataclass("Plain", [("x", namedtuple("Pair", "a b"))], **options)
+        fields = [("x", namedtuple("Pair", "a b")), ("y", Mood), ("z", Options)]
+        kind = dataclasses.make_dataclass("Plain", fields, **options)
         assert returned(list[kind], []) == []
 
 

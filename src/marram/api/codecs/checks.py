@@ -28,6 +28,7 @@ import re
 from collections import Counter, deque
 from collections.abc import Callable, Container, Iterator, Mapping, Set
 from contextlib import suppress
+from enum import Enum
 from math import isfinite
 from numbers import Number
 from types import FunctionType
@@ -44,6 +45,10 @@ _SEQUENCES: Final = (list, tuple, deque, set, frozenset)  # a set in an untyped 
 _CONTAINERS: Final = (Mapping, *_SEQUENCES)
 _GENERATED: Final = ("__create_fn__.", "<lambda>")
 """How the names of the code begin that dataclass() and namedtuple() generate."""
+_RUNS_AGAIN: Final = (
+    "because each read runs __post_init__(), __init__() and validators again. Move that code to a "
+    "function that creates the object"
+)
 
 
 class Changed(ValueError):
@@ -80,13 +85,18 @@ def check_model(value: Any, data: bytes, codec: Codec[Any], declared: Container[
 
 def check_unchanged(value: Any, data: bytes, codec: Codec[Any]) -> None:
     """Check that the classes in a value do not change it when `data` is read."""
-    found = _read_back(data, codec.decode)
+    try:
+        found = codec.decode(data)
+    except (ValueError, TypeError, LookupError, AttributeError) as error:
+        raise Changed(f"what would be stored could not be read ({error}), {_RUNS_AGAIN}") from error
     if not _are_same(value, found):
         _check_changes(value, data, found, codec.encode)
 
 
 def runs_own_code(kind: type) -> bool:
     """Return whether making an object of a dataclass or named tuple runs code of the program."""
+    if issubclass(kind, Enum):  # its members exist already
+        return False
     methods = [getattr(kind, name) for name in ("__new__", "__init__", "__setattr__")]
     names = [each.__code__.co_qualname for each in methods if type(each) is FunctionType]
     return hasattr(kind, "__post_init__") or not all(each.startswith(_GENERATED) for each in names)
@@ -95,7 +105,8 @@ def runs_own_code(kind: type) -> bool:
 def changes(given: Any, found: Any, path: str = "") -> Iterator[str]:
     """Yield the paths of the parts that have other values in `found`.
 
-    A part that has another type is taken for one of the format's conversions, unless one is None.
+    A part that has another type is taken for one of the format's conversions, unless one is None,
+    or a scalar has become a container.
     """
     if _are_same(given, found):
         return
@@ -112,10 +123,7 @@ def changes(given: Any, found: Any, path: str = "") -> Iterator[str]:
 
 def changed_by_its_class(path: str) -> str:
     """Return the message for one of changes()."""
-    return (
-        f"{path} would come back changed, because each read runs __post_init__(), __init__() and "
-        "validators again. Move that code to a function that creates the object"
-    )
+    return f"{path} would come back changed, {_RUNS_AGAIN}"
 
 
 def check_keys(given: Any, found: Any, path: str = "") -> None:
@@ -181,7 +189,8 @@ def _is_other_value(given: Any, found: Any) -> bool:
     are_numbers = isinstance(given, Number) and isinstance(found, Number)
     if are_numbers or type(given) is type(found):
         return not _are_equal(given, found) and _content(given) != _content(found)
-    return given is None or found is None
+    is_wrapped = type(given) in _SCALARS and isinstance(found, _CONTAINERS)
+    return is_wrapped or given is None or found is None
 
 
 def _content(value: Any) -> str:
