@@ -545,6 +545,7 @@ def test_an_argument_without_a_key_is_refused_with_the_ways_out(db):
         Model(content=Client()),
         with_private(Client()),
         np.array([None]),
+        np.frompyfunc(identity, 1, 1),
         np.array(["a"], dtype="T"),
         np.ma.array([1]),
         np.zeros(1, dtype=[("a", object)])[0],
@@ -570,6 +571,30 @@ def test_an_argument_also_counts_by_what_a_program_varies_between_calls(db):
     db.memoize(ignore=("value.value",))(identity).key(closed_over(Client()))
 
 
+def test_a_class_or_function_that_is_passed_counts_by_what_an_edit_changes(db, monkeypatch):
+    cells = [
+        "class It: rate = 0.1",
+        "class It: rate = 0.2",
+        "It.rate = 0.3",
+        "class It(It): size = 1",
+        "It.__base__.rate = 0.4",
+        "def It(x): return 1",
+        "def It(x): return 2",
+        "It = lambda x: x",
+        "It = lambda *x: x",
+    ]
+
+    def keys():
+        notebook = types.ModuleType("notebook")
+        monkeypatch.setitem(sys.modules, "notebook", notebook)
+        for cell in cells:
+            exec(cell, vars(notebook))  # noqa: S102
+            yield db.memoize()(identity).key(notebook.It)
+
+    assert [*keys()] == [*keys()]
+    assert len({*keys()}) == len(cells)
+
+
 def test_times_of_pandas_are_arguments(db):
     pd = pytest.importorskip("pandas")
     times = [pd.Timestamp(1), pd.Timestamp(2), pd.Timestamp(1, tz="UTC"), pd.Timedelta(1)]
@@ -588,6 +613,20 @@ CELLS = [
     "class Model(pydantic.BaseModel): words: int = 1",
     "class Model(pydantic.BaseModel): words: int = pydantic.Field(1, description='a')",
     "class Model(pydantic.BaseModel): words: int = pydantic.Field(1, gt=0)",
+    "class Model(pydantic.BaseModel): words: list = pydantic.Field(default_factory=lambda: [1])",
+    "class Model(pydantic.BaseModel): words: list = pydantic.Field(default_factory=lambda: [2])",
+    "@pydantic.dataclasses.dataclass\nclass Model: words: int = pydantic.Field(3)",
+    "@pydantic.dataclasses.dataclass\nclass Model: words: int = pydantic.Field(4)",
+    "@dataclass\nclass Model: words: list = field(default_factory=lambda: [1])",
+    "@dataclass\nclass Model: words: list = field(default_factory=lambda: [2])",
+    "class Model(msgspec.Struct): words: list = msgspec.field(default_factory=lambda: [1])",
+    "class Model(msgspec.Struct): words: list = msgspec.field(default_factory=lambda: [2])",
+    "class Model(msgspec.Struct): size: typing.Annotated[int, msgspec.Meta(description='a')]",
+    "class Model(msgspec.Struct): size: typing.Annotated[int, msgspec.Meta(description='b')]",
+    "class Model(typing.TypedDict): size: typing.Annotated[int, 'a']",
+    "class Model(typing.TypedDict): size: typing.Annotated[int, 'b']",
+    "Part = enum.Enum('Part', 'A B')\n@dataclass\nclass Model: part: typing.Literal[Part.A]",
+    "Part = enum.Enum('Part', 'A B')\n@dataclass\nclass Model: part: typing.Literal[Part.B]",
     "class Model(msgspec.Struct): size: int = 1",
     "class Model(msgspec.Struct): size: int = 2",
     "class Model(typing.TypedDict): size: int",

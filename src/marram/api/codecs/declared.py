@@ -55,12 +55,12 @@ def has_fields(kind: type) -> bool:
     )
 
 
-def field_types(kind: Any) -> dict[str, Any]:
+def field_types(kind: Any, *, include_extras: bool = False) -> dict[str, Any]:
     """Return the annotations of such a class; as they were written, if one cannot be resolved."""
     if is_model(kind):
         return {name: field.annotation for name, field in kind.model_fields.items()}
     try:
-        return typing.get_type_hints(kind)
+        return typing.get_type_hints(kind, include_extras=include_extras)
     except Exception:  # an annotation may be any text
         if sys.version_info >= (3, 14):  # reading __annotations__ would evaluate them
             from annotationlib import Format, get_annotations

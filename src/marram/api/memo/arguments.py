@@ -2,10 +2,11 @@
 
 A bound value that does not count, or counts only by its class, is refused as an argument, also if
 it is bound into a function that is passed. So is a view or a queue, whose name says nothing about
-its content. And since a program passes different values in turn, two more things count:
+its content. And since a program passes different values in turn, more things count:
 
 * the default_factory of a defaultdict, and the maxlen of a deque
 * the globals that a lambda reads, such as the variable of a script's loop
+* the code of any function, and the attributes of a class, such as `class Config: rate = 0.1`
 
 Not here: the key that is made of them (keys.py).
 Threading: each object by one thread at a time.
@@ -22,6 +23,8 @@ from typing import Any, Final
 
 from marram.api.codecs.plain_classes import name_of
 from marram.api.memo.bound import Bound, BoundForms
+from marram.api.memo.classes import attributes_of
+from marram.api.memo.code import code_hash
 from marram.api.memo.forms import NOTHING, Form, json_of, package_of
 from marram.api.recipes.warning import warn
 from marram.errors import InvalidType
@@ -53,10 +56,17 @@ class ArgumentForms(BoundForms):
         if (kind is object and self._is_quiet) or kind.__name__ == "_NoValueType":
             return NOTHING  # a default that stands for "not given"; the second is numpy's
         is_ours = any(package_of(base) == "marram" for base in kind.__mro__)
-        form = NOTHING if is_ours else super()._other(value, path)
+        hides_function = kind.__name__ == "ufunc" and value.__name__.endswith("(vectorized)")
+        form = NOTHING if is_ours or hides_function else super()._other(value, path)
         if form is NOTHING:
             return self._unknown(value, path)
         return [form, self.of(getattr(value, _SETTINGS[kind]), path)] if kind in _SETTINGS else form
+
+    def _fields_of(self, kind: type) -> tuple[Form, ...]:
+        attributes: list[Form] = [
+            [name, *self._if_it_has_a_key(value, "")] for name, value in attributes_of(kind).items()
+        ]
+        return *super()._fields_of(kind), attributes
 
     def _unknown(self, value: Any, path: str) -> Form:
         raise self._refusal(path, f"is of type {name_of(type(value))}, which has no key")
@@ -64,10 +74,12 @@ class ArgumentForms(BoundForms):
     def _parts(self, layers: list[Any], path: str) -> tuple[list[Form], list[Bound]]:
         names, bound = super()._parts(layers, path)
         inner = layers[-1]
-        if type(inner) is FunctionType and inner.__name__ == "<lambda>":
+        if type(inner) is not FunctionType:
+            return names, bound
+        if inner.__name__ == "<lambda>":
             read = filter(inner.__globals__.__contains__, _globals_read(inner.__code__))
             bound += [Bound(name, CellType(inner.__globals__[name])) for name in read]
-        return names, bound
+        return [*names, code_hash(inner.__code__)], bound
 
     def _from_factory(self, kind: type, path: str) -> None:
         if path not in self._warned:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 import typing
+from collections import ChainMap
 from collections.abc import Callable
 from types import FunctionType, UnionType
 from typing import Any
@@ -37,6 +38,10 @@ def annotation_form(annotation: object) -> Form:
         return annotation
     if isinstance(annotation, type | FunctionType):
         return name_of(annotation)
+    if isinstance(annotation, enum.Enum):  # in a Literal
+        return [name_of(type(annotation)), annotation.name]
+    if isinstance(description := getattr(annotation, "description", None), str):  # in Annotated
+        return description
     return str(getattr(annotation, "__qualname__", name_of(type(annotation))))
 
 
@@ -45,26 +50,40 @@ def fields_form(outer: type, form_of: Callable[[object], Form]) -> list[Form]:
     return [
         [
             name_of(kind),
-            [[name, annotation_form(hint)] for name, hint in field_types(kind).items()],
+            [
+                [name, annotation_form(hint)]
+                for name, hint in field_types(kind, include_extras=True).items()
+            ],
             [[name, *map(form_of, values)] for name, values in _settings(kind).items()],
         ]
         for kind in filter(has_fields, classes_named([outer]))
     ]
 
 
+def attributes_of(kind: type) -> dict[str, object]:
+    """Return the public attributes that a class has or inherits, less methods and properties."""
+    found = ChainMap(*(dict(vars(base)) for base in kind.__mro__))
+    public = sorted(name for name in found if not name.startswith("_"))
+    return {name: found[name] for name in public if not hasattr(type(found[name]), "__get__")}
+
+
 def _settings(kind: Any) -> dict[str, list[object]]:
     """Return what a class says of each field beside its type; of an enum, the members' values."""
     if issubclass(kind, enum.Enum):
         return {name: [member.value] for name, member in kind.__members__.items()}
-    if is_model(kind):
+    if is_model(kind) or hasattr(kind, "__pydantic_fields__"):  # also pydantic's dataclasses
+        fields = kind.model_fields if is_model(kind) else kind.__pydantic_fields__
         return {
-            name: [field.default, field.alias, field.description, *field.metadata]
-            for name, field in kind.model_fields.items()
+            name: [each.default, each.default_factory, each.alias, each.description, *each.metadata]
+            for name, each in fields.items()
         }
     if dataclasses.is_dataclass(kind):
-        return {field.name: [field.default] for field in dataclasses.fields(kind)}
+        return {
+            each.name: [each.default, each.default_factory] for each in dataclasses.fields(kind)
+        }
     if hasattr(kind, "__struct_fields__"):
-        return {"": [kind.__struct_encode_fields__, *kind.__struct_defaults__]}
+        defaults = [getattr(each, "factory", each) for each in kind.__struct_defaults__]
+        return {"": [kind.__struct_encode_fields__, *defaults]}
     if is_named_tuple(kind):
         return {"": [kind._fields, *getattr(kind, "_field_defaults", {}).values()]}
     return {"": [kind.__required_keys__]}

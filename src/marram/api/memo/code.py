@@ -4,7 +4,7 @@ It is taken from the code object that runs, so it needs no source file. Line num
 name, comments and docstrings do not count; nor do other functions, globals or decorators. Python's
 bytecode changes even between its patch releases, so a hash is valid only for one value of PYTHON.
 
-Not here: what is done with the hash (record.py, keys.py).
+Not here: what is done with the hash (record.py, keys.py, arguments.py).
 Threading: pure functions.
 """
 
@@ -40,7 +40,7 @@ _FUSED: Final = re.compile(r"(?:LOAD|STORE)_FAST")
 def hash_of(function: object, values: Codec[Any]) -> str:
     """Return the hash, in hex. A function that is not written in Python counts by its name."""
     inner = layers_of(function)[-1]
-    code = _code_hash(inner.__code__) if type(inner) is FunctionType else annotation_form(inner)
+    code = code_hash(inner.__code__) if type(inner) is FunctionType else annotation_form(inner)
     return digest_of(json_of([PYTHON, code, _format_form(values)]))
 
 
@@ -53,7 +53,8 @@ def _format_form(values: Codec[Any]) -> Form:
 
 
 @lru_cache(maxsize=1024)
-def _code_hash(code: CodeType) -> str:
+def code_hash(code: CodeType) -> str:
+    """Return the hash of the code alone, in hex."""
     bytecode = dis.Bytecode(code)
     steps = [step for step in bytecode if step.opname not in _PADDING]
     skipped = {
@@ -91,7 +92,7 @@ def _parts(step: dis.Instruction, code: CodeType) -> Iterator[tuple[int, str, in
 
 def _constant(value: object) -> str:
     if isinstance(value, CodeType):
-        return _code_hash(value)
+        return code_hash(value)
     if isinstance(value, frozenset):  # its order differs by process
         return repr(sorted(map(repr, value)))
     return repr(value)
