@@ -7,6 +7,7 @@ import re
 from collections import defaultdict
 from dataclasses import dataclass
 from datetime import date
+from functools import wraps
 from typing import Any
 
 import pytest
@@ -130,6 +131,15 @@ def test_with_track_code_an_edit_is_a_miss_and_undoing_it_a_hit(db):
     assert [run(1), run(2), run(1)] == [(False, 1), (False, 2), (True, 1)]
     assert db.memoize()(defined("def load(): ...")).forget_all() == 2
     assert len(db) == 0
+
+
+def test_track_code_sees_an_edited_default_behind_a_decorator_that_adds_an_argument(db):
+    def run(limit):
+        load = defined(f"def load(client, day, limit={limit}): return limit")
+        connected = wraps(load)(lambda *args: load("client", *args))
+        return db.memoize(track_code=True)(connected)("monday")
+
+    assert [run(1), run(2)] == [1, 2]
 
 
 def test_a_new_python_warns_of_nothing_and_misses_with_track_code(db, monkeypatch):

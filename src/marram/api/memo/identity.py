@@ -48,7 +48,14 @@ class Identity:
     """
 
     def __init__(
-        self, name: str, function: Any, signature: Signature, ignore: Set[str], has_key: bool
+        self,
+        name: str,
+        function: Any,
+        signature: Signature,
+        ignore: Set[str],
+        *,
+        has_key: bool,
+        tracks_code: bool,
     ) -> None:
         """has_key: whether key= replaces the arguments and a bound `self`.
 
@@ -63,9 +70,12 @@ class Identity:
                 f"{name} has no argument or bound value {', '.join(unknown)} to ignore. "
                 "Give a tuple of names; with one name it needs a comma, as in ignore=('log',)"
             )
-        if has_key:  # it gets only the arguments that a call gives, so the defaults count here
+        if has_key:
             bound = [each for each in bound if not each.is_self]
-            bound += [Bound(n, CellType(value), is_quiet=True) for n, value in defaults.items()]
+        # With key=, or behind a decorator that adds arguments, a call's key has no defaults.
+        if has_key or tracks_code:
+            counted = [n for n in defaults if n not in ignore]
+            bound += [Bound(n, CellType(defaults[n]), is_quiet=True) for n in counted]
         self.ignored = ignore - parameters.keys()  # a decorator's variable may have such a name
         self._name = name
         self._silenced = set(ignore)

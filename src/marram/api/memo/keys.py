@@ -88,7 +88,14 @@ class Keys:
         self._positional = len(parameters) if are_positional else None
         self._heads = {n: b"[%b," % json_of(n) for n in (*parameters, CHOSEN, *_AS_GIVEN)}
         self._warned: set[str] = set()
-        self._identity = Identity(name, function, self._signature, ignore, key is not None)
+        self._identity = Identity(
+            name,
+            function,
+            self._signature,
+            ignore,
+            has_key=key is not None,
+            tracks_code=bool(code_hash),
+        )
         self.all_prefix = f"{MEMO}{quote(name, safe='.<>')}/".encode()
         tracked = "" if code_hash is None else f"+{code_hash}"
         self.prefix = self.all_prefix + f"{quote(str(version), safe='')}{tracked}/".encode()
