@@ -15,8 +15,9 @@ import pydantic
 import pytest
 
 import marram
+from marram.api.queues.outages import Outage
 from marram.api.recipes.stepping import Stepper
-from marram.commands.queue_steps import LOOK_UP
+from marram.commands.queue_steps import BURY, LOOK_UP, SUCCEED, SUCCEED_AND_TAKE
 from tests.api.client.faces import url_of
 from tests.api.queues.test_worker import lose, on_a_loop, working
 from tests.api.recipes.test_stepping import commands, parked
@@ -255,6 +256,34 @@ def test_a_result_that_cannot_be_stored_makes_the_job_dead_at_once(tmp_path):
         with pytest.raises(marram.TaskFailed, match="max_value_bytes"):
             results[1].get()
         assert results[2].get() == "x"
+
+
+def test_a_result_above_max_bytes_makes_the_job_dead_and_frees_its_slot(tmp_path, monkeypatch):
+    monkeypatch.setattr(Outage, "pause_s", lambda _: 0)
+    with marram.open(tmp_path, durability="none", max_bytes=100_000) as db:
+        jobs = db.queue("x")
+        task = jobs.task(lambda size: "x" * size, name="make")
+        large, small = task.enqueue(200_000), task.enqueue(1)
+        with working(marram.Worker(jobs)):
+            assert small.get(DEADLINE_S) == "x"
+        with pytest.raises(marram.TaskFailed, match="max_bytes is 100000"):
+            large.get(0)
+
+
+@pytest.mark.parametrize("kind", [marram.OutcomeUnknown, marram.StoreFull])
+def test_a_result_outlasts_an_outage_in_which_nothing_can_be_written(jobs, monkeypatch, kind):
+    run, errors = Stepper.run, []
+
+    async def fail(self, step, *args):
+        if errors and step in (SUCCEED, SUCCEED_AND_TAKE, BURY):
+            raise errors.pop()
+        return await run(self, step, *args)
+
+    monkeypatch.setattr(Stepper, "run", fail)
+    monkeypatch.setattr(Outage, "pause_s", lambda _: 0)
+    result = jobs.task(lambda: errors.extend([kind("as planned")] * 30) or 7, name="f").enqueue()
+    work(jobs)
+    assert (result.get(0), errors) == (7, [])
 
 
 @pytest.mark.slow

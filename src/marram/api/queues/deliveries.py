@@ -17,7 +17,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 from traceback import format_exception
 from typing import Final, Generic, NamedTuple, TypeVar
 
@@ -29,7 +28,7 @@ from marram.api.recipes.leases import Lease
 from marram.api.recipes.stepping import Stepper
 from marram.commands.queue_steps import BURY, DONE, RELEASE, RELEASE_AND_CLEAR, RETRY, SUCCEED
 from marram.commands.steps import Argument
-from marram.errors import Error, InvalidArgument, JobLost, OutcomeUnknown
+from marram.errors import Error, InvalidArgument, JobLost, OutcomeUnknown, StoreFull
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.coding.queue_keys import (
     LOST,
@@ -49,7 +48,9 @@ ATTEMPTS: Final = 5
 DONE_TEXT: Final = "is done"
 
 _BACKOFF_MAX_S: Final = 3600.0
-_HANG_UPS: Final = 8  # a server that keeps hanging up on a result takes no request of that size
+# A server hangs up on a request above its limit, and a result above max_bytes never has room.
+# Both errors may also pass, so a result gets a few seconds.
+_REFUSALS_MAX: Final = 8
 _RELEASES_MAX: Final = 10  # by `with`, so that a handler that always exits runs out of attempts
 
 
@@ -85,6 +86,7 @@ class Delivery(Generic[V]):
     task = ""
     keep_ms = 0
     record: bytes | None = None
+    _refusals = 0  # of that result
 
     def __init__(self, terms: Terms, id_: bytes, state: bytes) -> None:
         self.terms = terms
@@ -248,22 +250,16 @@ class Delivery(Generic[V]):
     ) -> T | None:
         """Return what one of the ways to end the job returns. Repeat it after errors that pass.
 
-        Returns None if the job was lost, or once gives_up() is true after such an error. A result
-        that is too long for the store makes the job dead.
+        Returns None if the job was lost, or once gives_up() is true after such an error.
         """
-        outage, hang_ups = None, 0
+        outage = None
         try:
             while True:
                 try:
-                    return await end()
+                    return await (end() if self.record is None else self._end_or_bury(end))
                 except JobLost:
                     break
                 except Error as error:
-                    hang_ups += isinstance(error, OutcomeUnknown)
-                    if self.record and (is_too_long(error) or hang_ups > _HANG_UPS):
-                        self.record, self.may_retry = None, False
-                        await self.patiently(partial(self.fail, error), gives_up)
-                        return None
                     outage = outage or Outage(self.terms.name)
                     outage.note(error)
                 if gives_up():
@@ -286,6 +282,19 @@ class Delivery(Generic[V]):
         self.ending = ending
 
     # -- private -----------------------------------------------------------------------------------
+
+    async def _end_or_bury(self, end: Callable[[], Awaitable[T]]) -> T | None:
+        """Call end(). Make the job dead if the store refuses its result, but takes other writes."""
+        try:
+            return await end()
+        except Error as error:
+            may_pass = isinstance(error, OutcomeUnknown | StoreFull)
+            self._refusals += may_pass
+            if not (is_too_long(error) or (may_pass and self._refusals > _REFUSALS_MAX)):
+                raise
+            await self.bury(f"its result cannot be stored: {reason_of(error)}", "")
+            self.may_retry = False
+            return None
 
     @property
     def _is_last_attempt(self) -> bool:
