@@ -182,7 +182,8 @@ def test_mistakes_are_refused_at_once(db, jobs):
         yield
 
     task, handled, worker = jobs.task(echo), db.queue("handled"), marram.Worker(jobs)
-    marram.Worker({handled: print})
+    marram.Worker({handled: print, db.queue("handled"): print})
+    (again := db.queue("x")).task(echo, name="other")
     for mistake, text in (
         (lambda: jobs.task("name"), "name it with name="),
         (lambda: jobs.task(lambda: 1), "needs a name="),
@@ -194,6 +195,8 @@ def test_mistakes_are_refused_at_once(db, jobs):
         (lambda: handled.task(echo), "has a handler"),
         (lambda: marram.Worker({jobs: print}), "takes no handler"),
         (lambda: marram.Worker([jobs, db.queue("empty")]), "has no tasks"),
+        (lambda: marram.Worker([jobs, again]), "two objects"),
+        (lambda: marram.Worker({db.queue("x"): print, jobs: None}), "two objects"),
         (lambda: task.using(delay=-1).enqueue(1), "delay"),
         (lambda: task.get_result(7), "must be a str"),
         (lambda: worker.schedule(jobs, "a", task, every=1), "pass one of them"),

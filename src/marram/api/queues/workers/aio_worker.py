@@ -22,7 +22,7 @@ from marram.api.queues.deliveries import Delivery
 from marram.api.queues.queue import Queue
 from marram.api.queues.tasks import AsyncTask
 from marram.api.queues.workers.plan import Plan
-from marram.api.queues.workers.routes import Route, handlers_of, job_of, route_of
+from marram.api.queues.workers.routes import Route, check_distinct, handlers_of, job_of, route_of
 from marram.api.queues.workers.run import Run
 from marram.api.queues.workers.schedules import Schedule, times_of
 from marram.api.queues.workers.shell import CLEAN_UP_S, Shell, Work
@@ -57,6 +57,7 @@ class AsyncWorker:
         grace: the seconds that a running job gets after a stop, or after its time limit.
         """
         given = handlers_of(handlers)
+        check_distinct(map(_checked, given))
         routes = [route_of(_checked(each), handler, AsyncJob) for each, handler in given.items()]
         self._plan = Plan(routes, concurrency, grace)
 

@@ -66,6 +66,18 @@ def route_of(
     return Route(queue._claims, queue._values, lambda job: handler(as_job(job)))
 
 
+def check_distinct(queues: Iterable[AsyncQueue[Any]]) -> None:
+    """Refuse a second object for a queue of tasks: each would take, and fail, the other's jobs."""
+    seen: dict[tuple[int, str], AsyncQueue[Any]] = {}
+    for queue in queues:
+        first = seen.setdefault((id(queue._db), queue.name), queue)
+        if first is not queue and (first._tasks or queue._tasks):
+            raise InvalidArgument(
+                f"this worker has two objects for the queue {queue.name!r}, and each knows only "
+                "its own tasks: call db.queue() once, and import that queue where it is needed"
+            )
+
+
 def job_of(target: AsyncQueue[Any] | AnyTask, value: object) -> tuple[Terms, bytes]:
     """Return the queue and the value of a schedule's jobs. Raises InvalidArgument."""
     if isinstance(target, AnyTask):

@@ -16,7 +16,7 @@ from marram.api.queues.aio_queue import AsyncQueue
 from marram.api.queues.queue import Job, Queue
 from marram.api.queues.tasks import Task
 from marram.api.queues.workers.plan import Plan
-from marram.api.queues.workers.routes import handlers_of, job_of, route_of
+from marram.api.queues.workers.routes import check_distinct, handlers_of, job_of, route_of
 from marram.api.queues.workers.run import Run
 from marram.api.queues.workers.schedules import Schedule, times_of
 from marram.api.queues.workers.threads import SameThread, Threads
@@ -57,6 +57,7 @@ class Worker:
             cannot return before the handler does.
         """
         given = handlers_of(handlers)
+        check_distinct(map(_checked, given))
         routes = [route_of(_checked(each), handler, Job) for each, handler in given.items()]
         for queue, handler in given.items():
             if iscoroutinefunction(handler):
