@@ -403,6 +403,23 @@ def test_a_server_wakes_all_that_wait_for_a_job_and_only_at_its_end(tmp_path, en
             assert type(each.exception(DEADLINE_S) or each.result()) is expected
 
 
+def test_other_jobs_do_not_prolong_the_timeout_of_get(db, jobs, monkeypatch):
+    task, waits_s = jobs.task(echo), []
+    with db.watch(b"") as watch:
+        source = type(watch.source)
+
+    def more(self, wait_s, real=source.more):
+        waits_s.append(wait_s)
+        task.enqueue("another") if len(waits_s) < 3 else jobs.drop(result.id)
+        return real(self, wait_s)
+
+    result = task.enqueue(1)
+    monkeypatch.setattr(source, "more", more)
+    with pytest.raises(marram.NotFound):
+        result.get(DEADLINE_S)
+    assert waits_s[0] > waits_s[1] > waits_s[2]
+
+
 def test_get_outlasts_an_outage_until_its_timeout(jobs, monkeypatch):
     result, run, errors = jobs.task(echo).enqueue(1), Stepper.run, ["away"] * 3
     work(jobs)

@@ -10,7 +10,7 @@ Threading: pure functions; a coroutine runs where its handle may be used.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Final, Protocol, TypeGuard, TypeVar
 
 from marram.api.handles.awaitables import Opening
@@ -109,13 +109,10 @@ async def changed(
     """
     left_s = countdown(wait_s)
     try:
-        watch = db.watch(prefix, after, timeout=wait_s)
+        watch = db.watch(prefix, after)
         try:
-            while True:
-                event = (
-                    next(watch, None) if isinstance(watch, Iterator) else await anext(watch, None)
-                )
-                if event is None or matters(event) or left_s() <= 0:
+            while events := await done(watch.source.more(max(0, left_s()))):
+                if any(map(matters, events)) or left_s() <= 0:
                     return
         finally:
             watch.close()
