@@ -819,3 +819,19 @@ def test_a_run_that_is_cancelled_at_any_turn_of_the_loop_leaves_no_job_taken(tmp
                 assert (await jobs.counts()).taken == 0
 
     asyncio.run(main())
+
+
+def test_schedules_fire_while_the_last_job_of_a_process_runs(db):
+    jobs, ticks, fired = db.queue("x"), db.queue("ticks"), []
+
+    def wait_for_ticks(_):
+        for _ in range(3):
+            with ticks.take(timeout=DEADLINE_S) as tick:
+                fired.append(tick.value)
+
+    jobs.put(None)
+    worker = marram.Worker({jobs: wait_for_ticks})
+    worker.schedule(ticks, "often", 1, every=0.01)
+    worker._plan.max_jobs = 1
+    worker.run()
+    assert fired == [1, 1, 1]

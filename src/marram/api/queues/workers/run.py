@@ -263,7 +263,7 @@ class Run:
     async def _keep(self) -> None:
         """Try each chore once in a round, so that a store that is away holds up no other."""
         sweep_in_s = countdown(0)
-        while self._slots.may_start:
+        while not self._slots.is_stopping:
             waits_s = [await schedule.keep() for schedule in self._plan.schedules]
             if sweep_in_s() <= 0:
                 sweep_in_s = countdown(_SWEEP_S)

@@ -87,9 +87,14 @@ class Slots:
         return self.started == self._plan.max_jobs
 
     @property
+    def is_stopping(self) -> bool:
+        """Whether a stop has been requested, or the run is ending."""
+        return self._is_closed or self._plan.stop_at_ns is not None
+
+    @property
     def may_start(self) -> bool:
         """Whether further jobs are wanted."""
-        return not (self._is_closed or self.are_spent) and self._plan.stop_at_ns is None
+        return not (self.is_stopping or self.are_spent)
 
     def running(self) -> list[tuple[Slot, Delivery[object]]]:
         """Return the slots whose handlers run, with their jobs."""
