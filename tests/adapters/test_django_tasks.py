@@ -28,6 +28,7 @@ from django.conf import settings
 from django.test import override_settings
 
 import marram
+from marram.api.recipes.stepping import Stepper
 from tests.api.queues.failures import *  # noqa: F403 - they are tests of this file, too
 from tests.api.queues.failures import number_of
 from tests.upgrade.releases import released
@@ -80,6 +81,11 @@ def make(kind):
         bytes=b"text", deque=collections.deque([(1, 2)]), mapping=collections.UserDict(a=1),
         infinity=float("inf"), set={{1}},
     )[kind]
+
+@task
+def change(items, order):
+    order["seen"] = object()
+    return items.pop()
 
 @task
 def leave():
@@ -214,6 +220,30 @@ def test_values_and_failures_are_as_with_djangos_own_backend(app: Any) -> None:
     for result, (task, *args) in zip(ours, calls, strict=True):
         result.refresh()
         assert outcome(result) == outcome(own.enqueue(task, args, {}))
+
+
+def test_a_task_may_change_its_arguments(app: Any) -> None:
+    result = app.change.enqueue([1, 2], order={"id": 7})
+    app.change.get_backend().worker().run(until_empty=True)
+    result = app.change.get_result(result.id)
+    assert (result.status, result._return_value) == ("SUCCESSFUL", 2)
+    assert (result.args, result.kwargs) == ([[1, 2]], {"order": {"id": 7}})
+
+
+def test_work_waits_for_a_server_that_is_away(app: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    run, errors = Stepper.run, [marram.ConnectionLost("the server restarts")] * 3
+
+    async def fail(*args: Any) -> Any:
+        if errors:
+            raise errors.pop()
+        return await run(*args)
+
+    result, backend = app.add.enqueue(1), app.add.get_backend()
+    monkeypatch.setattr(Stepper, "run", fail)
+    with pytest.raises(marram.ConnectionLost):
+        backend.work("default", 0)
+    assert backend.work("default")
+    assert app.add.get_result(result.id).return_value == 1
 
 
 def test_unknown_and_dropped_tasks_have_no_result(app: Any) -> None:

@@ -28,13 +28,13 @@ from __future__ import annotations
 import argparse
 import json
 import logging
-import math
 import os
 import socket
 import traceback
 from collections.abc import Sequence
 from contextlib import suppress
-from datetime import datetime, timedelta
+from copy import deepcopy
+from datetime import datetime
 from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final
@@ -127,13 +127,10 @@ class MarramBackend(BaseTaskBackend):
 
     def work(self, name: str, timeout: Any = None, *, timeout_s: Any = None) -> bool:
         """Run the next task of a queue; False if there was none within `timeout` (timeout_s)."""
-        left = timeout_s if timeout is None else timeout
-        left_s = left.total_seconds() if isinstance(left, timedelta) else left
-        left_s = math.inf if left_s is None else left_s
-        former, jobs = self._former_jobs(name), self._jobs(name)
-        while (job := former.take(0) or jobs.take(min(left_s, 1))) is None:
-            if (left_s := left_s - 1) <= 0:
-                return False
+        timeout = timeout_s if timeout is None else timeout
+        job = hosting.take(self._former_jobs(name), self._jobs(name), timeout)
+        if job is None:
+            return False
         with job:
             self._handle(job)
         return True
@@ -239,9 +236,10 @@ def _is_former(job: marram.Job[bytes]) -> bool:
 def _call(result: Any) -> Any:
     """Call the task's function, and return its value as it will be stored."""
     context = [_base.TaskContext(task_result=result)] if result.task.takes_context else []
+    args, kwargs = deepcopy((result.args, result.kwargs))  # the result stores them once more
     close_old_connections()
     try:
-        value = result.task.call(*context, *result.args, **result.kwargs)
+        value = result.task.call(*context, *args, **kwargs)
         return json.loads(json.dumps(_base.normalize_json(value)))
     finally:
         close_old_connections()

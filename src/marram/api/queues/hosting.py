@@ -12,17 +12,34 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
+from marram.api.queues.outages import Outage, is_away
 from marram.api.queues.queue import Job, Queue
 from marram.api.queues.results import Found, look_up
 from marram.api.queues.workers.worker import Worker
-from marram.api.recipes.coroutines import done, finished
+from marram.api.recipes.coroutines import countdown, done, finished
 from marram.errors import Error
 from marram.foundation.arguments import Duration, check_seconds
+from marram.foundation.env import posix_env
 
 
 def find(queue: Queue[bytes], job_id: str) -> Found | None:
     """Return a job's status with its value, or its result; None if it has neither."""
     return finished(look_up(queue._waited._terms, job_id))
+
+
+def take(former: Queue[bytes], queue: Queue[bytes], timeout: Duration | None) -> Job[bytes] | None:
+    """As queue.take(), but first, and then once a second, look for a job of the former queue."""
+    time_left, outage = countdown(timeout), Outage(queue.name)
+    while True:
+        try:
+            job = former.take(0) or queue.take(max(0, min(time_left(), 1)))
+            if job is not None or time_left() <= 0:
+                return job
+        except Error as error:
+            if not (is_away(error) and time_left() > 0):
+                raise
+            outage.note(error)
+            posix_env().wait(max(0, min(time_left(), outage.pause_s())))
 
 
 def update(job: Job[bytes], value: bytes) -> None:
