@@ -5,9 +5,11 @@ from __future__ import annotations
 import errno
 import itertools
 import random
+from contextlib import closing
 
 import pytest
 
+from marram import DB
 from marram.errors import Closed, LogGone
 from marram.foundation.coding.batch import (
     OWN_KEYSPACE,
@@ -206,4 +208,36 @@ def test_a_feed_that_has_read_all_goes_on_after_its_log_was_removed(
         assert [event.key for event in feed.read(limit)] == [key]
         for _ in range(checkpoints):
             store.checkpoint()
+    store.close()
+
+
+def test_a_key_that_a_compaction_has_dropped_begins_again_from_nothing_in_all_copies() -> None:
+    env = MemoryEnv()
+    store = open_store(env, "lsm", replica_log_bytes=1 << 30)
+    db = DB(store)
+    db.set(b"set").add(b"gone")
+    db.expire(b"set", 1)
+    db.put(b"string", b"gone", ttl=1)
+    db.checkpoint()
+    env.advance(2000)
+    db.compact()
+    assert held(store, b"") == {}
+    db.set(b"set").update([b"here", b"too"])
+    db.list(b"string").append(b"first")
+    db.list(b"string").append(b"second")
+    copy: dict[bytes, bytes] = {}
+    events = told(store, b"", "0-0")
+    for event in events:
+        event.apply(copy)
+    wanted = {key: bytes(value) for key, value in held(store, b"").items()}
+    assert copy == wanted
+    assert [event.kind for event in events if event.key == b"string"][1:] == ["put", "edit", "edit"]
+
+    replica = open_store(MemoryEnv())
+    with closing(store.history.tail(0)) as tail:
+        for frame in tail.read(1 << 20):
+            replica.write_frame(frame)
+    assert {key: bytes(value) for key, value in held(replica, b"").items()} == wanted
+    assert not replica.engine.spaces[0].volatile
+    replica.close()
     store.close()

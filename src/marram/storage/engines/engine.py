@@ -66,6 +66,7 @@ class Engine:
     name: the value of options.engine that selects it.
     replay_bytes: how many bytes of a log recovery collects for one call of replay().
     key_bytes: the overhead that bounded_bytes() counts for a key, besides the key and its value.
+    drops_expired: it removes expired keys without a deletion in the log.
     """
 
     __slots__ = ()
@@ -73,6 +74,7 @@ class Engine:
     name = ""
     replay_bytes = 0
     key_bytes = 0
+    drops_expired = False
 
     @property
     def spaces(self) -> Sequence[Space]:
@@ -89,6 +91,16 @@ class Engine:
         return None
 
     # -- changing ----------------------------------------------------------------------------------
+
+    def completed(self, batch: Batch) -> Batch:
+        """Return the batch to log in place of this one. Called only if `drops_expired`.
+
+        Rule first-change-is-complete: an engine that drops expired keys by itself does so outside
+        the log. A replica, a restore or a watch's copy may still have such a key, and must not
+        apply an EDIT to it. So the EDIT of a missing key follows a PUT of the empty collection.
+        (The commands do the same for a PATCH.) Raises Corruption, OSError.
+        """
+        return batch
 
     def prepare(self, batch: Batch) -> int:
         """Do the part of apply() that can fail. Called before the batch gets its sequence number.

@@ -72,6 +72,7 @@ class LsmEngine(BatchEngine):
     compactor: Compactor | None
 
     name = "lsm"
+    drops_expired = True
     replay_bytes = 2**26  # a large portion has more adjacent keys, which enter the map together
 
     def __init__(

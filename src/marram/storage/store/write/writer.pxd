@@ -36,7 +36,7 @@ cdef class Writer:
     cdef readonly str read_only
     cdef public object write_lock
     cdef readonly bint is_locked
-    cdef bint _is_applying
+    cdef bint _completes, _is_applying
     cdef Unit _unit
     cdef long long _new_deadlines
     cdef readonly list dropped

@@ -90,6 +90,7 @@ class Writer:
     """
 
     __slots__ = (
+        "_completes",
         "_env",
         "_is_applying",
         "_new_deadlines",
@@ -123,6 +124,7 @@ class Writer:
         self.may_block: bool = True
         self.room: Room = room
         self._env = env
+        self._completes = engine.drops_expired
         # Guarded by the lock:
         self.engine: Engine = engine
         self.expiry: Expiry = expiry
@@ -149,6 +151,8 @@ class Writer:
             self.room.hold_back(self.may_block)
         self.lock.enter()  # not `with`, which costs a tenth of a put
         try:
+            if self._completes and type(batch) is not Put:
+                batch = self.engine.completed(batch)
             data = batch.data if isinstance(batch, Single) else encoded(batch)
             self._admit(batch)
             if data is None or not self._is_reserved(len(data)):
