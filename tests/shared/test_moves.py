@@ -511,3 +511,37 @@ def test_the_directory_of_a_replica_cannot_be_shared(data):
     write_record(posix_env(), str(data), Record("primary:7381"))
     with pytest.raises(marram.InvalidArgument, match="belongs to a replica"):
         shared(data)
+
+
+@pytest.mark.slow
+def test_a_watch_that_is_not_read_keeps_its_log_wherever_the_store_is(data):
+    def write(handle, key):
+        handle[key] = b""
+        handle.checkpoint()
+
+    with shared(data) as db, db.watch(timeout=0) as watch:
+        write(db, b"alone")
+        with visit(data):
+            write(db, b"at an owner")
+            os.kill(owner_of(data), SIGKILL)
+            until(lambda: not owners(str(data)))
+        db.ping()
+        come_back(db, data)
+        write(db, b"back")
+        assert [event.key for event in watch] == [b"alone", b"at an owner", b"back"]
+        write(db, b"read")
+        assert next(watch).key == b"read"
+        db.checkpoint()
+        assert db.stats()["history"]["kept_logs"] <= 1
+
+
+@pytest.mark.slow
+def test_the_watch_of_a_killed_process_keeps_no_log(data):
+    with shared(data) as db:
+        with program(data, "watch = db.watch()\nprint('open', flush=True)\nsys.stdin.read()"):
+            assert len(list(data.glob("owner.watch.*"))) == 1
+            db[b"k"] = b""
+        come_back(db, data)
+        db.checkpoint()
+        assert db.stats()["history"]["kept_logs"] == 0
+        assert not list(data.glob("owner.watch.*"))

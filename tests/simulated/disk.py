@@ -123,6 +123,9 @@ class MemoryEnv:
                 return False
             return True
 
+    def is_locked(self, path: str) -> bool:
+        return False
+
     def list_dir(self, path: str) -> list[str]:
         with self._lock:
             return sorted(self._find_dir(path).names)

@@ -117,6 +117,9 @@ class FaultyEnv:
         self._call("exists", path)
         return self.inner.exists(path)
 
+    def is_locked(self, path: str) -> bool:
+        return self.inner.is_locked(path)
+
     def list_dir(self, path: str) -> list[str]:
         self._call("list_dir", path)
         return self.inner.list_dir(path)

@@ -19,6 +19,7 @@ from __future__ import annotations
 from marram.api.client.calls import Slices
 from marram.api.client.run_sync import PAUSE_S, Timeouts, pause
 from marram.api.handles.scans import CHUNK_ROWS
+from marram.api.handles.watch import OnQuiet, ignore_quiet
 from marram.errors import ConnectionLost, LogGone
 from marram.foreign.driver import Change, Feed
 from marram.foreign.keys import Keys, Pages, ReadAt
@@ -30,6 +31,7 @@ from marram.foundation.coding.prefix import after_prefix
 class AsyncForeignSource:
     """The source of events for a watch on a foreign store."""
 
+    mark = ""  # the driver tells histories apart by their positions
     _feed: Feed | None = None
 
     def __init__(
@@ -70,7 +72,7 @@ class AsyncForeignSource:
             await self._keys.read([b"\0"], Position(newest.epoch, first))
         self._has_begun = True
 
-    async def more(self, wait_s: float | None) -> list[Event]:
+    async def more(self, wait_s: float | None, on_quiet: OnQuiet = ignore_quiet) -> list[Event]:
         """Return the next events; [] if none came in time. Raises LogGone, ConnectionLost."""
         until_ns = self._timeouts.end_of(wait_s)
         while self._is_open:
@@ -88,6 +90,8 @@ class AsyncForeignSource:
                 self._after = self._copy = None
                 continue
             self._timeouts.heard()
+            if not events:
+                on_quiet()
             if events or (self._copy is None and self._timeouts.is_over(until_ns)):
                 return events
         self._close_feed()

@@ -20,6 +20,7 @@ from marram.api.embedded.aio_db import AsyncDB, on_loop
 from marram.api.embedded.worker import Worker, run_in_thread
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_watch import AsyncSource
+from marram.api.handles.watch import OnQuiet, ignore_quiet
 from marram.api.recipes import leases
 from marram.errors import Closed, Error
 from marram.foundation.arguments import Duration
@@ -164,15 +165,18 @@ class _Source(FollowingSource[AsyncSource]):
         while self._is_open:
             try:
                 await self._source.begin()
+                self._hold.move(self.position)
                 return
             except Closed as error:
                 self._follow(error)
 
-    async def more(self, wait_s: float | None) -> list[Event]:
+    async def more(self, wait_s: float | None, on_quiet: OnQuiet = ignore_quiet) -> list[Event]:
         while self._is_open:
             try:
                 self._sharing.store()
-                return await self._source.more(wait_s)
+                return self._checked(
+                    await self._source.more(wait_s, lambda: self._passed(on_quiet))
+                )
             except Closed as error:
                 self._follow(error)
         return []

@@ -1,17 +1,28 @@
 """FollowingSource: the events of a watch on a shared directory, across its moves.
 
+It continues after the same position on the other side, and passes its mark on, because the
+directory may have been replaced (rule feed-names-its-history). A file keeps the log for it
+meanwhile, whichever process has the store (env/watch_files.py).
+
 Not here: the handles themselves (handle.py, aio.py).
 Threading: by one thread or task at a time; close() from any thread.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Generic, TypeVar
 
-from marram.api.handles.watch import Closable
+from marram.api.handles.watch import Closable, OnQuiet
 from marram.errors import Closed
-from marram.foundation.coding.position import Position
+from marram.foundation.coding.event import Event, read_feed_position
+from marram.foundation.coding.position import MarkedPosition, Position
+from marram.foundation.env import posix_env
+from marram.foundation.env.layout import OWNER_WATCH
+from marram.foundation.env.presence import Presence
+from marram.foundation.env.watch_files import write_watch_position
 from marram.shared.sharing import Sharing
 from marram.storage.store.store import Store
 
@@ -26,7 +37,7 @@ class FollowingSource(Generic[S]):
     reads, which is None for a background owner's.
     """
 
-    __slots__ = ("_after", "_is_open", "_open_source", "_sharing", "_source", "_store")
+    __slots__ = ("_hold", "_is_open", "_open_source", "_sharing", "_source", "_store")
 
     def __init__(
         self,
@@ -36,25 +47,90 @@ class FollowingSource(Generic[S]):
     ) -> None:
         self._sharing = sharing
         self._open_source = open_source
-        self._after = after
         self._is_open = True
-        self._source, self._store = open_source(after)
+        self._hold = _LogHold(sharing.name)  # first: the store may move at any time
+        try:
+            self._source, self._store = open_source(after)
+        except BaseException:
+            self._hold.release()
+            raise
+        self._hold.move(self.position)
 
     @property
     def position(self) -> str:
         """The position after the events that were delivered."""
         return self._source.position
 
+    @property
+    def mark(self) -> str:
+        """The mark that belongs to `position`."""
+        return self._source.mark
+
     def close(self) -> None:
         """Release everything, and wake a waiting reader; idempotent, from any thread."""
         self._is_open = False
         self._source.close()
+        self._hold.release()
+
+    def _passed(self, on_quiet: OnQuiet) -> None:
+        """The source has found no event."""
+        self._hold.move(self.position)
+        on_quiet()
+
+    def _checked(self, events: list[Event]) -> list[Event]:
+        """Return what the source has returned."""
+        self._hold.move(self.position)
+        return events
 
     def _follow(self, error: Closed) -> None:
         """Continue after the delivered events if the store has moved; else raise the error."""
         self._sharing.check_moved(error, self._store)
-        self._after = self._source.position or self._after  # an initial copy begins again
-        self._source.close()
-        self._source, self._store = self._open_source(self._after)
+        old = self._source  # it stays if this fails, so that the next call fails, too
+        # Without a position, an initial copy begins again.
+        after = MarkedPosition(old.position, old.mark) if old.position else None
+        self._source, self._store = self._open_source(after)
+        old.close()
         if not self._is_open:  # close() came meanwhile, and has closed the old source
             self._source.close()
+
+
+class _LogHold:
+    """A watch's file. It is removed by release(), or when it is garbage collected.
+
+    A watch works without it, as on a full disk, but may then get LogGone after a move.
+    """
+
+    def __init__(self, directory: str) -> None:
+        self._directory = directory
+        self._is_released = False
+        self._pid = 0  # of the process that has made the file
+        self._position: str | None = None
+        self.move("")
+
+    def move(self, position: str) -> None:
+        """Keep the log after a position; for "", all of it."""
+        if position == self._position or self._is_released:
+            return
+        env = posix_env()
+        if self._pid != env.pid():  # a forked child gets a file of its own
+            self._path = f"{self._directory}/{OWNER_WATCH}{env.random_bytes(8).hex()}"
+            self._presence, self._pid = Presence(self._path), env.pid()
+        after = read_feed_position(position.rpartition(":")[2] or "0-0")
+        with suppress(OSError):
+            self._presence.show()  # again, if the directory was replaced
+            write_watch_position(env, self._path, after.sequence - bool(after.part))
+            self._position = position
+        if self._is_released:  # by another thread, meanwhile
+            self.release()
+
+    def release(self) -> None:
+        """Keep the log no longer; idempotent, from any thread."""
+        self._is_released = True
+        self._presence.end()
+        if self._pid == posix_env().pid():
+            with suppress(OSError):
+                posix_env().remove(self._path)
+
+    def __del__(self) -> None:
+        if not (self._is_released or sys.is_finalizing()):  # else the next store removes the file
+            self.release()

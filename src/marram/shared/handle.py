@@ -23,7 +23,7 @@ from marram.api.handles.acks import Acks
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.readers import Batch
 from marram.api.handles.scans import Chunks, Scan
-from marram.api.handles.watch import Source
+from marram.api.handles.watch import OnQuiet, Source, ignore_quiet
 from marram.api.recipes import leases
 from marram.errors import Closed, Error, Unsupported
 from marram.foundation.coding.batch import DELETE, DELETE_RANGE, PUT, Change
@@ -213,11 +213,11 @@ class _Source(FollowingSource[Source]):
 
     __slots__ = ()
 
-    def more(self, wait_s: float | None) -> list[Event]:
+    def more(self, wait_s: float | None, on_quiet: OnQuiet = ignore_quiet) -> list[Event]:
         while self._is_open:
             try:
                 self._sharing.store()
-                return self._source.more(wait_s)
+                return self._checked(self._source.more(wait_s, lambda: self._passed(on_quiet)))
             except Closed as error:
                 self._follow(error)
         return []

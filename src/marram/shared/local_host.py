@@ -38,7 +38,7 @@ from marram.foundation.env import posix_env
 from marram.foundation.env.api import Task
 from marram.foundation.env.file import NO_FD
 from marram.foundation.env.forks import fork_count
-from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
+from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET, OWNER_WATCH
 from marram.foundation.env.paths import resolved
 from marram.foundation.env.polling import wait_readable
 from marram.foundation.env.presence import Presence
@@ -84,8 +84,10 @@ def needs_checkpoint(store: Store) -> bool:
     return bool(
         stats["log"]["bytes"] > max(_SHORT_LOG_BYTES, rewritten_bytes // _DATA_PER_LOG)
         and rewritten_bytes <= _CHECKPOINT_MAX_BYTES
-        # A watch may still need the log on the other side. A backup holds it there by itself.
-        and all(name.startswith("backup to ") for name in stats["history"]["followers"])
+        # A feed may still need the log on the other side. These hold it there by themselves.
+        and all(
+            name.startswith(("backup to ", OWNER_WATCH)) for name in stats["history"]["followers"]
+        )
     )
 
 

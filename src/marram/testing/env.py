@@ -158,6 +158,9 @@ class FakeEnv:
     def exists(self, path: str) -> bool:
         return path in self._files or path in self._directories
 
+    def is_locked(self, path: str) -> bool:
+        return False
+
     def list_dir(self, path: str) -> list[str]:
         if path not in self._directories:
             raise _error(errno.ENOENT, path)

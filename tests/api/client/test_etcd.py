@@ -559,7 +559,7 @@ def test_a_quiet_watch_resumes_after_its_last_event_was_compacted(tmp_path):
         for _ in range(3):
             db.put(b"busy", b"")
         deadline = time.monotonic() + DEADLINE_S
-        while feed.source._source.position != str(db.position):
+        while feed.position != str(db.position):
             assert list(feed) == []
             assert time.monotonic() < deadline
         compact(server, db.position.sequence)

@@ -23,6 +23,7 @@ from marram.api.handles.loading import Portion
 from marram.api.handles.pending import Overlay
 from marram.api.handles.readers import Reader
 from marram.api.handles.scans import Chunks, Scan
+from marram.api.handles.watch import OnQuiet, ignore_quiet
 from marram.api.handles.writes import ReadsAndWrites, Write
 from marram.commands.call import Call
 from marram.foundation.arguments import Columns, Duration
@@ -257,8 +258,12 @@ class _BlockingSource:
     def position(self) -> str:
         return self._source.position
 
-    def more(self, wait_s: float | None) -> list[Event]:
-        return block_on(self._source.more(wait_s))
+    @property
+    def mark(self) -> str:
+        return self._source.mark
+
+    def more(self, wait_s: float | None, on_quiet: OnQuiet = ignore_quiet) -> list[Event]:
+        return block_on(self._source.more(wait_s, on_quiet))
 
     def close(self) -> None:
         self._source.close()

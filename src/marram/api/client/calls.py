@@ -351,15 +351,23 @@ NOW: Final = b"$"
 
 
 class Changes(NamedTuple):
-    """A reply to CHANGES. onward: the position to continue from."""
+    """A reply to CHANGES. onward: the position to continue from. mark: as in FeedPosition."""
 
     onward: bytes
     events: list[Event]
+    mark: str
 
 
-def changes(after: bytes, prefix: bytes, wait_ms: int, *, copies: bool) -> Call[Changes]:
-    """CHANGES. wait_ms: how long the server may wait for the first one. copies: allow SNAPSHOT."""
+def changes(
+    after: bytes, mark: str | None, prefix: bytes, wait_ms: int, *, copies: bool
+) -> Call[Changes]:
+    """CHANGES. wait_ms: how long the server may wait for the first one. copies: allow SNAPSHOT.
+
+    mark: the one that came with `after`, or ""; None for a server that does not know MARK.
+    """
     command = [b"CHANGES", after, b"PREFIX", prefix, b"MOVES"]
+    if mark is not None:
+        command += (b"MARK", mark.encode())
     if wait_ms:
         command += (b"BLOCK", b"%d" % wait_ms)
     if copies:
@@ -370,9 +378,10 @@ def changes(after: bytes, prefix: bytes, wait_ms: int, *, copies: bool) -> Call[
 
 def read_changes(reply: Reply) -> Changes:
     """Read a reply to CHANGES."""
-    onward, flat = _fields(reply, 2)
     try:
-        return Changes(_bytes(onward), from_fields(_list(flat)))
+        onward, flat, *mark = _list(reply)
+        text = _bytes(mark[0]).decode() if mark else ""
+        return Changes(_bytes(onward), from_fields(_list(flat)), text)
     except ValueError as error:
         raise ProtocolError(f"the reply to CHANGES is malformed: {error}") from None
 

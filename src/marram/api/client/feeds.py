@@ -16,6 +16,8 @@ A position of the merged feed has a place for each shard, such as
   feed joins, from its first slots on, when another feed has a "given" event that names it.
 * A recovered shard has a new id (rule recovery-changes-id), and positions and moves may name any of
   its ids. Its feed keeps its place, and is renamed when the shard reports the new id.
+* Each request has the mark of the last reply, so a server with another history refuses it (rule
+  feed-names-its-history). A server before 0.6 refuses the word MARK, and is asked without it.
 * With snapshot=True the feed starts with an initial copy of each shard. The copies are accepted if
   the shards owned every slot exactly once between them at the times of their copies, and no shard
   has received a slot at a place that the giving shard's copy has not reached. Otherwise copying
@@ -38,13 +40,14 @@ from marram.api.client.leader import LOST, Member, Route
 from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import Timeouts
 from marram.api.client.shards import Shards, cover_all_slots, slots_in, uncovered_slots_error
-from marram.api.handles.watch import after_as_text
+from marram.api.handles.watch import after_as_text, mark_in
 from marram.errors import (
     ConnectionLost,
     Error,
     InvalidArgument,
     LogGone,
     ProtocolError,
+    ServerError,
     Unsupported,
 )
 from marram.foundation.coding.event import Event, FeedPosition, read_feed_position
@@ -55,6 +58,7 @@ from marram.foundation.protocol.replies import ErrorReply, Reply
 _DIGITS: Final = 12  # of a shard's id, in a position
 _FIRST: Final = FeedPosition(0, 0)
 _NO_SHARD: Final = "0" * _DIGITS  # the source of slots whose keys were lost
+_UNKNOWN_OPTION: Final = "ERR syntax error"
 _RESTLESS_S: Final = 3.0  # if a shard is unreachable for so long, check that it still exists
 
 Places = Mapping[str, FeedPosition]
@@ -96,18 +100,19 @@ class Feed:
 
     route: None if the shard was removed, and all its changes have been delivered.
     place: up to where events have been delivered; None during the initial copy.
-    onward: the position for the next CHANGES.
+    onward, mark: the position for the next CHANGES, and its mark.
     events: received, but not delivered yet.
     is_quiet: the last reply had no events.
     """
 
-    __slots__ = ("events", "is_quiet", "name", "onward", "place", "route")
+    __slots__ = ("events", "is_quiet", "mark", "name", "onward", "place", "route")
 
     def __init__(self, name: str, route: Route | None, place: FeedPosition | None) -> None:
         self.name: str = name
         self.route: Route | None = route
         self.place: FeedPosition | None = place
         self.onward: bytes = b"" if place is None else str(place).encode()
+        self.mark: str = "" if place is None else place.mark
         self.events: deque[Event] = deque()
         self.is_quiet: bool = route is None
 
@@ -168,6 +173,7 @@ class Feeds:
         self._earlier: list[Question] = []  # those that were in flight at the last hurry()
         self._copied: dict[str, ShardStatus] | None = None  # set until the copies are accepted
         self._lost: dict[Route, tuple[Timeouts, int]] = {}  # unreachable, and since when
+        self._without_marks: set[Route] = set()  # the shards whose servers do not know MARK
         self._ready: list[Event] = []
         self._timeouts = Timeouts(timeout_s)  # for getting copies that fit together
         self._refresh()
@@ -209,9 +215,11 @@ class Feeds:
                 continue
             if self._copied is not None:
                 if feed.name not in self._copied:
-                    found.append(Question(route, self._begin_copy(), feed, route.target.address))
+                    copy = self._begin_copy(route)
+                    found.append(Question(route, copy, feed, route.target.address))
                 continue
-            call = calls.changes(feed.onward, self._prefix, wait_ms, copies=feed.is_copying)
+            mark = None if route in self._without_marks else feed.mark
+            call = calls.changes(feed.onward, mark, self._prefix, wait_ms, copies=feed.is_copying)
             found.append(Question(route, call, feed, route.target.address))
         self._asked |= {question.route: question for question in found}
         return found
@@ -253,9 +261,14 @@ class Feeds:
         if isinstance(error, LogGone):
             self._restart(error)
             return
+        route = question.route
+        is_unknown = isinstance(error, ServerError) and str(error) == _UNKNOWN_OPTION
+        if is_unknown and route not in self._without_marks:
+            self._without_marks.add(route)
+            return
         if not isinstance(error, LOST):
             raise error
-        route = question.route
+        self._without_marks.discard(route)  # the next server may be a newer one
         if question.feed is None and route not in self._wanted:
             return  # other shards report that it was removed
         timeouts, since_ns = self._lost.setdefault(
@@ -296,8 +309,17 @@ class Feeds:
     @property
     def position(self) -> str:
         """The position after the delivered events; "" during the initial copy."""
+        if not self._feeds:
+            places = (self._after or {}).items()
+            return ",".join(f"{name}:{place}" if name else str(place) for name, place in places)
         before, behind = self._around(None)
         return "" if before is None else f"{before}{behind}"
+
+    @property
+    def mark(self) -> str:
+        """The mark that belongs to `position`; "" if there are several shards."""
+        places = [feed.place for feed in self._feeds.values()] or [*(self._after or {}).values()]
+        return places[0].mark if len(places) == 1 and places[0] is not None else ""
 
     # -- where to begin ----------------------------------------------------------------------------
 
@@ -418,9 +440,10 @@ class Feeds:
             raise LogGone(f"the shard {name or 'that was the first'} no longer exists")
         return feed
 
-    def _begin_copy(self) -> Call[tuple[calls.Changes, ShardStatus]]:
+    def _begin_copy(self, route: Route) -> Call[tuple[calls.Changes, ShardStatus]]:
         """Return the call for the first part of a copy, and for the shard's status after it."""
-        changes = calls.changes(b"", self._prefix, self._wait_ms, copies=True)
+        mark = None if route in self._without_marks else ""
+        changes = calls.changes(b"", mark, self._prefix, self._wait_ms, copies=True)
         status = self._status_call()
         commands = [*changes.commands, *status.commands]
         return Call(commands, lambda r: (changes.read(r[:1]), status.read(r[1:])))
@@ -449,7 +472,8 @@ class Feeds:
 
     def _received(self, feed: Feed, changes: calls.Changes) -> None:
         """Queue the next changes of a shard."""
-        feed.onward = changes.onward
+        if changes.mark or changes.onward != feed.onward:
+            feed.onward, feed.mark = changes.onward, changes.mark
         feed.events.extend(changes.events)
         feed.is_quiet = not changes.events
         if self._copied is None:
@@ -458,7 +482,7 @@ class Feeds:
     def _advance(self, feed: Feed) -> None:
         """If all received events are delivered, move the feed's place to the end of the reply."""
         if not feed.events and not feed.is_copying:
-            feed.place = read_feed_position(feed.onward.decode())
+            feed.place = read_feed_position(feed.onward.decode(), feed.mark)
 
     def _deliver(self, feed: Feed) -> bool:
         """Deliver a feed's events until it has to wait for another; return whether it advanced."""
@@ -594,18 +618,18 @@ def places_of(after: str | Position | None) -> Places | None:
     """Parse the `after` argument of watch(); None for None and "". Raises InvalidArgument.
 
     >>> places_of("3f2a9c01d4e5:1-42,77aa0b12c3d4:3-7.2")["3f2a9c01d4e5"]
-    FeedPosition(epoch=1, sequence=42, part=0)
+    FeedPosition(epoch=1, sequence=42, part=0, mark='')
     """
     if after is None or after == "":
         return None
     if isinstance(after, PartPosition):
         raise Unsupported("this position covers one shard, not all; start from db.position")
-    after = after_as_text(after)
+    mark, after = mark_in(after), after_as_text(after)
     places = {}
     for part in after.split(","):
         name, colon, place = part.rpartition(":")
         try:
-            places[name] = read_feed_position(place)
+            places[name] = read_feed_position(place, mark)
         except ValueError as error:
             raise InvalidArgument(str(error)) from None
         if bool(colon) != bool(name) or (not name and "," in after):

@@ -15,6 +15,7 @@ from marram.api.client.feeds import Feeds, Places, Question
 from marram.api.client.leader import LOST, Route
 from marram.api.client.router import DedicatedConnection, Router, Transport
 from marram.api.client.run_sync import PAUSE_S, Timeouts, pause
+from marram.api.handles.watch import OnQuiet, ignore_quiet
 from marram.errors import Error, LogGone
 from marram.foundation.coding.event import Event
 
@@ -50,6 +51,11 @@ class AsyncRemoteSource:
         """The position after the events that were delivered."""
         return self._feeds.position
 
+    @property
+    def mark(self) -> str:
+        """The mark that belongs to `position`."""
+        return self._feeds.mark
+
     async def locate(self) -> None:
         """Determine `position`, without asking for changes."""
         while self._is_open and not self._feeds.has_begun:
@@ -68,16 +74,18 @@ class AsyncRemoteSource:
                 self._feeds = self._new_feeds()
         self._is_unchecked = False
 
-    async def more(self, wait_s: float | None) -> list[Event]:
+    async def more(self, wait_s: float | None, on_quiet: OnQuiet = ignore_quiet) -> list[Event]:
         """Return the next events; [] if none came in time. Raises LogGone, ConnectionLost."""
         feeds, timeouts = self._feeds, self._timeouts
         until_ns = timeouts.end_of(wait_s)
         feeds.hurry()
         self._is_unchecked = False
         while self._is_open:
-            events = feeds.take()
-            if events or (feeds.is_quiet and timeouts.is_over(until_ns)):
+            if events := feeds.take():
                 return events
+            on_quiet()
+            if feeds.is_quiet and timeouts.is_over(until_ns):
+                break
             left_s = timeouts.left_s(until_ns)
             await self._poll(None if left_s is None else int(left_s * 1000))
         return []

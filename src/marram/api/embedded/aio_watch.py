@@ -1,7 +1,7 @@
 """The source of events for watch() on an AsyncDB.
 
 It works like the one for threads (watch.py), but waits on an asyncio.Event. It is a module of its
-own so that opening a store does not import asyncio.
+own so that opening a store does not import asyncio. Other tasks run between any two of its reads.
 
 Threading: more() on one event loop; commits notify it from any thread.
 """
@@ -13,6 +13,7 @@ from contextlib import suppress
 
 from marram.api.embedded.watch import AT_ONCE, LocalFeed
 from marram.api.embedded.worker import Worker
+from marram.api.handles.watch import OnQuiet, ignore_quiet
 from marram.foundation.coding.event import Event, FeedPosition, Scope
 from marram.storage.store.store import Store
 
@@ -47,7 +48,7 @@ class AsyncLocalSource(LocalFeed[LoopListener]):
         *,
         copies: bool,
     ) -> None:
-        """worker: the handle's, which deletes the expired keys (rule no-default-executor)."""
+        """worker: the handle's, which waits for the disk (rule no-default-executor)."""
         super().__init__(store, scope, after, LoopListener(), copies=copies)
         self._worker = worker
 
@@ -55,21 +56,39 @@ class AsyncLocalSource(LocalFeed[LoopListener]):
         """See AsyncSource in handles/aio_watch.py."""
         self.check()
 
-    async def more(self, wait_s: float | None) -> list[Event]:
+    async def more(self, wait_s: float | None, on_quiet: OnQuiet = ignore_quiet) -> list[Event]:
         """See Source in handles/watch.py."""
         self._listener.loop = loop = asyncio.get_running_loop()
         until_s = None if wait_s is None else loop.time() + wait_s
+        due = None  # what was committed when the time was up
+        await asyncio.sleep(0)
         while self._is_open:
             self._listener.event.clear()
-            if self._is_time_to_expire():
-                await self._worker.run(self._expire)
-            events, self._ready = self._ready or self._feed.read(AT_ONCE), []
+            left_s = None if until_s is None else max(0, until_s - loop.time())
+            if left_s == 0 and due is None:
+                due = self._store.committed
+            if not self._ready:
+                await self._read_next()
+            events, self._ready = self._ready, []
             if events:
                 return events
-            left_s = None if until_s is None else max(0, until_s - loop.time())
-            if left_s == 0 or not self._is_open:
+            on_quiet()
+            if not self._is_open or (due is not None and self._feed.has_read(due)):
                 break
+            await self._wait_for_commit(left_s)
+        return []
+
+    async def _read_next(self) -> None:
+        if self._is_time_to_expire():
+            await self._worker.run(self._expire)
+        if self._feed.awaited:
+            await self._worker.run(self._commit_copy)
+        self._read(AT_ONCE)
+
+    async def _wait_for_commit(self, left_s: float | None) -> None:
+        """Wait until there may be more to read. Other tasks run, even if there is more already."""
+        await asyncio.sleep(0)
+        if self._feed.has_read(self._store.committed):
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._sleep_limit_s(left_s)):
                     await self._listener.event.wait()
-        return []

@@ -4,7 +4,9 @@ A source reads the store's change feed, and sleeps until the next commit notifie
 store has no background task that deletes expired keys. So while any key has a deadline, the source
 also wakes ten times a second and deletes the keys that are due, which produces their events.
 
-A source that is dropped without close() unregisters its listener and releases its feed.
+Its time is up only once it has read all that was committed by then (rule caught-up-is-asked).
+
+A source that is closed or dropped unregisters its listener, and ends its feed's hold on the log.
 
 After the store was handed over to another process, more() returns the events that it had read
 already, and then raises Moved. `position` says where to continue at the new owner.
@@ -18,9 +20,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final, Generic, TypeVar
 
-from marram.errors import Error, LogGone, Moved, StoreFull
+from marram.api.handles.watch import OnQuiet, ignore_quiet
+from marram.errors import Error, LogGone, Moved, OutcomeUnknown, StoreFull
 from marram.foundation.coding.event import Event, FeedPosition, Scope
-from marram.foundation.env.forks import notice_fork
+from marram.foundation.env.forks import freed_lock, notice_fork
 from marram.foundation.knobs import knob
 from marram.storage.store.commit.wait_queue import CommitListener, ThreadListener
 from marram.storage.store.read.feed import Feed
@@ -40,7 +43,17 @@ B = TypeVar("B", bound=CommitListener)
 class LocalFeed(Generic[B]):
     """A store's change feed, and the listener that commits notify. Base of both sources."""
 
-    __slots__ = ("_checked_ns", "_feed", "_is_open", "_listener", "_ready", "_resumes", "_store")
+    __slots__ = (
+        "_checked_ns",
+        "_feed",
+        "_is_open",
+        "_listener",
+        "_reading",
+        "_ready",
+        "_ready_after",
+        "_resumes",
+        "_store",
+    )
 
     def __init__(
         self, store: Store, scope: Scope, after: FeedPosition | None, listener: B, *, copies: bool
@@ -53,36 +66,64 @@ class LocalFeed(Generic[B]):
         self._is_open = True
         self._checked_ns = _NEVER_NS
         self._feed = Feed(store, scope, after, may_copy=copies, holds=True)
+        self._reading = freed_lock()  # held while the feed is used
         self._resumes = after is not None and not copies
         self._ready: list[Event] = []  # read, but not handed out yet
+        self._ready_after = ""  # the position before them
         self._listener = listener
         store.group_commit.wait_queue.listeners[listener] = None
 
     @property
     def position(self) -> str:
-        """Where a watch continues after the events read so far; "" during an initial copy."""
-        return self._feed.position
+        """Where a watch continues after the events returned so far; "" during an initial copy."""
+        return self._ready_after if self._ready else self._feed.position
+
+    @property
+    def mark(self) -> str:
+        """The mark that belongs to `position`."""
+        return self._feed.mark
 
     def check(self) -> None:
         """Raise LogGone if the feed can't resume where it was asked to."""
         if self._resumes:
             self._resumes = False
             try:
-                self._store.env.uninterrupted(self._read_first)
+                self._store.env.uninterrupted(lambda: self._read(1))
             except LogGone:
                 self.close()
                 raise
             except Error:
                 pass  # the first more() raises it again
 
-    def _read_first(self) -> None:
-        self._ready += self._feed.read(1)
-
     def close(self) -> None:
-        """Stop listening, and wake the reader. The feed itself is released with this object."""
+        """Stop listening, wake the reader, and release the feed."""
         self._is_open = False
         self._store.group_commit.wait_queue.listeners.pop(self._listener, None)
         self._listener.notify()
+        self._release_if_closed()
+
+    def _read(self, limit: int) -> None:
+        """Read the next events into `_ready`."""
+        try:
+            with self._reading:
+                if self._is_open:
+                    self._ready_after = self._feed.position
+                    self._ready = self._feed.read(limit)
+        finally:
+            self._release_if_closed()
+
+    def _release_if_closed(self) -> None:
+        """A close() that finds the feed in use leaves it to the reader, and does not wait."""
+        if not self._is_open and self._reading.acquire(blocking=False):
+            try:
+                self._feed.close()
+            finally:
+                self._reading.release()
+
+    def _commit_copy(self) -> None:
+        """Wait until the snapshot of an initial copy is committed."""
+        with suppress(OutcomeUnknown):  # the next read raises StoreFailed
+            self._store.wait(self._feed.awaited)
 
     @property
     def _has_deadlines(self) -> bool:
@@ -129,25 +170,32 @@ class LocalSource(LocalFeed[ThreadListener]):
 
     __slots__ = ()
 
-    def _read(self) -> None:
+    def _read_next(self) -> None:
         if self._is_time_to_expire():
             self._expire()
-        self._ready = self._feed.read(AT_ONCE)
+        if self._feed.awaited:
+            self._commit_copy()
+        self._read(AT_ONCE)
 
-    def more(self, wait_s: float | None) -> list[Event]:
+    def more(self, wait_s: float | None, on_quiet: OnQuiet = ignore_quiet) -> list[Event]:
         """See Source in handles/watch.py."""
-        env = self._store.env
+        store, env = self._store, self._store.env
         until_ns = None if wait_s is None else env.monotonic_ns() + int(wait_s * 1e9)
+        due = None  # what was committed when the time was up
         while self._is_open:
             self._listener.clear()
+            left_s = None if until_ns is None else max(0, until_ns - env.monotonic_ns()) / 1e9
+            if left_s == 0 and due is None:
+                due = store.committed
             if not self._ready:
-                env.uninterrupted(self._read)
+                env.uninterrupted(self._read_next)
             events, self._ready = self._ready, []  # no call until the return, so no interrupt
             if events:
                 return events
-            left_s = None if until_ns is None else max(0, until_ns - env.monotonic_ns()) / 1e9
+            on_quiet()
             # Check _is_open again: clear() may have discarded the notification from close().
-            if left_s == 0 or not self._is_open:
+            if not self._is_open or (due is not None and self._feed.has_read(due)):
                 break
-            self._listener.listen(self._sleep_limit_s(left_s))
+            if self._feed.has_read(store.committed):
+                self._listener.listen(self._sleep_limit_s(left_s))
         return []

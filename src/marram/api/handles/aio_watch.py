@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Generator
 from typing import Any, Protocol, Self
 
-from marram.api.handles.watch import BufferedWatch, Closable
+from marram.api.handles.watch import BufferedWatch, Closable, OnQuiet, ignore_quiet
 from marram.foundation.coding.event import Event
 
 
@@ -19,7 +19,7 @@ class AsyncSource(Closable, Protocol):
         """Fix the position at which the feed starts; idempotent. Raises LogGone."""
         ...
 
-    async def more(self, wait_s: float | None) -> list[Event]:
+    async def more(self, wait_s: float | None, on_quiet: OnQuiet = ignore_quiet) -> list[Event]:
         """Return the next events; [] if none came within wait_s, or the source was closed."""
         ...
 
@@ -48,10 +48,10 @@ class AsyncWatch(BufferedWatch[AsyncSource]):
 
     async def __anext__(self) -> Event:
         if not self._events and self._is_open:
-            self._events.extend(await self._source.more(self._timeout_s))
+            self._events += await self._source.more(self._timeout_s, self._take_source_position)
         if not self._events or not self._is_open:
             raise StopAsyncIteration
-        return self._events.popleft()
+        return self._hand_out()
 
     def __await__(self) -> Generator[Any, Any, Self]:
         return self.__aenter__().__await__()
@@ -62,6 +62,7 @@ class AsyncWatch(BufferedWatch[AsyncSource]):
         except BaseException:
             self.close()
             raise
+        self._take_source_position()
         return self
 
     async def __aexit__(self, *exc: object) -> None:

@@ -27,6 +27,11 @@ class TypedWatch(Generic[K, V]):
         self._watch = watch
         self._read = read
 
+    @property
+    def position(self) -> str:
+        """Where watch(after=...) resumes; see Watch.position."""
+        return self._watch.position
+
     def close(self) -> None:
         """End the iteration, also for a reader that waits for the next event; idempotent."""
         self._watch.close()
@@ -55,6 +60,11 @@ class AsyncTypedWatch(Generic[K, V]):
         """Use watch() of a view."""
         self._watch = watch
         self._read = read
+
+    @property
+    def position(self) -> str:
+        """Where watch(after=...) resumes; see Watch.position."""
+        return self._watch.position
 
     def close(self) -> Awaitable[None]:
         """End the iteration at once; idempotent. Awaiting the result is optional."""

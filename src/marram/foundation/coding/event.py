@@ -165,23 +165,29 @@ def from_fields(fields: Sequence[Any]) -> list[Event]:
 
 
 class FeedPosition(NamedTuple):
-    """A point between two changes: after batch `sequence`, or after its first `part` changes."""
+    """A point between two changes: after batch `sequence`, or after its first `part` changes.
+
+    mark: the checksum of the history up to this batch, or up to the end of its frame, as text; ""
+    if it is not known. A feed that resumes compares it with its store's (store/read/feed.py). It is
+    no part of the position's text, which every release has to accept.
+    """
 
     epoch: int
     sequence: int
     part: int = 0
+    mark: str = ""
 
     def __str__(self) -> str:
         text = f"{self.epoch}-{self.sequence}"
         return f"{text}.{self.part}" if self.part else text
 
 
-def read_feed_position(text: str) -> FeedPosition:
+def read_feed_position(text: str, mark: str = "") -> FeedPosition:
     """Parse an event's position. Raises ValueError."""
     match = _PLACE.fullmatch(text)
     if match is None:
         raise ValueError(f"a position is epoch-sequence, for instance 1-42, not {text[:60]!r}")
-    return FeedPosition(int(match[1]), int(match[2]), int(match[3] or 0))
+    return FeedPosition(int(match[1]), int(match[2]), int(match[3] or 0), mark)
 
 
 class Scope(NamedTuple):
@@ -206,7 +212,7 @@ def events_of(
     Raises LogGone if the keyspace was swapped with another, or if one of the scope's slots arrived.
     """
     keyspace, prefix, slots, moves = scope
-    epoch, sequence, seen = place
+    epoch, sequence, seen, _ = place
     if changes and changes[0][1:3] == (OWN_KEYSPACE, MOVED_KEY):  # a migration is not a change
         return
     before: Event | None = None  # its position depends on whether another one follows

@@ -28,6 +28,7 @@
     greeting.py       how both ends of a connection prove their user, without Unix sockets
     polling.py        waits for descriptors, also under gevent and eventlet
     presence.py       whether any process still uses a shared directory
+    watch_files.py    how far the open watches of those processes have read the log
     links.py          a short, plain path to any directory, for URLs of Unix sockets
     key_versions.py   counters in shared memory that show other processes when a key has changed
     shared_values.py  values in shared memory, which those processes read without a message

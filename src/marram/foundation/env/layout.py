@@ -18,6 +18,7 @@
     diverged-E-F-T.log  batches F to T of epoch E that the primary lacks (store/replica/diverged.py)
     owner.sock, owner.lock, owner.log  files of the process that shares the store (marram/shared)
     owner.backup   where the processes that share the store back it up (shared/backup_plans.py)
+    owner.watch.X  how far an open watch of such a process has read the log (watch_files.py)
     owner.touches  counters that show other processes when a key has changed (key_versions.py)
 
 After a crash at any point, `version` contains either the old number or the new one, complete.
@@ -56,6 +57,8 @@ OWNER_LOCK = "owner.lock"
 OWNER_LOG = "owner.log"
 OWNER_TOUCHES = "owner.touches"
 OWNER_BACKUP = "owner.backup"
+OWNER_WATCH = "owner.watch."
+"""The beginning of the names of these files."""
 LOST_FOUND = "lost+found"
 """A new file system has this in its root, and that root may be a store's directory."""
 KEPT = frozenset((LOST_FOUND, ".gitkeep", ".keep", ".gitignore", "CACHEDIR.TAG"))
@@ -173,7 +176,8 @@ def is_later(data: bytes) -> bool:
 
 def is_owners(name: str) -> bool:
     """Whether the file belongs to the process that shares the directory, even without a store."""
-    return name in (OWNER_SOCKET, OWNER_LOCK, OWNER_LOG, OWNER_TOUCHES, OWNER_BACKUP)
+    names = (OWNER_SOCKET, OWNER_LOCK, OWNER_LOG, OWNER_TOUCHES, OWNER_BACKUP)
+    return name in names or name.startswith(OWNER_WATCH)
 
 
 def is_ours(name: str) -> bool:

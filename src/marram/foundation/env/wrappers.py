@@ -90,6 +90,7 @@ class EnvWrapper:
     def __init__(self, env: Env) -> None:
         self._env = env
         self.exists = env.exists
+        self.is_locked = env.is_locked
         self.list_dir = env.list_dir
         self.make_dir = env.make_dir
         self.rename = env.rename

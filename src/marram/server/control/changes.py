@@ -9,12 +9,17 @@ If the log no longer continues from the position, the reply is LOGGONE. With SNA
 begins with a copy of all keys instead, as it does for the position "". With MOVES, it also reports
 when slots move to or from this shard (foundation/coding/event.py).
 
+With MARK, a reply has a third item for the MARK of the next request: the checksum of the history so
+far. A server with another history then replies LOGGONE (rule feed-names-its-history). The first
+request has MARK "". A reply without that item leaves the mark as it is.
+
 Not here: reading the log, and waiting for changes (server/node/features/feeds.py).
 Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations
 
+import re
 from typing import Final, NamedTuple
 
 from marram.commands.grammar import row
@@ -32,6 +37,7 @@ DEFAULT_COUNT: Final = 1000
 MAX_COUNT: Final = 100_000
 
 NOW: Final = b"$"
+_MARK: Final = re.compile(rb"[0-9]{1,19}-[0-9]{1,19}-[0-9a-f]{8}")
 
 
 class _Options(NamedTuple):
@@ -41,6 +47,7 @@ class _Options(NamedTuple):
     wait_ms: int | None
     may_copy: bool
     moves: bool
+    mark: str | None
 
 
 def _options(args: Args) -> _Options:
@@ -48,6 +55,7 @@ def _options(args: Args) -> _Options:
     prefix, count, may_copy, moves = b"", DEFAULT_COUNT, False, False
     slots: Slots | None = None
     wait_ms: int | None = None
+    mark: str | None = None
     at = 2
     while at < len(args):
         option = args[at].upper()
@@ -68,15 +76,19 @@ def _options(args: Args) -> _Options:
                 raise CommandError(f"ERR COUNT is 1 .. {MAX_COUNT}")
         elif option == b"BLOCK":
             wait_ms = timeout_of(value)
+        elif option == b"MARK":
+            if value and not _MARK.fullmatch(value):
+                raise CommandError("ERR MARK takes the third item of a reply, or an empty string")
+            mark = value.decode()
         else:
             raise CommandError(SYNTAX)
         at += 2
-    return _Options(prefix, slots, count, wait_ms, may_copy, moves)
+    return _Options(prefix, slots, count, wait_ms, may_copy, moves, mark)
 
 
 def _changes(context: Context, args: Args) -> Answer:
-    """CHANGES after [PREFIX prefix] [SLOTS slots] [COUNT n] [BLOCK ms] [SNAPSHOT] [MOVES]."""
-    prefix, slots, count, wait_ms, may_copy, moves = _options(args)
+    """CHANGES after [PREFIX p] [SLOTS s] [COUNT n] [BLOCK ms] [SNAPSHOT] [MOVES] [MARK mark]."""
+    prefix, slots, count, wait_ms, may_copy, moves, mark = _options(args)
     after = args[1]
     if after == NOW:
         newest = context.newest_position()
@@ -84,7 +96,7 @@ def _changes(context: Context, args: Args) -> Answer:
         return [b"%d-%d" % tuple(context.position(newest)), []]
     position = None
     try:
-        position = read_feed_position(after.decode("ascii", "replace"))
+        position = read_feed_position(after.decode("ascii", "replace"), mark or "")
     except ValueError as error:
         if not may_copy:
             raise CommandError(f"ERR {error}") from None
@@ -93,7 +105,7 @@ def _changes(context: Context, args: Args) -> Answer:
         member.membership.shard.check_whole(slots)
     flags = None if slots is None else slots.flags
     scope = Scope(context.session.keyspace, prefix, flags, moves)
-    request = ChangesRequest(scope, after, position, may_copy, count, wait_ms)
+    request = ChangesRequest(scope, after, position, may_copy, count, wait_ms, mark is not None)
     return context.node.feeds.read(context.session, request)
 
 
@@ -116,7 +128,7 @@ ROWS: Final[tuple[Command, ...]] = (
         -2,
         "readonly noscript blocking no_multi",
         "position [PREFIX prefix] [SLOTS slots] [COUNT count] [BLOCK milliseconds] [SNAPSHOT] "
-        "[MOVES]",
+        "[MOVES] [MARK mark]",
         "Gives the changes after a position, in order, each change once.",
         since="0.3.0",
         complexity="O(N) for N changes since",

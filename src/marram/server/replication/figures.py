@@ -92,7 +92,7 @@ def stats(replication: Replication) -> dict[str, Any]:
     """The state of replication as nested values, for stats and metrics."""
     found: dict[str, Any] = {
         "role": "replica" if replication.is_replica else "primary",
-        "history_mark": "{}-{}-{:08x}".format(*replication.node.store.history.newest()),
+        "history_mark": str(replication.node.store.history.newest()),
         "deposed_by": replication.deposed_by,
         "min_acks": replication.node.settings.replication.min_acks,
         "full_syncs_given": replication.full_syncs,

@@ -44,9 +44,9 @@ from marram.storage.store.recovery import header_at, is_store
 from marram.storage.tools.convert import convert_generation
 from marram.storage.tools.restore import (
     NEWEST_STATE,
-    SKIPPED_EPOCHS,
     RestorePoint,
     cut_log,
+    epoch_of_restore,
     finish_store,
     time_text,
 )
@@ -217,15 +217,15 @@ class _Restore:
                     break
             if self._end.mark.sequence < origin.sequence:
                 raise Corruption("the log ends before the copy's position", segment.path)
+            epoch = epoch_of_restore(env, self._newest.epoch)
             if purpose is Purpose.TAKE_OVER:
-                self._fence()
+                epoch = self._fence()
             log.reserve(0, 0)
             log.mark(self._sequence, header.epoch, max(header.time_ms, self._end.time_ms))
             log.trim()
         write_ahead(env, target, self._end.ahead_ms)
         if to is not None:
             cut_log(env, target, header, to, self._archive.url)
-        epoch = self._newest.epoch + SKIPPED_EPOCHS
         epoch = self._end.epoch if purpose is Purpose.FOLLOW else epoch
         finish_store(env, target, header.number, header, epoch)
 
@@ -261,8 +261,8 @@ class _Restore:
             raise Corruption("the segment is of another history than the copy", segment.path)
         self._end = segment.end
 
-    def _fence(self) -> None:
-        """Append the fence, after playing the segments that the old writer has added meanwhile."""
+    def _fence(self) -> int:
+        """Play what the old writer has added meanwhile, append the fence, and return its epoch."""
         archive, env = self._archive, self._env
         for _ in range(_FENCE_TRIES):
             seen_ns, newest = env.monotonic_ns(), self._newest
@@ -273,14 +273,14 @@ class _Restore:
             fence = end._replace(
                 number=number,
                 series=end.series if end == self._newest else number,
-                epoch=self._newest.epoch + SKIPPED_EPOCHS,
+                epoch=epoch_of_restore(env, self._newest.epoch),
                 token=env.random_bytes(TOKEN_BYTES),
                 packed_ms=max(self._newest.packed_ms, env.wall_ms() + end.ahead_ms),
             )
             if archive.append(fence, pack(Segment(end.mark, [], fence))):
                 is_stale = env.monotonic_ns() - seen_ns > STALE_NS  # rule names-stay-taken
                 if not is_stale or archive.end(number) == fence:
-                    return
+                    return fence.epoch
         raise OSError(f"cannot take over {archive.url}: another server keeps writing to it")
 
     def _catch_up(self, segment: Segment) -> None:

@@ -16,6 +16,9 @@ Old logs are dropped, the oldest first. "Kept logs" are those that recovery does
     nothing                           when the kept logs exceed replica_log_bytes, or it is older
                                       than replica_log_age_s
 
+The watches of a shared directory count as feeds wherever they are open (env/watch_files.py), unless
+replica_log_bytes sets a limit.
+
 Not here: the bytes of a log (log/), and removing the files (retention.py).
 Threading: any thread. `_lock` guards the list of logs, and is taken after the store's lock. A
 LogTail belongs to one reader.
@@ -27,7 +30,7 @@ import contextlib
 import logging
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakSet
 
 from marram.errors import Corruption, InvalidArgument, LogGone
@@ -35,6 +38,7 @@ from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.forks import freed_lock
+from marram.foundation.env.watch_files import watch_positions
 from marram.foundation.knobs import knob
 from marram.foundation.options import Options
 from marram.storage.log.format import LogHeader
@@ -48,6 +52,9 @@ if TYPE_CHECKING:
     from marram.storage.store.stats import HistoryStats
 
 _logger = logging.getLogger("marram.store")
+
+SKIPPED_EPOCHS: Final = 1000
+"""The epochs that a restored store skips at least: the original may have used some meanwhile."""
 
 _NO_END = 2**62
 # Bytes of log between two offsets that are remembered for seeking.
@@ -64,6 +71,26 @@ class Mark(NamedTuple):
     epoch: int
     sequence: int
     chain: int
+
+    def __str__(self) -> str:
+        return f"{self.epoch}-{self.sequence}-{self.chain:08x}"
+
+
+def read_mark(text: str) -> Mark:
+    """Parse the text of a Mark. Raises ValueError."""
+    epoch, sequence, chain = text.split("-")
+    return Mark(int(epoch), int(sequence), int(chain, 16))
+
+
+def mark_after(frame: Frame) -> Mark:
+    """Return the mark of the last batch of a frame that a LogTail has read."""
+    assert frame.chain is not None
+    return Mark(frame.epoch, frame.last_sequence, frame.chain)
+
+
+def is_newly_restored(epoch: int, newest_epoch: int) -> bool:
+    """Whether a store's epoch comes from a restore, and its newest batch from before that."""
+    return epoch - newest_epoch >= SKIPPED_EPOCHS
 
 
 def mark_of(not_durable: tuple[Point, list[bytes], int], sequence: int) -> Mark:
@@ -114,7 +141,8 @@ class History:
         self._positions = positions
         self._lock = freed_lock()
         self._logs: list[KeptLog] = []  # guarded by _lock, like all that follows
-        self._holds: dict[str, int] = {}
+        self._holds: dict[str, int] = {}  # but unhold() takes no lock
+        self._watches: dict[str, int] = {}  # the holds in files, as of the last release
         self._tails: WeakSet[LogTail] = WeakSet()
         self._damaged: list[int] = []  # to be removed: damaged logs, and all before them
         self._first_live = 0  # the log that recovery begins with
@@ -222,9 +250,8 @@ class History:
             self._holds[name] = after
 
     def unhold(self, name: str) -> None:
-        """Keep nothing more for this reader."""
-        with self._lock:
-            self._holds.pop(name, None)
+        """Keep nothing more for this reader. A finalizer may call it while `_lock` is held."""
+        self._holds.pop(name, None)
 
     def stats(self) -> HistoryStats:
         """Return the figures for Store.stats()."""
@@ -236,7 +263,7 @@ class History:
                 "kept_bytes": sum(log.end or 0 for log in older),
                 "limit_bytes": self._limit_bytes,
                 "limit_age_s": self._limit_ms // 1000,
-                "followers": dict(sorted(self._holds.items())),
+                "followers": dict(sorted(self._readers().items())),
                 "dropped_logs": self._dropped,
                 "dropped_while_needed": self._dropped_needed,
             }
@@ -299,6 +326,7 @@ class History:
 
         first_live: the log that recovery begins with. free_bytes: what the disk has left.
         """
+        self._find_watches()
         with self._lock:
             self._first_live = first_live
             removed, self._damaged = self._damaged, []
@@ -311,6 +339,7 @@ class History:
 
         These are the oldest ones that no reader needs; if there are none, all.
         """
+        self._find_watches()
         with self._lock:
             is_needed = self._has_kept() and bool(self._readers_of_oldest())
             removed: list[int] = []
@@ -470,10 +499,20 @@ class History:
         is_old = 0 < self._limit_ms <= now_ms - self._logs[0].ended_ms
         return is_old or sum(kept) > self._limit_bytes
 
+    def _find_watches(self) -> None:
+        if not self._limit_bytes:
+            with contextlib.suppress(OSError):  # then those that are known still count
+                self._watches = watch_positions(self._env, self._directory)
+
+    def _readers(self) -> dict[str, int]:
+        """Return the position of each reader. A watch that has none yet needs all logs."""
+        oldest = self._logs[0].header.base_sequence
+        return {name: at or oldest for name, at in self._watches.items()} | self._holds
+
     def _readers_of_oldest(self) -> list[str]:
         """Return the readers whose positions lie in the oldest log, which is not the only one."""
         start, stop = (log.header.base_sequence for log in self._logs[:2])
-        return [name for name, position in self._holds.items() if start <= position < stop]
+        return [name for name, position in self._readers().items() if start <= position < stop]
 
     def _drop_oldest(self) -> int:
         """Forget the oldest log; returns its number."""

@@ -8,8 +8,9 @@ the source too, for any point since its last checkpoint.
 * A store restored to a time has every write that was acknowledged before that time, and none that
   started after it. A write that was in flight may or may not be there. Times in the log are in
   milliseconds, by the clock of the store that wrote it (store/clock.py).
-* The restored store continues in a higher epoch than any of the original. So a watcher or a backup
-  cannot mistake a position of one for a position of the other.
+* The restored store continues in a higher epoch than any of the original, and in another one than
+  any other restore of it. So a watcher or a backup cannot mistake a position of one for a position
+  of the other.
 
 Threading: both directories are locked meanwhile.
 """
@@ -32,6 +33,7 @@ from marram.storage.log.writer import LogWriter
 from marram.storage.store.clock import read_ahead, store_time, wall_time
 from marram.storage.store.directory import new_directory
 from marram.storage.store.earlier.upgrade import readable
+from marram.storage.store.history import SKIPPED_EPOCHS
 from marram.storage.store.recovery import log_headers
 from marram.storage.tools.backup import end_of_log, make_folder
 from marram.storage.tools.verify import verify_locked
@@ -39,15 +41,13 @@ from marram.storage.tools.waiting import lock_backup
 
 _POSITION = re.compile(r"(?:(\d{1,18})-)?(\d{1,18})\Z", re.ASCII)
 
-SKIPPED_EPOCHS: Final = 1000
-"""The epochs that a restored store skips: the original may have used some since the backup."""
 NEWEST_STATE: Final = "Without --to you get the newest state"
 """The advice for a time after a backup's end: an idle store looks like one whose backups failed."""
 
 
-def is_newly_restored(epoch: int, newest_epoch: int) -> bool:
-    """Whether a store's epoch comes from a restore, and its newest batch from before that."""
-    return epoch - newest_epoch >= SKIPPED_EPOCHS
+def epoch_of_restore(env: Env, last_epoch: int) -> int:
+    """Return the epoch of a store that is restored now: the time in ms, unless that is too low."""
+    return max(last_epoch + SKIPPED_EPOCHS, env.wall_ms())
 
 
 class RestorePoint(NamedTuple):
@@ -169,7 +169,7 @@ def _copy_store(
 ) -> None:
     generation = layout.read_version(env, source)
     headers = _headers(env, source, generation)
-    epoch = headers[-1].epoch + SKIPPED_EPOCHS
+    epoch = epoch_of_restore(env, headers[-1].epoch)
     origin, tables = engines.state_of(env, source, generation, headers[0].store_id)
     cut = None if to is None else _find_cut(env, source, headers, origin.sequence, to)
     if cut is not None:

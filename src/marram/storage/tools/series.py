@@ -34,12 +34,12 @@ from marram.storage.engines.contract import Progress
 from marram.storage.store.clock import read_ahead, wall_time
 from marram.storage.store.directory import remove_store
 from marram.storage.store.earlier.upgrade import readable
+from marram.storage.store.history import SKIPPED_EPOCHS
 from marram.storage.store.recovery import log_headers
 from marram.storage.store.store import Store
 from marram.storage.tools.backup import backup, end_of_log, extend
 from marram.storage.tools.restore import (
     NEWEST_STATE,
-    SKIPPED_EPOCHS,
     RestorePoint,
     check_covered,
     time_text,

@@ -76,6 +76,14 @@ class WindowsEnv(Runtime):
             return False
         return True
 
+    def is_locked(self, path: str) -> bool:
+        place = self._place(path)
+        with closing(files.File(place, files.open_file(place))) as file:
+            if not files.lock(file.fd):
+                return True
+            files.unlock(file.fd)
+        return False
+
     def list_dir(self, path: str) -> list[str]:
         place = self._place(path)
         files.check_not_file(place)

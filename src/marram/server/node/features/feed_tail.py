@@ -19,7 +19,7 @@ from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Change, batch_end, decode
 from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of, is_move
 from marram.foundation.knobs import knob
-from marram.storage.store.history import LogTail
+from marram.storage.store.history import LogTail, is_newly_restored, mark_after
 from marram.storage.store.store import Store
 
 RECENT_BYTES: Final = knob("node.live.recent_bytes", 4 << 20)
@@ -32,6 +32,7 @@ T = TypeVar("T")
 class _RecentBatch(NamedTuple):
     epoch: int
     sequence: int
+    mark: str  # of its frame
     size_bytes: int
     changes: list[Change]
 
@@ -77,11 +78,12 @@ class RecentChanges:
             if not frames:
                 break
             for frame in frames:
-                at = 0
+                at, mark = 0, str(mark_after(frame))
                 for sequence in range(frame.first_sequence, frame.last_sequence + 1):
                     end = batch_end(frame.payload, at, len(frame.payload))
                     changes = decode(frame.payload, at, end)
-                    self._add(_RecentBatch(frame.epoch, sequence, end - at + _OVERHEAD, changes))
+                    size_bytes = end - at + _OVERHEAD
+                    self._add(_RecentBatch(frame.epoch, sequence, mark, size_bytes, changes))
                     found += changes
                     at = end
         return found
@@ -91,9 +93,15 @@ class RecentChanges:
         first, last = position.sequence - bool(position.part), position.sequence
         if not self.is_on or not self._start.sequence <= first <= last <= self.end.sequence:
             return False
+        own = self.batch_at(position)
+        if is_newly_restored(position.epoch, own.epoch) or position.mark not in ("", own.mark):
+            return False  # it may be another history's; a Feed finds that out
+        return own.epoch <= position.epoch <= self._store.epoch
+
+    def batch_at(self, position: FeedPosition) -> FeedPosition | _RecentBatch:
+        """Return the epoch and the mark of the batch at a position in the buffer."""
         at = position.sequence - self._start.sequence
-        epoch = self._start.epoch if at == 0 else self._recent[at - 1].epoch
-        return epoch <= position.epoch <= self._store.epoch
+        return self._start if at == 0 else self._recent[at - 1]
 
     def since(self, position: FeedPosition, scope: Scope, limit: int) -> list[Event]:
         """Return up to `limit` events after a position that it covers. Raises LogGone at SWAPDB."""
@@ -101,7 +109,7 @@ class RecentChanges:
         ahead_ms = self._store.clock.ahead_ms
         first = position.sequence - self._start.sequence - (1 if position.part else 0)
         for at in range(first, len(self._recent)):
-            epoch, sequence, _, changes = self._recent[at]
+            epoch, sequence, _, _, changes = self._recent[at]
             seen = position.part if sequence == position.sequence else 0
             for event in events_of(changes, scope, FeedPosition(epoch, sequence, seen), ahead_ms):
                 events.append(event)
@@ -112,11 +120,11 @@ class RecentChanges:
     def _add(self, recent: _RecentBatch) -> None:
         self._recent.append(recent)
         self._size_bytes += recent.size_bytes
-        self.end = FeedPosition(recent.epoch, recent.sequence)
+        self.end = FeedPosition(recent.epoch, recent.sequence, 0, recent.mark)
         while self._size_bytes > RECENT_BYTES:
             oldest = self._recent.popleft()
             self._size_bytes -= oldest.size_bytes
-            self._start = FeedPosition(oldest.epoch, oldest.sequence)
+            self._start = FeedPosition(oldest.epoch, oldest.sequence, 0, oldest.mark)
 
 
 class ByPrefix(Generic[T]):

@@ -10,7 +10,9 @@ A reader is in one of two states:
                 thread if it is close to the end of the log
     following   it has caught up, and shares the decoded end of the log (feed_tail.py)
 
-A request that waits for changes ends at its timeout, by CLIENT UNBLOCK, or with its session.
+A request that waits for changes ends at its timeout, by CLIENT UNBLOCK, or with its session. A
+reply without events says that the reader has caught up, unless an initial copy has yet to begin. So
+the log is read on until then, a piece at a time, in turn with the other readers.
 
 A store with replica_log_bytes keeps that much log for all readers. One without, such as a shared
 directory's, keeps what the connected readers have not read yet.
@@ -28,7 +30,7 @@ from typing import Final, NamedTuple, TypeVar
 from marram.errors import Error, LogGone
 from marram.foundation.coding.event import Event, FeedPosition, Scope, read_feed_position, to_fields
 from marram.foundation.knobs import knob
-from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.node.deferred import UNBLOCKED, Answer, Deferred
 from marram.server.node.features.feed_tail import ByPrefix, RecentChanges
 from marram.server.node.maintenance.upkeep import Upkeep
@@ -55,6 +57,7 @@ class ChangesRequest(NamedTuple):
     may_copy: begin with a copy of all keys if the log does not continue from there.
     limit: the maximum number of events.
     wait_ms: how long to wait for the first event; 0 for no limit, None for not at all.
+    wants_mark: the reply is to have the mark of its cursor.
     """
 
     scope: Scope
@@ -63,6 +66,7 @@ class ChangesRequest(NamedTuple):
     may_copy: bool
     limit: int
     wait_ms: int | None
+    wants_mark: bool
 
 
 class _Reader:
@@ -73,23 +77,20 @@ class _Reader:
     cursor: what the last reply gave, and what the next request should bring.
     deferred: the pending reply, or None.
     is_reading: a background thread is reading `feed` right now.
-    must_reply: reply as soon as possible, even without events.
+    due: reply even without events, once it has read up to this batch; None while it may wait.
     """
 
     __slots__ = (
         "began_ms",
         "cursor",
         "deferred",
+        "due",
         "feed",
         "is_reading",
-        "must_reply",
         "number",
         "position",
         "request",
     )
-
-    must_reply: bool
-    is_reading: bool
 
     def __init__(self, number: int, request: ChangesRequest, now_ms: int) -> None:
         self.feed: Feed | None = None
@@ -99,7 +100,8 @@ class _Reader:
         self.cursor: bytes | None = request.after  # None after an error, which ends its feed
         self.began_ms: int = now_ms
         self.deferred: Deferred | None = None
-        self.is_reading = self.must_reply = False
+        self.due: int | None = None
+        self.is_reading: bool = False
 
     @property
     def is_copying(self) -> bool:
@@ -156,7 +158,8 @@ class Feeds:
         reader.request = request
         if reader.feed is not None:  # a client of several shards must start over on all of them
             reader.feed.set_may_copy(request.may_copy)
-        reader.must_reply = request.wait_ms is None or self.is_stopping
+        may_wait = request.wait_ms is not None and not self.is_stopping
+        reader.due = None if may_wait else self._node.store.committed
         deferred = reader.deferred = Deferred()
         if request.wait_ms is not None:
             self._set_timeout(session, reader, deferred)
@@ -287,7 +290,7 @@ class Feeds:
 
     def _hurry(self, reader: _Reader) -> None:
         """Reply now with the events there are, or with only a cursor if there are none."""
-        reader.must_reply = True
+        reader.due = self._node.store.committed
         if reader.feed is None:
             reader.position = self._recent.end  # it still waits, so no event up to here was for it
         self._try_reply(reader)
@@ -302,8 +305,10 @@ class Feeds:
         feed, limit = reader.feed, reader.request.limit
         self._behind[reader] = None
         if feed.position and self._node.role.behind_bytes(feed.sequence) <= _INLINE_BYTES:
-            self._on_read(reader, _outcome(lambda: feed.read(limit)))
-            return
+            outcome = _outcome(lambda: feed.read(limit))
+            if outcome or not feed.has_more():
+                self._on_read(reader, outcome)
+                return
 
         def on_done(outcome: list[Event] | Exception) -> None:
             reader.is_reading = False
@@ -317,12 +322,15 @@ class Feeds:
         feed = reader.feed
         if reader.deferred is None or feed is None:
             return  # the session is gone
-        if isinstance(outcome, Exception) or outcome or reader.must_reply:
+        is_due = reader.due is not None and (feed.awaited or feed.has_read(reader.due))
+        if isinstance(outcome, Exception) or outcome or is_due:
             # An initial copy has no position: its cursor is valid in this session only.
             cursor = feed.position.encode() or b"copy-%d" % reader.number
-            self._answer(reader, outcome, cursor)
+            self._answer(reader, outcome, cursor, feed.mark)
+        elif feed.has_more():
+            self._try_reply(reader)
         elif feed.position:
-            self._catch_up(reader, read_feed_position(feed.position))
+            self._catch_up(reader, read_feed_position(feed.position, feed.mark))
 
     def _catch_up(self, reader: _Reader, position: FeedPosition) -> None:
         """Switch a reader that has caught up from its own Feed to the shared end of the log."""
@@ -353,8 +361,9 @@ class Feeds:
             return
         is_cut = len(events) == limit
         reader.position = read_feed_position(events[-1].position) if is_cut else live.end
-        if events or reader.must_reply:
-            self._answer(reader, events, str(reader.position).encode())
+        if events or reader.due is not None:
+            mark = live.batch_at(reader.position).mark
+            self._answer(reader, events, str(reader.position).encode(), mark)
         else:
             self._following.add(scope, reader)
 
@@ -366,7 +375,9 @@ class Feeds:
             self._node.store, request.scope, position, may_copy=request.may_copy, holds=self._holds
         )
 
-    def _answer(self, reader: _Reader, outcome: list[Event] | Exception, cursor: bytes) -> None:
+    def _answer(
+        self, reader: _Reader, outcome: list[Event] | Exception, cursor: bytes, mark: str
+    ) -> None:
         """Resolve the pending reply with a cursor and the events, or with the error."""
         self._stop_waiting(reader)
         deferred, reader.deferred = reader.deferred, None
@@ -377,7 +388,10 @@ class Feeds:
             self._node.settle(deferred, ErrorReply(self._node.refusal(outcome)))
             return
         reader.cursor = cursor
-        self._node.settle(deferred, [cursor, to_fields(outcome)])
+        reply: list[Reply] = [cursor, to_fields(outcome)]
+        if reader.request.wants_mark:
+            reply.append(mark.encode())
+        self._node.settle(deferred, reply)
 
     def _stop_waiting(self, reader: _Reader) -> None:
         """Take a reader off the lists of pending requests."""

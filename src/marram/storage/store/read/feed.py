@@ -7,6 +7,14 @@ it, the feed starts over with an initial copy.
 An initial copy is a deletion of the whole range, and then a put for each key of one snapshot. The
 changes continue from that snapshot's position. The first snapshot is taken when the feed is made.
 
+Rule caught-up-is-asked: a read does a bounded amount of work, so it may find no event although more
+follow. And a copy has none until its snapshot is committed. Only has_read() tells a caller that it
+has caught up.
+
+Rule feed-names-its-history: two stores, or a store and its backup, have different batches at the
+same position. So a feed has a `mark`, the checksum of the history that it has read. A reader that
+passes it on with its position gets LogGone from any other history.
+
 Between two calls a feed holds at most one piece of the log, and during a copy the snapshot.
 
 Not here: the events of a batch (coding/event.py), and waiting for more (api/embedded/watch.py,
@@ -32,11 +40,16 @@ from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS, Pin
 from marram.storage.log.tail import Frame
 from marram.storage.store.clock import wall_time
+from marram.storage.store.history import Mark, is_newly_restored, mark_after, read_mark
 from marram.storage.store.store import Store
 
 _PIECE_BYTES: Final = knob("store.feed.piece_bytes", 256 * 1024)
 ANSWER_BYTES: Final = knob("store.feed.answer_bytes", 16 << 20)
 """read() returns early once its values have this size in all."""
+# A read ends once it has examined this much of the log. Decoding a batch takes about as long as
+# reading _BATCH_BYTES, so it counts for that much more.
+_READ_BYTES: Final = knob("store.feed.read_bytes", 8 << 20)
+_BATCH_BYTES: Final = 4096
 
 
 class Feed:
@@ -56,7 +69,7 @@ class Feed:
         holds: keep the log that was not read yet, as long as the disk has room.
         """
         if after is None and not may_copy:
-            after = FeedPosition(*store.position)
+            after = FeedPosition(*store.position, 0, str(store.history.newest()))
         self.scope = scope
         self._store = store
         self._cursor = _Cursor(store, scope, after, holds=holds)
@@ -71,6 +84,25 @@ class Feed:
         return self._cursor.position
 
     @property
+    def mark(self) -> str:
+        """The mark that belongs to `position`, as in FeedPosition."""
+        return str(self._cursor.mark)
+
+    @property
+    def awaited(self) -> int:
+        """The batch that has to be committed before an initial copy begins; 0 for none."""
+        pinned = self._cursor.pinned
+        return pinned if pinned > self._store.committed else 0
+
+    def has_read(self, sequence: int) -> bool:
+        """Whether read() has returned all events up to this batch."""
+        return self._cursor.examined >= sequence
+
+    def has_more(self) -> bool:
+        """Whether another read() would get further now."""
+        return not self.awaited and not self.has_read(self._store.committed)
+
+    @property
     def sequence(self) -> int:
         """The batch up to which it has read; 0 during an initial copy."""
         return int(self.position.partition("-")[2].partition(".")[0] or 0)
@@ -80,7 +112,7 @@ class Feed:
         self._cursor.may_copy = may_copy
 
     def read(self, limit: int) -> list[Event]:
-        """Return up to `limit` next events; [] if there are none yet. Waits only for the disk.
+        """Return up to `limit` next events (rule caught-up-is-asked). Waits only for the disk.
 
         Raises LogGone; StoreFailed if no more events will come; Closed, Corruption, OSError.
         An error ends the feed, and `position` says where a new one continues: after Moved, at the
@@ -92,7 +124,7 @@ class Feed:
         if self._error is not None:
             raise self._error
         events: list[Event] = []
-        size = 0
+        size = self._cursor.read_bytes = 0
         try:
             while len(events) < limit and size < ANSWER_BYTES:
                 self._cursor.is_within_read = bool(events)
@@ -111,7 +143,7 @@ class Feed:
             if not events:
                 raise
         failure = self._store.failure
-        if failure is not None and not events:
+        if failure is not None and not events and not self.has_more():
             raise StoreFailed(f"the store failed and must be reopened: {failure}") from failure
         return events
 
@@ -121,7 +153,7 @@ class Feed:
 
 
 Events = Generator[Event | None, None, None]
-"""Yields None while there is no event."""
+"""Yields None where a read ends: there is no event, or it has done enough work."""
 
 
 class _Cursor:
@@ -137,7 +169,11 @@ class _Cursor:
         self._holds = holds
         self.may_copy = False
         self.is_within_read = False  # the current read() has events already
+        self.read_bytes = 0  # how much the current read() has examined
         self.position = "" if after is None else str(after)
+        self.mark: Mark | str = "" if after is None else after.mark
+        self.examined = -1  # the last batch whose events were all generated
+        self.pinned = 0  # the position of the last copy
         self._store = store
         self._scope = scope
         self._name = f"feed-{id(self):x}"  # of its hold on the log
@@ -159,10 +195,8 @@ class _Cursor:
                 try:
                     yield from self._changes(after)
                 except LogGone as error:
-                    # The next read decides whether to start over. Not so for an import of slots,
-                    # which would take a short reply for the end of the log.
-                    if self.is_within_read and self._scope.slots is None:
-                        yield None
+                    if self.is_within_read:  # the next read decides whether to start over
+                        yield from self._end_read()
                     if not self.may_copy:
                         oldest = self._store.position_at(self._store.history.oldest)
                         where = f"begin with a snapshot, or after {oldest}"
@@ -174,33 +208,59 @@ class _Cursor:
                     self._store.release(pin)
                 self._store.history.unhold(self._name)
 
+    def _end_read(self) -> Iterator[None]:
+        """End a read early; but not for an import of slots, which takes that for the log's end."""
+        if self._scope.slots is None:
+            yield None
+
     def _changes(self, after: FeedPosition) -> Events:
         """Generate the events in the log after a position. Only LogGone ends this."""
         store, history = self._store, self._store.history
-        epoch, sequence, part = after
-        if sequence > store.committed or epoch > store.epoch:
+        if after.sequence > store.committed or after.epoch > store.epoch:
             raise LogGone(f"{after} is not here, the newest position is {store.position}")
+        start = after.sequence - bool(after.part)
         if self._holds:
-            history.hold(self._name, sequence - 1 if part else sequence)
-        tail = history.tail(sequence - 1 if part else sequence)
+            history.hold(self._name, start)
+        tail = history.tail(start)
         try:
             # Checked after the log was opened, because the history may be replaced in between.
-            mark = history.mark(sequence)
-            if mark is None or mark.epoch > epoch:
-                raise LogGone(f"{after} belongs to a history that was discarded")
+            self.mark = self._checked_mark(after)
             while True:
-                frames = tail.read(_PIECE_BYTES, store.committed)
-                if not frames:
-                    if not self._holds:  # it has caught up, so the copy's hold ends
-                        history.unhold(self._name)
-                    yield None
+                committed = store.committed
+                frames = tail.read(_PIECE_BYTES, committed)
                 for frame in frames:
+                    self.mark = mark_after(frame)
                     yield from self._events(frame, after)
                     self.position = f"{frame.epoch}-{frame.last_sequence}"
-                    if self._holds:
-                        history.hold(self._name, frame.last_sequence)
+                    self.examined = frame.last_sequence
+                    self.read_bytes += len(frame.payload) + frame.count * _BATCH_BYTES
+                    if self.read_bytes >= _READ_BYTES:
+                        yield from self._end_read()
+                if self._holds:
+                    history.hold(self._name, tail.position)
+                elif not frames:  # it has caught up, so the copy's hold ends
+                    history.unhold(self._name)
+                if not frames:
+                    self.examined = committed
+                    yield None
         finally:
             tail.close()
+
+    def _checked_mark(self, after: FeedPosition) -> Mark:
+        """Return the mark of a position's batch. Raises LogGone if it is another history's."""
+        history = self._store.history
+        mark = history.mark(after.sequence)
+        if mark is None or mark.epoch > after.epoch:
+            raise LogGone(f"{after} belongs to a history that was discarded")
+        if is_newly_restored(after.epoch, mark.epoch) and after.epoch != self._store.epoch:
+            # The position is a restored store's. If that is this one, its epoch begins here.
+            following = history.mark(after.sequence + 1)
+            if following is None or following.epoch != after.epoch:
+                raise LogGone(f"{after} belongs to another restore of this store")
+        known = read_mark(after.mark) if after.mark else mark
+        if known != mark and known != history.mark(known.sequence):
+            raise LogGone(f"{after} belongs to another store, or to writes that this one has lost")
+        return mark
 
     def _events(self, frame: Frame, after: FeedPosition) -> Iterator[Event]:
         payload, at, ahead_ms = frame.payload, 0, self._store.clock.ahead_ms
@@ -216,6 +276,7 @@ class _Cursor:
         # The time first: a key that had expired by then cannot get a later deadline afterwards.
         self._pinned_ms = self._store.now_ms()
         pin = self._store.snapshot()
+        self.position, self.mark, self.examined, self.pinned = "", "", -1, pin.position
         self._store.history.hold(self._name, pin.position)
         return pin
 
@@ -235,6 +296,8 @@ class _Cursor:
             with store.lock:
                 store.check_open()
                 rows, onward = pin.chunk(keyspace, onward, stop, SLICE_KEYS, now_ms)
+            if not rows and onward is not None:  # they have all expired
+                yield from self._end_read()
             for key, stored in rows:
                 if slots is not None and not slots[slot_of(key)]:
                     continue
@@ -244,5 +307,6 @@ class _Cursor:
                 value = by_clock(type_, value, -ahead_ms)
                 before = Event("put", key, value, until_ms, "", TYPE_NAMES[type_])
         place = FeedPosition(*store.position_at(pin.position))
+        self.mark = store.history.mark(pin.position) or ""
         yield before._replace(position=str(place))
         return place
