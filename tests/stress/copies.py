@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import shutil
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
@@ -19,7 +20,7 @@ from marram.cli.app import run as run_command
 from marram.foundation.env import posix_env
 from marram.storage.bucket.archive import Archive
 from tests.e2e.process import command
-from tests.stress.feeds import LAST_KEY, NOW, Follower
+from tests.stress.feeds import LAST_KEY, NOW, Copy, Follower, Read
 from tests.stress.handles import content
 from tests.stress.operations import Entry, State
 from tests.stress.processes import PATIENCE_S, Caller, Raised, until
@@ -41,6 +42,8 @@ COMMANDS = {
     "migrate",
 }
 """The commands of marram's that make or check the copies."""
+
+_FILLED_COPIES = 3
 
 
 def check_command(*arguments: object) -> None:
@@ -84,10 +87,33 @@ class Copies:
                 follower.start()
 
     def after_round(self) -> None:
+        if self._has_own_feed() and self._plan.engine == "lsm" and self._plan.bound == "none":
+            self._ask("reuse_expired", self._writers[0].keyspace)
         if "bucket replica" in self._plan.copies and self._bucket_replica is None:
             self._start_bucket_replica()
         if "bucket" in self._plan.copies:
             self._past.append((self._position(), {w: [w.state] for w in self._writers}))
+
+    def fill_beside_writers(self) -> None:
+        """In a last round without events, fill some copies by watches, as the manual does it."""
+        if not self._has_own_feed():
+            return
+        working = [writer.begin(threading.Event()) for writer in self._writers]
+        filled = []
+        for _ in range(_FILLED_COPIES):
+            with self._recording() as states:
+                filled.append((states, {n: self._ask("whole_feed", n) for n in self._followers}))
+        for future in working:
+            future.result()
+        for states, feeds in filled:
+            target = self._new("snapshot")
+            for keyspace, events in feeds.items():
+                copy = Copy()
+                for event in events:
+                    copy.apply(event)
+                copy.append_to_dump(target.with_suffix(".jsonl"), keyspace)
+            check_command("load", f"{target}.jsonl", "--dir", target)
+            _check_directory(target, states)
 
     def check_running(self) -> None:
         """Check the copies of a store that runs, when the writers have finished."""
@@ -308,16 +334,27 @@ class Copies:
         servers.start(replica)
 
     def _position(self) -> str:
-        return self._system.persistently(lambda: self._system.program.ask("position"))
+        return self._ask("position")
 
-    def _changes(self, caller: Caller, *request: Any) -> list[marram.Event] | None:
+    def _ask(self, *request: Any) -> Any:
+        return self._system.persistently(lambda: self._system.program.ask(*request))
+
+    def _has_own_feed(self) -> bool:
+        """Whether one store of marram's has a feed that is copied."""
+        plan = self._plan
+        return "feed" in plan.copies and not plan.is_foreign and plan.system != "shards"
+
+    def _changes(self, caller: Caller, *request: Any) -> Read | None:
         """Return None if the log is gone, where docs/watch.md allows that."""
         system = self._system
         try:
             return system.persistently(lambda: caller.ask(system.program, "changes", *request))
         except Raised as error:
             has_ended, was_full = {"Conflict", "Busy"} & system.allowed, "full" in self._plan.events
-            if error.name == "LogGone" and (has_ended or was_full or system.keeps_little_log):
+            if error.name == "Overtaken" and isinstance(system, Shared):
+                has_ended = "restore" in self._plan.events  # no move or kill excuses it
+            is_gone = error.name in ("LogGone", "Overtaken")
+            if is_gone and (has_ended or was_full or system.keeps_little_log):
                 return None
             raise
 
@@ -346,10 +383,14 @@ class Copies:
     @contextmanager
     def _checking(self, directory: Path) -> Iterator[None]:
         """Check the copy that the block makes."""
-        with ExitStack() as stack:
-            seen = [stack.enter_context(writer.recording()) for writer in self._writers]
+        with self._recording() as states:
             yield
-        _check_directory(directory, dict(zip(self._writers, seen, strict=True)))
+        _check_directory(directory, states)
+
+    @contextmanager
+    def _recording(self) -> Iterator[dict[Writer, list[State]]]:
+        with ExitStack() as stack:
+            yield {writer: stack.enter_context(writer.recording()) for writer in self._writers}
 
     def _check(
         self,

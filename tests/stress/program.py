@@ -72,11 +72,19 @@ class Session:
 
         return run(arguments)
 
-    def changes(self, keyspace: int, after: str | None, count: int) -> list[marram.Event]:
+    def changes(self, keyspace: int, after: str | None, count: int) -> feeds.Read:
         """The next events of a feed, which is opened after that position unless it is open."""
         feed, self._feed = self._feed or feeds.Reader(Application.keyspace(keyspace), after), None
-        events, self._feed = feed.read(count), feed
-        return events
+        read, self._feed = feed.read(count), feed
+        return read
+
+    def whole_feed(self, keyspace: int) -> list[marram.Event]:
+        """The events that fill a copy, as the manual does it."""
+        with closing(Application.keyspace(keyspace).watch(snapshot=True, timeout=0)) as watch:
+            return list(watch)
+
+    def reuse_expired(self, keyspace: int) -> None:
+        feeds.reuse_expired(Application.keyspace(keyspace))
 
     def operate(
         self, face: str, address: wires.Address | None, keyspace: int, name: str, arguments: Any

@@ -43,6 +43,7 @@ def run(plan: Plan, system: System) -> None:
     for number, names in enumerate(plan.rounds):
         _run_round(names, events, writers, plan.is_idle_at(number))
         copies.after_round()
+    copies.fill_beside_writers()
     for writer in writers:
         writer.check_store()
     if isinstance(system, Shared):
