@@ -233,11 +233,14 @@ def _check_none_later(env: Env, root: str, newest: Backup, found: Sequence[Backu
     """Raise Corruption if a backup that cannot be read was begun after `newest`."""
     for name in set(env.list_dir(root)) - {each.name for each in found}:
         is_later = is_scheduled(name) and name > _name_of(newest.start_ms)
-        if is_later and env.exists(f"{root}/{name}/{layout.VERSION}"):
+        try:
+            if is_later and env.exists(f"{root}/{name}/{layout.VERSION}"):
+                describe(env, f"{root}/{name}")  # a server may have finished it just now
+        except (Corruption, OSError) as error:
             raise Corruption(
                 f"the newest backup cannot be read: for an earlier state, restore {newest.path}",
                 f"{root}/{name}",
-            )
+            ) from error
 
 
 def _check_unambiguous(chosen: Backup, found: Sequence[Backup], to: RestorePoint | None) -> None:
