@@ -426,6 +426,19 @@ def test_a_server_without_a_cluster_names_its_problems_too(shard: Shard, cli: Cl
     assert {each["name"].replace(" ", "_") for each in found if each["since_ms"]} == expected
 
 
+def test_a_write_that_the_disk_has_refused_is_a_problem_for_some_seconds(shard: Shard) -> None:
+    world = shard.world("a")
+    world.machine.free = 40 * len(BIG)
+    shard.advance(2000)
+    assert reasons(world) == set()
+    assert shard.ask("a", "SET", "k", 100 * BIG).code == "MISCONF"
+    for _ in range(2):
+        assert reasons(world) == {"disk_full"}
+        assert "has just refused a write" in world.node.replication.problems.why_not_ready()
+        shard.advance(3000)
+    assert reasons(world) == set()
+
+
 def test_a_cache_that_evicts_is_not_at_its_limit(shard: Shard) -> None:
     world = shard.world("a", options={"max_bytes": 102_400})
     shard.ask("a", "SET", "k", BIG)

@@ -23,6 +23,7 @@ cdef class NodeState:
     cdef readonly object rows
     cdef readonly object clients
     cdef readonly dict errors
+    cdef readonly tuple disk_refusal
     cdef readonly object loop
     cdef readonly object role
     cdef public Execution execution

@@ -130,6 +130,8 @@ class NodeState:
         self.needs_checks = self.is_member = False
         self.closed: bool = False
         self.errors: dict[str, int] = {}  # the number of error replies, by error code
+        # When a write was last refused for lack of disk space, by the monotonic clock, and why.
+        self.disk_refusal: tuple[int, str] | None = None
         # HOT: every command reads these, so they are copied here.
         self._max_key_bytes = store.options.max_key_bytes
         self._clock = store.clock
@@ -207,8 +209,11 @@ class NodeState:
             return WRONG_TYPE
         if isinstance(error, MemoryError):
             return f"OOM {str(error) or 'not enough memory for this command'}"
+        if isinstance(error, LimitReached):
+            return OUT_OF_MEMORY
         if isinstance(error, StoreFull):
-            return OUT_OF_MEMORY if isinstance(error, LimitReached) else f"MISCONF {error}"
+            self.disk_refusal = (self.env.monotonic_ns(), str(error))
+            return f"MISCONF {error}"
         if isinstance(error, StoreFailed):
             return f"MISCONF {error}"
         if isinstance(error, ReadOnly):

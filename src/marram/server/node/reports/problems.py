@@ -67,7 +67,7 @@ ROOMY_BYTES: Final = 32 << 20
 """With so much spare disk space, a server is in no danger of refusing a write soon."""
 _CHECK_NS: Final = 10**9
 _WRITE_BYTES: Final = 64 << 10  # a batch for which there should be room
-_REJECTING_NS: Final = 5 * 10**9  # for so long a refused connection counts as a problem
+_REJECTING_NS: Final = 5 * 10**9  # for so long a refused connection or write counts as a problem
 _MAKE_ROOM: Final = "Make room on the disk: writes then resume without a restart"
 
 
@@ -168,6 +168,10 @@ class Problems:
         node = self._node
         if (problem := self.of_store()) is not None:
             yield problem
+        elif node.disk_refusal is not None:  # the write may have been larger than the probe's
+            refused_ns, why = node.disk_refusal
+            if node.env.monotonic_ns() - refused_ns < _REJECTING_NS:
+                yield Problem("disk_full", f"has just refused a write: {why}", _MAKE_ROOM)
         if failed := node.store.env.failed_threads:
             causes = "; ".join(f"{name}: {cause}" for name, cause in failed.items())
             advice = "Restart it, and report the traceback in its log"
