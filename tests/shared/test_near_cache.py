@@ -384,3 +384,16 @@ def test_an_owner_that_evicts_by_uses_hears_of_them(versions: KeyVersions) -> No
     assert near.get(b"k") == b"v"
     now_ns += 1
     assert isinstance(near.get(b"k"), Unknown)
+
+
+def test_jobs_are_not_cached_but_memoized_results_are(tmp_path: Path) -> None:
+    with open_shared(tmp_path, durability="none") as db:
+        near, mails = db._home.near, db.queue("mails")
+        with db.batch() as batch:
+            mails.put("first", on=batch)
+        with db.transaction() as transaction:
+            mails.put("second", on=transaction)
+        assert near.size_bytes == 0
+        double = db.memoize(name="double")(lambda number: 2 * number)
+        assert double(2) == double(2) == 4
+        assert near.size_bytes > 0

@@ -10,6 +10,7 @@ older than a read or write that ended before it began.
 * A key that is not here may have a copy in the owner's shared memory (shared_values.py). A miss
   asks the owner to make copies, of that key and of others that are likely to be read.
 * An entry for a key with a deadline expires before the key does, by the owner's clock.
+* The keys of queues are left out: a job is not read again by the process that has written it.
 * The cache stays within its memory limit. Entries that were not read since the last sweep are
   evicted first (the clock algorithm).
 * If the store evicts keys by how they are used, entries also expire after AGAIN_S, so that the
@@ -32,6 +33,7 @@ from marram.foundation.env.key_versions import KeyVersions, index_of
 from marram.foundation.env.shared_values import SharedValues
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import Reply
+from marram.storage.store.room.freeing import QUEUES
 
 T = TypeVar("T")
 
@@ -182,6 +184,8 @@ class NearCache:
     def _store(
         self, key: bytes, value: bytes | None, index: int, count: int, until_ns: int
     ) -> None:
+        if key.startswith(QUEUES):
+            return
         size = _OVERHEAD_BYTES + len(key) + len(value or b"")
         if size > self._most_bytes >> _LARGE_SHIFT or not self._lock.acquire(False):
             return
