@@ -32,6 +32,7 @@ Changing the tables
 
 The map
     weights.py   the size of the live data, in a store with a limit
+    shrinkage.py how much smaller compression makes the live rows of the tables
     map.py       the memtables and tables, which all parts share; lookups
     counts.py    exact counts of keys, without a read for each write
     read/        lookups, snapshots and scans

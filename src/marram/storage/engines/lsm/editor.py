@@ -30,14 +30,14 @@ from marram.storage.engines.lsm.memtable.memtable import Tree
 from marram.storage.engines.lsm.versions.manifest import Listing, LoadedManifest, Manifest, Record
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import Version, VersionEdit
-from marram.storage.engines.lsm.weights import Weights
+from marram.storage.engines.lsm.weights import Flushed, Weight, Weights
 
 
 class Expired(NamedTuple):
     """The stored keys of expired rows that counted as keys, and Weights.weigh_expired() of them."""
 
     rows: list[bytes]
-    weights: list[int]
+    weights: list[Weight]
 
 
 class TreeEditor:
@@ -121,9 +121,18 @@ class TreeEditor:
         return first
 
     def install_flush(
-        self, number: int, new: Manifest, listing: Listing, added: Sequence[TableMeta], lock: Lock
+        self,
+        number: int,
+        new: Manifest,
+        listing: Listing,
+        added: Sequence[TableMeta],
+        pointers: Sequence[Flushed],
+        lock: Lock,
     ) -> None:
-        """Go on in generation `number`, whose tables `added` replace the frozen memtables."""
+        """Go on in generation `number`, whose tables `added` replace the frozen memtables.
+
+        pointers: the values that went to their blobs.
+        """
         map_, version = self._map, listing.version
         map_.tables.add(version, added, is_new=True)
         self.flushed_bytes += sum(
@@ -136,6 +145,7 @@ class TreeEditor:
                     frozen, map_.table_counts, physical
                 )
                 self.drifts[physical] = self.drifts[physical].after_flush(frozen, physical)
+            self._weights.take_flushed(pointers)
             map_.tree = Tree(active, (), version)
         old = self._switch(number, new, listing)
         if old is not None:

@@ -1,7 +1,7 @@
 """The size of the live keys and values, which `max_bytes` limits. Garbage does not count.
 
 Each physical keyspace has a running total. Before a batch is applied, its keys are weighed as they
-are; afterwards they are weighed again, and the difference is added. Flushes and compactions leave
+are; afterwards they are weighed again, and the difference is added. Compactions leave
 the total as it is, except for the expired rows that a compaction removes. A value in a blob is not
 read, because its pointer has its size. These lookups also correct the count of keys (counts.py).
 
@@ -12,8 +12,11 @@ of live_bytes(), and by advance(). It has an estimate until the scan's cursor re
     keys below the cursor    were scanned, and later changes of them are added to the scan's sum
     the other keys           will be scanned as they are then, so their changes are not added
 
-The totals are of uncompressed bytes. What is not in the active memtable counts as much less as the
-files are smaller than their contents.
+A value in a blob weighs what it takes there, so a flush lowers the total by what compression has
+saved. All else is added up uncompressed, and shrinkage.py says how much less that is in the tables.
+
+After the option `compression` was changed, a value's size changes unnoticed when a compaction moves
+it to another blob. If the total is then more than the blobs have, the scans begin again.
 
 Not here: what happens at the limit (store/room/).
 Threading: under the store's lock, unless a method says otherwise.
@@ -22,12 +25,10 @@ Threading: under the store's lock, unless a method says otherwise.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Final
-from weakref import ref
+from typing import Final, NamedTuple
 
-from marram.errors import Corruption, UnsupportedFormat
 from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import Stored, deadline_of, entry_of
 from marram.foundation.knobs import knob
@@ -35,37 +36,53 @@ from marram.storage.engines.contract import SLICE_KEYS
 from marram.storage.engines.lsm import counts
 from marram.storage.engines.lsm.files.blob import is_pointed, pointer_of
 from marram.storage.engines.lsm.map import LsmMap
-from marram.storage.engines.lsm.memtable.memtable import DELETED
+from marram.storage.engines.lsm.memtable.memtable import DELETED, Memtable
 from marram.storage.engines.lsm.read.snapshot import newest_rows
-from marram.storage.engines.lsm.versions.version import Version
+from marram.storage.engines.lsm.shrinkage import UNREADABLE, Shrinkage
 
 _logger = logging.getLogger("marram.lsm")
 
 _AT_ONCE: Final = knob("lsm.weights.at_once", 25_000)
 """A keyspace or a range of up to this many keys is weighed in one step."""
 
-_UNREADABLE: Final = (Corruption, UnsupportedFormat)  # a read of such a row reports it
+Weight = tuple[int, int]
+"""The size of a key and its value, and how much of that is in a blob."""
+
+
+class Flushed(NamedTuple):
+    """A value that a flush has written to a blob."""
+
+    memtable: Memtable
+    physical: int
+    key: bytes
+    pointer: bytes
 
 
 class Account:
     """The live bytes of one keyspace.
 
     cursor: where the scan goes on; None once it has ended. Until then `total_bytes` is an estimate.
-    scanned_bytes: the size of the keys below the cursor.
+    blob_bytes: how much of the total is in blobs.
+    scanned_bytes, scanned_blob_bytes: the same two sizes, of the keys below the cursor.
     """
 
-    __slots__ = ("cursor", "scanned_bytes", "total_bytes")
+    __slots__ = ("blob_bytes", "cursor", "scanned_blob_bytes", "scanned_bytes", "total_bytes")
 
-    def __init__(self, estimate_bytes: int) -> None:
-        self.total_bytes: int = estimate_bytes
+    def __init__(self, total_bytes: int, blob_bytes: int) -> None:
+        """The sizes are estimates."""
+        self.total_bytes: int = total_bytes
+        self.blob_bytes: int = blob_bytes
         self.cursor: bytes | None = b""
         self.scanned_bytes: int = 0
+        self.scanned_blob_bytes: int = 0
 
-    def add(self, key: bytes, size_bytes: int) -> None:
-        """Note that a key has grown by this much."""
+    def add(self, key: bytes, size_bytes: int, blob_bytes: int) -> None:
+        """Note that a key has grown by this much, of which blob_bytes are in a blob."""
         self.total_bytes += size_bytes
+        self.blob_bytes += blob_bytes
         if self.cursor is not None and key < self.cursor:
             self.scanned_bytes += size_bytes
+            self.scanned_blob_bytes += blob_bytes
 
 
 class Weights:
@@ -77,11 +94,10 @@ class Weights:
 
     __slots__ = (
         "_before",
+        "_doubted_bytes",
         "_map",
         "_older",
-        "_ratio",
-        "_ratio_of",
-        "_raw_bytes",
+        "_shrinkage",
         "accounts",
         "is_applied",
         "limit_bytes",
@@ -92,12 +108,11 @@ class Weights:
         self.is_applied: bool = False
         self._map = map_
         self.limit_bytes: int = 0
-        self._before: dict[tuple[int, bytes], int] = {}  # the weights of the noted keys
+        self._before: dict[tuple[int, bytes], Weight] = {}  # of the noted keys
         # For those that are new to the active memtable: their deadlines; -1 if they are missing.
         self._older: dict[tuple[int, bytes], int] = {}
-        self._ratio = 1.0
-        self._ratio_of: ref[Version] | None = None  # weakly: rule files-outlive-versions
-        self._raw_bytes: dict[int, int] = {}  # the uncompressed size of each file, by its number
+        self._shrinkage = Shrinkage(map_)
+        self._doubted_bytes = -1  # the size of the blobs when it last began the scans again
 
     def follow_limit(self, limit_bytes: int) -> None:
         """Note the store's limit. With 0, stop keeping the totals."""
@@ -108,7 +123,7 @@ class Weights:
     def forget(self) -> None:
         """Drop the totals, as when all data was replaced."""
         self.accounts, self._before, self._older = [], {}, {}
-        self._ratio_of, self._raw_bytes = None, {}
+        self._shrinkage = Shrinkage(self._map)
 
     # -- asking ----------------------------------------------------------------------------------
 
@@ -121,27 +136,36 @@ class Weights:
 
     def live_bytes(self) -> int:
         """Return the size of the live data, and advance the scans. Raises OSError."""
+        shrinkage = self._shrinkage
+        shrinkage.follow()
         if not self.accounts:
             self.accounts = self._estimates()
         self._settle()
         self._map.count_asked = True  # so that flushes keep the counts known, for eviction
         active = self._map.tree.active
-        total_bytes = active_bytes = 0
+        total_bytes = active_bytes = blob_bytes = 0
         for physical in range(KEYSPACES):
             account = self.accounts[physical]
             if account.cursor is not None:
                 self._scan(physical, account)
             if account.total_bytes > 0:
                 total_bytes += account.total_bytes
+                blob_bytes += account.blob_bytes
                 active_bytes += active.spaces[physical].data_bytes
                 active_bytes -= active.tallies[physical].tombstone_bytes
                 self._keep_count(physical)
-        return active_bytes + round(max(0, total_bytes - active_bytes) * self._compression())
+        older_bytes = max(0, total_bytes - active_bytes - blob_bytes)
+        if shrinkage.is_sampling and self.is_exact():
+            shrinkage.end_scan(older_bytes)
+        if blob_bytes > shrinkage.blob_bytes != self._doubted_bytes and self.is_exact():
+            self._doubted_bytes = shrinkage.blob_bytes  # once: a damaged table leaves an estimate
+            self._scan_again(range(KEYSPACES))
+        return active_bytes + min(blob_bytes, shrinkage.blob_bytes) + shrinkage.shrunk(older_bytes)
 
     def advance(self, size_bytes: int) -> None:
         """Scan until this much more is weighed, or the scans have ended. Raises OSError."""
         self.live_bytes()  # which begins the scans, and settles the last batch
-        raw_bytes = size_bytes / self._compression()
+        raw_bytes = size_bytes / self._shrinkage.ratio
         for physical, account in enumerate(self.accounts):
             while account.cursor is not None and raw_bytes > 0:
                 raw_bytes -= self._scan(physical, account)
@@ -151,9 +175,10 @@ class Weights:
         entry = self._map.get_pointer(physical, key)
         if entry is None:
             return None
-        size_bytes = _weight(key, entry)
-        if self._map.tree.active.get(physical, key) is None:
-            size_bytes = int(size_bytes * self._compression())
+        size_bytes, blob_bytes = _weight(key, entry)
+        is_shrunk = self._shrinkage.ratio < 1.0 and not blob_bytes
+        if is_shrunk and self._map.tree.active.get(physical, key) is None:
+            size_bytes = int(size_bytes * self._shrinkage.ratio_of(physical, key))
         return size_bytes, deadline_of(entry)
 
     # -- changes ---------------------------------------------------------------------------------
@@ -171,9 +196,9 @@ class Weights:
             try:
                 entry = self._map.get_older(tree, 0, physical, key, False)
                 self._older[place] = -1 if entry is None or entry is DELETED else deadline_of(entry)
-            except _UNREADABLE:
+            except UNREADABLE:
                 pass
-        self._before[place] = _weight(key, entry)
+        self._note_row(physical, key, entry)
 
     def note_range(self, physical: int, start: bytes, stop: bytes | None) -> None:
         """note() the keys of a range. If they are many, the keyspace is scanned again instead."""
@@ -181,17 +206,29 @@ class Weights:
             self._settle()
         map_ = self._map
         if start or stop is not None:
-            with suppress(*_UNREADABLE):
+            with suppress(*UNREADABLE):
                 rows = newest_rows(
                     map_.tables, map_.tree, physical, start, stop, _AT_ONCE, False, True
                 )
                 if len(rows) < _AT_ONCE:
                     for key, entry in rows:
-                        self._before.setdefault((physical, key), _weight(key, entry))
+                        if (physical, key) not in self._before:
+                            self._note_row(physical, key, entry)
                     return
-        self.accounts[physical] = Account(self.accounts[physical].total_bytes)
+        # What the range takes in compressed tables shows only beside all other rows.
+        self._scan_again(range(KEYSPACES) if self._shrinkage.ratio < 1.0 else [physical])
 
-    def weigh_expired(self, rows: Sequence[bytes]) -> list[int]:
+    def take_flushed(self, pointers: Sequence[Flushed]) -> None:
+        """Weigh the live ones of these values as in their blobs, just before that is installed."""
+        memtables = self._map.tree.memtables
+        for flushed, physical, key, pointer in pointers if self.accounts else ():
+            newer = memtables[: memtables.index(flushed)]
+            is_hidden = any(memtable.get(physical, key) is not None for memtable in newer)
+            if not is_hidden and (physical, key) not in self._before:  # else _settle() sees it
+                blob_bytes, raw_bytes = _in_blob(pointer), pointer_of(pointer).value_bytes
+                self.accounts[physical].add(key, blob_bytes - raw_bytes, blob_bytes)
+
+    def weigh_expired(self, rows: Sequence[bytes]) -> list[Weight]:
         """Return the weights of the tables' newest rows of these stored keys. Needs no lock.
 
         Raises Corruption, OSError.
@@ -201,7 +238,7 @@ class Weights:
             return []
         return [_weight(row[1:], tables.find(version, row[0], row[1:], False)) for row in rows]
 
-    def take_expired(self, rows: Sequence[bytes], weights: list[int]) -> None:
+    def take_expired(self, rows: Sequence[bytes], weights: list[Weight]) -> None:
         """Subtract the rows that a compaction removes. weights: from weigh_expired()."""
         if rows:  # note() may have found one of them
             self._older = {}
@@ -209,13 +246,24 @@ class Weights:
             self.forget()
             return
         memtables = self._map.tree.memtables
-        for row, size_bytes in zip(rows, weights, strict=True):
+        for row, (size_bytes, blob_bytes) in zip(rows, weights, strict=True):
             physical, key = row[0], row[1:]
             is_hidden = any(memtable.get(physical, key) is not None for memtable in memtables)
             if not is_hidden and (physical, key) not in self._before:  # else _settle() sees it
-                self.accounts[physical].add(key, -size_bytes)
+                self.accounts[physical].add(key, -size_bytes, -blob_bytes)
 
     # -- private ---------------------------------------------------------------------------------
+
+    def _note_row(self, physical: int, key: bytes, entry: Stored | None) -> None:
+        """Record the weight of a key's newest entry, which is about to be replaced."""
+        size_bytes, blob_bytes = self._before[physical, key] = _weight(key, entry)
+        if size_bytes and not blob_bytes and self._shrinkage.ratio < 1.0:
+            self._shrinkage.note_garbage(physical, key, size_bytes)
+
+    def _scan_again(self, physicals: Iterable[int]) -> None:
+        for physical in physicals:
+            before = self.accounts[physical]
+            self.accounts[physical] = Account(before.total_bytes, before.blob_bytes)
 
     def _settle(self) -> None:
         """Add what the noted keys have gained, once their batches are applied."""
@@ -224,7 +272,8 @@ class Weights:
         for place in list(self._before):
             physical, key = place
             account = self.accounts[physical]
-            account.add(key, self._weight_now(physical, key) - self._before.pop(place))
+            now, before = self._weight_now(physical, key), self._before.pop(place)
+            account.add(key, now[0] - before[0], now[1] - before[1])
         if self._older:
             self._correct_counts()
         self.is_applied = False
@@ -248,14 +297,14 @@ class Weights:
         map_ = self._map
         found, unsure = counts.provisional(map_.tree.memtables, map_.table_counts, physical)
         if unsure and found is not None and found[0] < _AT_ONCE:
-            with suppress(*_UNREADABLE):
+            with suppress(*UNREADABLE):
                 map_.count(physical)
 
-    def _weight_now(self, physical: int, key: bytes) -> int:
+    def _weight_now(self, physical: int, key: bytes) -> Weight:
         try:
             return _weight(key, self._map.get_pointer(physical, key))
-        except _UNREADABLE:
-            return 0
+        except UNREADABLE:
+            return 0, 0
 
     def _scan(self, physical: int, account: Account) -> int:
         """Weigh the next slice of a keyspace, or the rest of a small one; return its weight."""
@@ -266,65 +315,55 @@ class Weights:
             rows = newest_rows(
                 map_.tables, map_.tree, physical, account.cursor, None, limit, False, True
             )
-        except _UNREADABLE as error:
+        except UNREADABLE as error:
             _logger.warning("max_bytes limits an estimate of the data's size: %s", error)
             account.cursor = None
             return 0
-        size_bytes = sum([_weight(key, entry) for key, entry in rows])
-        account.scanned_bytes += size_bytes
+        before_bytes, is_shrunk = account.scanned_bytes, self._shrinkage.ratio < 1.0
+        for key, entry in rows:
+            size_bytes, blob_bytes = _weight(key, entry)
+            account.scanned_bytes += size_bytes
+            account.scanned_blob_bytes += blob_bytes
+            if is_shrunk:
+                self._shrinkage.note_scanned(physical, key, size_bytes - blob_bytes)
         if len(rows) < limit:
             account.total_bytes, account.cursor = account.scanned_bytes, None
+            account.blob_bytes = account.scanned_blob_bytes
         else:
             account.cursor = rows[-1][0] + b"\0"
-        return size_bytes
+        return account.scanned_bytes - before_bytes
 
     def _estimates(self) -> list[Account]:
         """Return accounts in which each key has the average size of a row.
 
         The average includes garbage, so it may be far too high.
         """
-        tree = self._map.tree
-        self._compression()  # which reads the files' uncompressed sizes
+        tree, blob_bytes = self._map.tree, self._shrinkage.blob_bytes
         rows = tree.version.rows - sum([level.tombstones for level in tree.version.occupied])
-        size_bytes = sum(self._raw_bytes.values())
+        size_bytes = self._shrinkage.raw_bytes + blob_bytes
         for memtable in tree.memtables:
             for space, tally in zip(memtable.spaces, memtable.tallies, strict=True):
                 rows += len(space.map) - tally.tombstones
                 size_bytes += space.data_bytes
         keys = [counts.estimate(tree, self._map.table_counts, n)[0] for n in range(KEYSPACES)]
-        return [Account(count * size_bytes // max(1, rows)) for count in keys]
-
-    def _compression(self) -> float:
-        """Return the size of the files as a share of that of their contents; 1.0 at most."""
-        version = self._map.tree.version
-        if self._ratio_of is None or self._ratio_of() is not version:
-            self._ratio, self._ratio_of = self._compression_of(version), ref(version)
-        return self._ratio
-
-    def _compression_of(self, version: Version) -> float:
-        tables, known = self._map.tables, self._raw_bytes
-        found: dict[int, int] = {}
-        stored_bytes = 0
-        for level in version.occupied:
-            for meta in level.tables:
-                with suppress(*_UNREADABLE):
-                    found[meta.number] = known.get(meta.number) or tables.raw_bytes(meta)
-                    stored_bytes += meta.size_bytes
-        raw_bytes = sum(found.values())
-        for number, blob in version.blobs.items():
-            with suppress(*_UNREADABLE):
-                found[number] = known.get(number) or tables.raw_blob_bytes(blob)
-                stored_bytes += blob.live_bytes
-                raw_bytes += found[number] * blob.live_bytes // blob.data_bytes
-        self._raw_bytes = found
-        return stored_bytes / raw_bytes if stored_bytes < raw_bytes else 1.0
+        rows = max(1, rows)
+        return [Account(count * size_bytes // rows, count * blob_bytes // rows) for count in keys]
 
 
-def _weight(key: bytes, entry: Stored | None) -> int:
-    """Return the uncompressed size of a key and its value; 0 if it is missing."""
+def _weight(key: bytes, entry: Stored | None) -> Weight:
+    """Return the weight of a key and its value; zeros if it is missing."""
     if type(entry) is bytes:
-        return len(key) + len(entry)
+        return len(key) + len(entry), 0
     if entry is None or entry is DELETED:
-        return 0
+        return 0, 0
     value = entry_of(entry).value
-    return len(key) + (pointer_of(value).value_bytes if is_pointed(entry) else len(value))
+    if not is_pointed(entry):
+        return len(key) + len(value), 0
+    blob_bytes = _in_blob(value)
+    return len(key) + blob_bytes, blob_bytes
+
+
+def _in_blob(pointer: bytes) -> int:
+    """Return what a value takes in its blob, but no more than its own size."""
+    found = pointer_of(pointer)
+    return min(found.stored_bytes, found.value_bytes)

@@ -339,12 +339,25 @@ class Table(CacheEntry):
         self._check_open()
         if row < 0:
             raise IndexError(row)
-        for number, rows in enumerate(self._index.rows):
-            if row < rows:
+        index = self._index
+        for number in range(index.count):
+            if row < index.row_count(number):
                 block = self._cached_block(number)
                 return stored_key(block.keyspace, block.key(row))
-            row -= rows
+            row -= index.row_count(number)
         raise IndexError(row)
+
+    def stored_share(self, wanted: bytes) -> float:
+        """Return the size in the file of a row's block, as a share of its keys and values.
+
+        wanted: the stored key of a row that the table has.
+        """
+        self._check_open()
+        index = self._index
+        number = index.find(wanted)
+        block: DataBlock = self._cached_block(number)
+        raw_bytes = block.key_ends[block.count - 1] + block.value_ends[block.count - 1]
+        return float(index.offset(number + 1) - index.offset(number)) / max(1, raw_bytes)
 
     def verify(self) -> None:
         """Read every byte and check every invariant of the format. Raises Corruption."""

@@ -2,8 +2,13 @@
 
 In a keyspace of up to FEW keys the victim is exactly the one that the policy names. In a larger one
 some keys are sampled for each eviction, as in Redis; a pool keeps the best candidates of all
-samples. The keys of locks and queues (recipes/), and of slots that are not served here, are never
-evicted.
+samples. A sampled key that has expired comes first. The keys of locks and queues (recipes/), and of
+slots that are not served here, are never evicted.
+
+A sample may consist mostly of such keys, as beside a backlog of jobs. It is then filled up by a
+*hand* that goes round the other keys in order. If the samples still find too few victims, all other
+keys are taken in order, so a write is refused only if there are none. A policy for keys with a
+deadline does not go that far, because it would read the whole store for each write that it refuses.
 
 With `evict_together`, the keys that are equal up to the end of their {tag} are one item. It has the
 score of its most used key, and all its keys are deleted in one batch, however many they are.
@@ -36,7 +41,9 @@ _NEXT_AHEAD: Final = 1000  # counting so many victims ahead
 _TRIES: Final = 10  # samples without a victim, each twice as large, before the search gives up
 _SPARE_SHIFT: Final = 8  # a large store evicts a 256th of the limit more, to spare the next writes
 _ALL_KEYS: Final = 1 << 40
+_HAND_SAMPLES: Final = 8  # the hand passes so many times a sample's keys: neighbours are alike
 _KEPT: Final = (b"marram-locks/", QUEUES)
+_NOT_KEPT: Final = tuple(zip((b"", *map(after_prefix, _KEPT)), (*_KEPT, None), strict=True))
 
 Chosen = dict[tuple[int, bytes], Change]
 """The deletions of the victims so far, by keyspace and key."""
@@ -71,6 +78,7 @@ class Eviction:
     """Chooses the victims in one store; a room.Victims."""
 
     __slots__ = (
+        "_hands",
         "_now_ms",
         "_policy",
         "_pool",
@@ -89,6 +97,7 @@ class Eviction:
         self._policy: Policy | None = None
         self._now_ms = now_ms
         self._spare_bytes = 0
+        self._hands = [b""] * DATABASES  # where each keyspace's hand goes on
         self._random = Random(now_ms())
         # (score, a random tie-breaker, keyspace, key); the next victim is the last.
         self._pool: list[tuple[int, int, int, bytes]] = []
@@ -155,9 +164,10 @@ class Eviction:
         if policy is not None and policy.by_deadline:
             self._pool.clear()  # a key that was written since may have an earlier deadline
             size_bytes = self._take_next(engine, chosen, size_bytes, most, own)
+        sizes = _sizes_of(engine) if tries and size_bytes > 0 else []
         while tries > 0 and size_bytes > 0 and len(chosen) < most:
             # A fruitless round costs one try; if the keyspaces have no candidates at all, two.
-            tries -= 1 if self._fill(engine, chosen, own, _TRIES - tries) else _TRIES // 5
+            tries -= 1 if self._fill(engine, sizes, chosen, own, _TRIES - tries) else _TRIES // 5
             while self._pool:
                 score, _, keyspace, key = self._pool.pop()
                 place, space = (keyspace, key), engine.spaces[keyspace]
@@ -171,6 +181,24 @@ class Eviction:
                 size_bytes -= found[0] + self._take(space, keyspace, key, chosen)
                 tries = _TRIES
                 break
+        if policy is not None and policy.among == ANY and size_bytes > 0:
+            size_bytes = self._take_in_order(engine, chosen, size_bytes, most, own)
+        return size_bytes
+
+    def _take_in_order(
+        self, engine: Engine, chosen: Chosen, size_bytes: int, most: int, own: Collection[bytes]
+    ) -> int:
+        """Choose the keys that the samples have missed; return the bytes that are still missing."""
+        for keyspace, space in enumerate(engine.spaces[:DATABASES]):
+            start = b""
+            while size_bytes > 0 and len(chosen) < most and (keys := _keys_from(space, start, FEW)):
+                start = keys[-1] + b"\0"
+                for key in keys:
+                    if size_bytes <= 0 or len(chosen) >= most:
+                        break
+                    if (keyspace, key) not in chosen and key not in own and self._may_evict(key):
+                        size_bytes -= (space.weigh(key) or (0,))[0]
+                        size_bytes -= self._take(space, keyspace, key, chosen)
         return size_bytes
 
     def _take_next(
@@ -223,13 +251,15 @@ class Eviction:
     def _fill(
         self,
         engine: Engine,
+        sizes: Sequence[tuple[int, int]],
         chosen: Collection[tuple[int, bytes]],
         own: Collection[bytes],
         tried: int,
     ) -> bool:
         """Sample keys, and keep the best candidates of these and the pool's in the pool.
 
-        chosen, own: keys that are no candidates. tried: how many samples before it found no victim.
+        sizes: from _sizes_of(). chosen, own: keys that are no candidates.
+        tried: how many samples before it found no victim.
         Returns whether the pool has a candidate, or another sample may find one.
         """
         policy, pool = self._policy, self._pool
@@ -238,17 +268,20 @@ class Eviction:
         drawn: list[tuple[int, int, int, bytes]] = []
         is_sample = False
         draw = self._random.below
-        for keyspace, space in enumerate(engine.spaces[:DATABASES]):
-            size = space.estimate_count()
-            if size <= 0 or (size <= FEW and pool):
+        for keyspace, size in sizes:
+            if size <= FEW and pool:
                 continue
+            space = engine.spaces[keyspace]
             count = FEW if size <= FEW else min(self._rules.eviction_samples << tried, FEW)
             found = space.sample(count, draw, policy.among)
             is_sample = is_sample or (size > FEW and bool(found))
+            found = [each for each in found if self._may_evict(each[0])]
+            if size > FEW and 2 * len(found) < count and (policy.among == ANY or space.volatile):
+                found = list(dict(found + self._pass_hand(space, keyspace, count)).items())
             scores: dict[bytes, int] = {}
             for key, deadline_ms in found:
                 is_known = (keyspace, key) in known or (keyspace, key) in chosen
-                if not is_known and key not in own and self._may_evict(key):
+                if not is_known and key not in own:
                     order = draw(1 << 30)
                     score = self._score(space, key, deadline_ms, scores)
                     drawn.append((score, order, keyspace, key))
@@ -258,15 +291,29 @@ class Eviction:
             del pool[:-_POOL]
         return is_sample or bool(pool)
 
+    def _pass_hand(self, space: Space, keyspace: int, count: int) -> list[tuple[bytes, int]]:
+        """Move a keyspace's hand on; return the candidates that it passes, as Space.sample()."""
+        assert self._policy is not None
+        count = min(_HAND_SAMPLES * count, FEW)
+        keys = _keys_from(space, self._hands[keyspace], count)
+        self._hands[keyspace] = keys[-1] + b"\0" if len(keys) == count else b""
+        keys = [key for key in keys if self._may_evict(key)]
+        if not space.volatile:  # no lookups are needed
+            return [(key, 0) for key in keys]
+        found = [(key, (space.weigh(key) or (0, 0))[1]) for key in keys]
+        return found if self._policy.among == ANY else [each for each in found if each[1]]
+
     def _score(self, space: Space, key: bytes, deadline_ms: int, items: dict[bytes, int]) -> int:
         """Return a key's score under the policy. The lowest is evicted first.
 
         items: the scores of items of several keys that are known already; this adds to it.
         """
         assert self._policy is not None
+        tagged = _tagged(key) if self._rules.evict_together else b""
+        if deadline_ms and not tagged and deadline_ms <= self._now_ms():
+            return -1  # in the tables of the lsm engine, an expired key is found only so
         if not self._policy.by_uses or self.usage is None:
             return deadline_ms if self._policy.by_deadline else 0
-        tagged = _tagged(key) if self._rules.evict_together else b""
         if not tagged:
             return self.usage.score(key)
         if tagged not in items:
@@ -278,11 +325,26 @@ class Eviction:
         return (served is None or bool(served[slot_of(key)])) and not key.startswith(_KEPT)
 
 
+def _sizes_of(engine: Engine) -> list[tuple[int, int]]:
+    """Return each keyspace that has keys, and about how many."""
+    sizes = [space.estimate_count() for space in engine.spaces[:DATABASES]]
+    return [(keyspace, size) for keyspace, size in enumerate(sizes) if size > 0]
+
+
 def _tagged(key: bytes) -> bytes:
     """Return a key up to the end of its {tag}; b"" if it has none."""
     start = key.find(b"{")
     end = key.find(b"}", start + 1)
     return key[: end + 1] if 0 <= start < end - 1 else b""
+
+
+def _keys_from(space: Space, start: bytes, limit: int) -> list[bytes]:
+    """Return up to `limit` keys from `start` on, leaving out those of locks and queues."""
+    keys: list[bytes] = []
+    for first, stop in _NOT_KEPT:
+        if len(keys) < limit and (stop is None or start < stop):
+            keys += space.keys(max(start, first or b""), stop, limit - len(keys), False)
+    return keys
 
 
 def _keys_below(space: Space, tagged: bytes) -> list[bytes]:

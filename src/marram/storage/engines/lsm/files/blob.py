@@ -199,7 +199,7 @@ class Blob:
     Its methods raise Corruption, with path and offset, and OSError.
     """
 
-    __slots__ = ("_file", "_place", "_ref", "number", "value_bytes")
+    __slots__ = ("_file", "_place", "_ref", "number")
 
     def __init__(self, file: File, ref: BlobRef, store_id: bytes) -> None:
         """Check the header and the footer against the manifest's description, `ref`.
@@ -217,7 +217,7 @@ class Blob:
             raise UnsupportedFormat(f"{file.path}: {error}") from error
         except ValueError as error:
             raise Corruption(str(error), file.path, 0) from error
-        self.value_bytes: int = self._footer()[1]  # of all its values, uncompressed
+        self._footer()
 
     def value(self, pointer: Pointer) -> bytes:
         """The value that a pointer points at."""

@@ -47,7 +47,7 @@ from marram.storage.engines.lsm.read.cache import (
 )
 from marram.storage.engines.lsm.read.chain import Part
 from marram.storage.engines.lsm.read.kept_files import KeptFiles
-from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
+from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import Version, stop_after
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.filter import Probe, probe_of
@@ -266,9 +266,17 @@ class Tables:
         properties = self.get(meta).properties
         return sum([int(properties.get(f"table.{part}_bytes", 0)) for part in ("key", "value")])
 
-    def raw_blob_bytes(self, blob: BlobRef) -> int:
-        """Return the uncompressed size of all values in a blob. Raises what get() raises."""
-        return self._open_blobs.get(blob).value_bytes
+    def stored_share(self, version: Version, keyspace: int, key: bytes) -> tuple[int, float] | None:
+        """Return the number of the table with a key's newest row, and Table.stored_share() of it.
+
+        Returns None if no table has a row of the key. Raises what get() raises.
+        """
+        wanted, probe = stored_key(keyspace, key), probe_of(keyspace, key)
+        for meta in version.holding(wanted):
+            table = self.get(meta)
+            if table.find(wanted, probe) is not None:
+                return meta.number, table.stored_share(wanted)
+        return None
 
     @property
     def large(self) -> LargeCollections:

@@ -22,7 +22,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence, Set
 
 from marram.compiled import state
-from marram.foundation.coding.entry import Stored, is_large
 from marram.foundation.knobs import knob
 from marram.foundation.native.packed import INLINE_BYTES
 from marram.storage.engines.contract import SLICE_KEYS, Lock, Rows
@@ -45,7 +44,7 @@ def flush(
     lock: Lock,
     check: Callable[[], None],
     on_rows: Callable[[int], None],
-    on_large: Callable[[int, bytes, Stored, bytes], None] = lambda *_: None,
+    on_pointer: Callable[[int, bytes, bytes], None] = lambda *_: None,
     *,
     bottom: bool,
     hidden: Set[int] = frozenset(),
@@ -53,7 +52,7 @@ def flush(
     """Write a frozen memtable to a new table, make that durable, and close it.
 
     check: raises to cancel the flush. on_rows: called with each number of rows that were written.
-    on_large(keyspace, key, entry, pointer): called for each large collection that went to the blob.
+    on_pointer(keyspace, key, pointer): called for each value that went to the blob.
     bottom: there is no older data. hidden: the keyspaces to leave out.
     Returns None if there was nothing to write. Raises OSError; the caller then removes the file.
     """
@@ -71,9 +70,8 @@ def flush(
         if kept is not None:
             kept = table.add(kept)
             for key, pointer, type_ in zip(kept.keys, kept.values, kept.types or (), strict=False):
-                entry = memtable.spaces[keyspace].get(key) if is_pointer(type_) else b""
-                if entry is not None and is_large(entry):
-                    on_large(keyspace, key, entry, pointer)
+                if is_pointer(type_):
+                    on_pointer(keyspace, key, pointer)
         pause()
 
     try:

@@ -21,7 +21,7 @@ from functools import partial
 
 from marram.errors import Corruption, UnsupportedFormat
 from marram.foundation.coding.batch import KEYSPACES
-from marram.foundation.coding.entry import Stored, entry_of
+from marram.foundation.coding.entry import entry_of, is_large
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import EngineContext, Origin, Progress
 from marram.storage.engines.lsm.compaction.compactor import Compactor
@@ -34,6 +34,7 @@ from marram.storage.engines.lsm.recount import look_up_unsure
 from marram.storage.engines.lsm.versions.manifest import Listing, new_manifest
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import VersionEdit
+from marram.storage.engines.lsm.weights import Flushed
 from marram.storage.engines.lsm.write.flush import flush
 
 _logger = logging.getLogger("marram.lsm")
@@ -69,6 +70,7 @@ class LsmGeneration:
         self._origin: Origin | None = None
         self._files = self._editor.new_files(map_.store_id)
         self._tables: list[TableMeta] = []  # oldest first
+        self._pointers: list[Flushed] = []
 
     def write(self, origin: Origin, check: Callable[[], None], progress: Progress | None) -> None:
         """Flush the memtables, oldest first. Raises OSError."""
@@ -94,7 +96,7 @@ class LsmGeneration:
                 context.lock,
                 check,
                 on_rows,
-                partial(self._keep_large, memtable),
+                partial(self._note_pointer, memtable),
                 bottom=bottom,
                 hidden=hidden,
             )
@@ -124,7 +126,9 @@ class LsmGeneration:
             )
             with new_manifest(context, self._number, listing) as new:
                 yield
-            self._editor.install_flush(self._number, new, listing, self._tables, context.lock)
+            self._editor.install_flush(
+                self._number, new, listing, self._tables, self._pointers, context.lock
+            )
         if self._compactor is not None:
             self._compactor.retry()
 
@@ -133,11 +137,12 @@ class LsmGeneration:
         if not is_kept:
             self._files.remove()
 
-    def _keep_large(
-        self, flushed: Memtable, keyspace: int, key: bytes, entry: Stored, pointer: bytes
-    ) -> None:
-        """Keep a flushed collection in memory, unless the key has been written again."""
-        map_ = self._map
+    def _note_pointer(self, flushed: Memtable, keyspace: int, key: bytes, pointer: bytes) -> None:
+        """A value went to the blob. Keep a large collection in memory, unless it has changed."""
+        map_, entry = self._map, flushed.spaces[keyspace].get(key)
+        self._pointers.append(Flushed(flushed, keyspace, key, pointer))
+        if entry is None or not is_large(entry):
+            return
         with self._context.lock:
             for memtable in map_.tree.memtables:
                 if memtable is flushed:
