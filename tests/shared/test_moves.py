@@ -545,3 +545,9 @@ def test_the_watch_of_a_killed_process_keeps_no_log(data):
         db.checkpoint()
         assert db.stats()["history"]["kept_logs"] == 0
         assert not list(data.glob("owner.watch.*"))
+
+
+def test_a_wait_for_a_job_makes_no_file_to_keep_the_log(data, monkeypatch):
+    monkeypatch.delattr("marram.shared.following._LogHold")
+    with shared(data) as db:
+        assert db.queue("q").take(timeout=0.01) is None

@@ -19,7 +19,7 @@ from __future__ import annotations
 from marram.api.client.calls import Slices
 from marram.api.client.run_sync import PAUSE_S, Timeouts, pause
 from marram.api.handles.scans import CHUNK_ROWS
-from marram.api.handles.watch import OnQuiet, ignore_quiet
+from marram.api.handles.watch import Closable, OnQuiet, ignore_quiet
 from marram.errors import ConnectionLost, LogGone
 from marram.foreign.driver import Change, Feed
 from marram.foreign.keys import Keys, Pages, ReadAt
@@ -28,7 +28,7 @@ from marram.foundation.coding.position import Position
 from marram.foundation.coding.prefix import after_prefix
 
 
-class AsyncForeignSource:
+class AsyncForeignSource(Closable):
     """The source of events for a watch on a foreign store."""
 
     mark = ""  # the driver tells histories apart by their positions

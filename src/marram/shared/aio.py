@@ -165,7 +165,7 @@ class _Source(FollowingSource[AsyncSource]):
         while self._is_open:
             try:
                 await self._source.begin()
-                self._hold.move(self.position)
+                self._move_hold()
                 return
             except Closed as error:
                 self._follow(error)

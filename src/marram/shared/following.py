@@ -48,13 +48,8 @@ class FollowingSource(Generic[S]):
         self._sharing = sharing
         self._open_source = open_source
         self._is_open = True
-        self._hold = _LogHold(sharing.name)  # first: the store may move at any time
-        try:
-            self._source, self._store = open_source(after)
-        except BaseException:
-            self._hold.release()
-            raise
-        self._hold.move(self.position)
+        self._hold: _LogHold | None = None
+        self._source, self._store = open_source(after)
 
     @property
     def position(self) -> str:
@@ -66,20 +61,29 @@ class FollowingSource(Generic[S]):
         """The mark that belongs to `position`."""
         return self._source.mark
 
+    def keep_log(self) -> None:
+        """Keep the log that is not read yet, wherever the store is."""
+        self._hold = _LogHold(self._sharing.name, self.position)
+
     def close(self) -> None:
         """Release everything, and wake a waiting reader; idempotent, from any thread."""
         self._is_open = False
         self._source.close()
-        self._hold.release()
+        if self._hold is not None:
+            self._hold.release()
+
+    def _move_hold(self) -> None:
+        if self._hold is not None:
+            self._hold.move(self.position)
 
     def _passed(self, on_quiet: OnQuiet) -> None:
         """The source has found no event."""
-        self._hold.move(self.position)
+        self._move_hold()
         on_quiet()
 
     def _checked(self, events: list[Event]) -> list[Event]:
         """Return what the source has returned."""
-        self._hold.move(self.position)
+        self._move_hold()
         return events
 
     def _follow(self, error: Closed) -> None:
@@ -100,12 +104,12 @@ class _LogHold:
     A watch works without it, as on a full disk, but may then get LogGone after a move.
     """
 
-    def __init__(self, directory: str) -> None:
+    def __init__(self, directory: str, position: str) -> None:
         self._directory = directory
         self._is_released = False
         self._pid = 0  # of the process that has made the file
         self._position: str | None = None
-        self.move("")
+        self.move(position)
 
     def move(self, position: str) -> None:
         """Keep the log after a position; for "", all of it."""

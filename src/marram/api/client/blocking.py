@@ -23,7 +23,7 @@ from marram.api.handles.loading import Portion
 from marram.api.handles.pending import Overlay
 from marram.api.handles.readers import Reader
 from marram.api.handles.scans import Chunks, Scan
-from marram.api.handles.watch import OnQuiet, ignore_quiet
+from marram.api.handles.watch import Closable, OnQuiet, ignore_quiet
 from marram.api.handles.writes import ReadsAndWrites, Write
 from marram.commands.call import Call
 from marram.foundation.arguments import Columns, Duration
@@ -243,7 +243,7 @@ class BlockingReader(Reader):
         block_on(self._reader.close())
 
 
-class _BlockingSource:
+class _BlockingSource(Closable):
     """An asynchronous source of events, for a thread; see Source in handles/watch.py."""
 
     def __init__(self, source: AsyncSource) -> None:

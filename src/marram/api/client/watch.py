@@ -15,12 +15,12 @@ from marram.api.client.feeds import Feeds, Places, Question
 from marram.api.client.leader import LOST, Route
 from marram.api.client.router import DedicatedConnection, Router, Transport
 from marram.api.client.run_sync import PAUSE_S, Timeouts, pause
-from marram.api.handles.watch import OnQuiet, ignore_quiet
+from marram.api.handles.watch import Closable, OnQuiet, ignore_quiet
 from marram.errors import Error, LogGone
 from marram.foundation.coding.event import Event
 
 
-class AsyncRemoteSource:
+class AsyncRemoteSource(Closable):
     """The source of events for a watch on a server or cluster."""
 
     def __init__(

@@ -20,7 +20,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final, Generic, TypeVar
 
-from marram.api.handles.watch import OnQuiet, ignore_quiet
+from marram.api.handles.watch import Closable, OnQuiet, ignore_quiet
 from marram.errors import Error, LogGone, Moved, OutcomeUnknown, StoreFull
 from marram.foundation.coding.event import Event, FeedPosition, Scope
 from marram.foundation.env.forks import freed_lock, notice_fork
@@ -40,7 +40,7 @@ _EXPIRY_CHECK_S: Final = 0.1  # between two checks for expired keys
 B = TypeVar("B", bound=CommitListener)
 
 
-class LocalFeed(Generic[B]):
+class LocalFeed(Closable, Generic[B]):
     """A store's change feed, and the listener that commits notify. Base of both sources."""
 
     __slots__ = (

@@ -109,13 +109,13 @@ async def changed(
     """
     left_s = countdown(wait_s)
     try:
-        watch = db.watch(prefix, after)
+        source = db._watch_source(prefix, after, copies=False)
         try:
-            while events := await done(watch.source.more(max(0, left_s()))):
+            while events := await done(source.more(max(0, left_s()))):
                 if any(map(matters, events)) or left_s() <= 0:
                     return
         finally:
-            watch.close()
+            source.close()
     except (LogGone, Unsupported):
         await pause(db, min(wait_s, poll_s))
 
