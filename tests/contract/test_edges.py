@@ -6,6 +6,7 @@ import pickle
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, suppress
+from datetime import timedelta
 
 import pytest
 
@@ -348,3 +349,12 @@ def test_a_closed_handle_refuses_everything_and_closes_again(face, tmp_path):
         ):
             with pytest.raises(marram.Closed):
                 call()
+
+
+def test_a_watch_takes_a_timeout_of_any_length(db, face):
+    if face == "DictDB":
+        pytest.skip("the smallest driver has no change feed")
+    for timeout in (float("inf"), 1e300, 10**400, timedelta.max):
+        with closing(db.watch(b"k", db.position(), timeout=timeout)) as events:
+            db.put(b"k", b"v")
+            assert next(events).key == b"k"

@@ -33,6 +33,9 @@ A_VIEW = 'a typed view, such as db.dict("users")'
 """What errors recommend for keys and values that are not bytes."""
 _GIVE_PAIRS = "give a mapping or (key, value) pairs"
 
+FOR_EVER_S = 10**9
+"""A timeout this long, or math.inf, is none. The system's waits overflow at not much more."""
+
 LOCK_WAIT_S = 5.0
 """How long a write waits for an exclusive transaction, unless it has a timeout of its own."""
 LOCK_WAIT_MAX_MS = 2**31 - 1

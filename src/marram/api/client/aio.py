@@ -18,6 +18,7 @@ from marram.api.client.url import Target, parse_url
 from marram.api.handles.awaitables import Opening
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import (
+    FOR_EVER_S,
     NOT_GIVEN,
     Duration,
     renamed,
@@ -61,7 +62,7 @@ def server_timeout(timeout: Duration | None, timeout_s: Duration | None) -> floa
     seconds = None if timeout is None else to_seconds(timeout, "timeout")
     if seconds is not None and not seconds > 0:
         raise InvalidArgument(f"timeout must be positive, or None for no limit; not {timeout!r}")
-    return seconds
+    return None if seconds is None or seconds >= FOR_EVER_S else seconds
 
 
 def async_handle(target: Target, timeout_s: float | None) -> AsyncServerDB:

@@ -7,6 +7,7 @@ Each acquire() appends an entry to the lock's queue in the store, and waits unti
   acquire() that holds also if the object is garbage collected. A `with` block keeps the object
   itself, so its entry ends with the object: an interrupt has then skipped the block's end.
 * A waiter that times out or is cancelled deletes its entry.
+* An entry belongs to the process that made it. In a forked child the object holds nothing.
 
 No lock can promise that its holder still has it while it works: a process may be paused for longer
 than the TTL and continue without noticing. So the protected resource should refuse a token that is
@@ -47,6 +48,7 @@ from marram.errors import (
 from marram.former_names import former_module
 from marram.foundation.arguments import NOT_GIVEN, Duration, check_seconds, renamed
 from marram.foundation.env import posix_env
+from marram.foundation.env.forks import fork_count
 
 
 class _Entry:
@@ -77,9 +79,8 @@ class AsyncLock:
         self._ttl_s = checked_ttl(ttl)
         self._timeout = timeout
         self._steps = Stepper(db, counter_of(name))
-        # By thread or task. There are several if one has lost the lock, and does not know it yet.
-        self._held: dict[object, _Entry] = {}
-        self._entered: dict[object, int] = {}  # the pid that entered each `with` block
+        self._held_in: dict[int, dict[object, _Entry]] = {}  # by fork_count()
+        self._entered: set[tuple[int, object]] = set()  # that count and caller of each `with` block
         self.name: str = name
         """The lock's name."""
 
@@ -100,8 +101,8 @@ class AsyncLock:
     ) -> bool:
         """Wait for the lock; return True once it is held, or False after `timeout` seconds.
 
-        timeout: 0 does not wait, and None waits without a limit. The default is what lock() was
-        given. timeout_s: its former name.
+        timeout: 0 or False does not wait; None, True or -1 waits without a limit, as in threading.
+        The default is what lock() was given. timeout_s: its former name.
 
         Raises InvalidArgument if this thread or task already holds the lock through this object.
         """
@@ -124,15 +125,16 @@ class AsyncLock:
     async def __aenter__(self) -> Self:
         if await self._acquire(self._timeout) is None:
             raise Locked(f"lock {self.name!r} has another holder; try again later, or wait longer")
-        self._entered[self._caller()] = posix_env().pid()
+        self._entered.add((fork_count(), self._caller()))
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        caller, pid = self._caller(), posix_env().pid()
-        if caller not in self._entered:  # another thread or task has entered the block
-            caller = self._holder()
-        if self._entered.pop(caller, pid) != pid:
-            return  # this process was forked inside the block
+        forks, caller = fork_count(), self._caller()
+        if (forks, caller) not in self._entered:
+            if any(entered_in != forks for entered_in, _ in self._entered.copy()):
+                return  # this process was forked inside the block
+            caller = self._holder()  # another thread or task has entered the block
+        self._entered.discard((forks, caller))
         try:
             await self._release(self._held.pop(caller, None))
         except Error:
@@ -144,6 +146,11 @@ class AsyncLock:
         return AsyncLock, (self._db, self.name, self._ttl_s, self._timeout)
 
     # -- private -----------------------------------------------------------------------------------
+
+    @property
+    def _held(self) -> dict[object, _Entry]:
+        """This process's entries by thread or task; several if one has lost the lock unawares."""
+        return self._held_in.setdefault(fork_count(), {})
 
     def _caller(self) -> object:
         if not self._db._is_async:
@@ -165,7 +172,7 @@ class AsyncLock:
         caller = self._caller()
         if caller in self._held:
             raise InvalidArgument(f"lock {self.name!r} is already held by this object")
-        time_left = countdown(timeout)
+        time_left = countdown(None if timeout == -1 else timeout)
         entry = _Entry(Lease(self._db, self._ttl_s))
         try:
             if await self._wait_for_turn(entry, time_left):

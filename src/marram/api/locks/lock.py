@@ -44,8 +44,8 @@ class Lock:
     ) -> bool:
         """Wait for the lock; return True once it is held, or False after `timeout` seconds.
 
-        timeout: 0 does not wait, and None waits without a limit. The default is what lock() was
-        given. timeout_s: its former name.
+        timeout: 0 or False does not wait; None, True or -1 waits without a limit, as in threading.
+        The default is what lock() was given. timeout_s: its former name.
 
         Raises InvalidArgument if this thread already holds the lock through this object.
         """

@@ -22,7 +22,7 @@ from marram.errors import (
     NotLeader,
     Unsupported,
 )
-from marram.foundation.arguments import Duration, to_seconds
+from marram.foundation.arguments import FOR_EVER_S, Duration, to_seconds
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
@@ -41,7 +41,6 @@ T = TypeVar("T")
 _POLL_S: Final = 0.02
 """The polling interval where there is no change feed."""
 _TRIES: Final = 5
-_FOR_EVER_S: Final = 10**9
 
 
 class Writer(Protocol):
@@ -138,24 +137,26 @@ def finished(coroutine: Awaitable[T]) -> T:
 def countdown(timeout: Duration | None) -> Callable[[], float]:
     """Return a function that gives the seconds left of `timeout`. Raises InvalidType.
 
-    None has no end. A bool counts as its number, so acquire(False) does not wait, as in threading.
+    None has no end. A bool says whether to wait, as in threading's acquire(True).
     """
-    timeout = int(timeout) if isinstance(timeout, bool) else timeout
-    seconds = _FOR_EVER_S if timeout is None else to_seconds(timeout, "timeout")
+    if isinstance(timeout, bool):
+        timeout = None if timeout else 0
+    seconds = FOR_EVER_S if timeout is None else to_seconds(timeout, "timeout")
     now_ns = posix_env().monotonic_ns
-    until_ns = now_ns() + int(min(seconds, _FOR_EVER_S) * 1e9)
+    until_ns = now_ns() + int(max(min(seconds, FOR_EVER_S), 0) * 1e9)
     return lambda: (until_ns - now_ns()) / 1e9
 
 
-def timeout_of(wait: bool, timeout: Duration | None) -> float | None:
-    """Convert the arguments of lock() to seconds. Raises InvalidType, InvalidArgument."""
+def timeout_of(wait: bool, timeout: Duration | None) -> Duration | None:
+    """Convert the arguments of lock() to one timeout. Raises InvalidType, InvalidArgument."""
     if not isinstance(wait, bool):
         raise InvalidType(f"wait must be True or False, not {wait!r}; for a limit, use timeout=")
     if timeout is None:
         return None if wait else 0
     if not wait:
         raise InvalidArgument("wait=False is timeout=0: give only one of them")
-    return to_seconds(timeout, "timeout")
+    to_seconds(timeout, "timeout")  # so that lock() raises, and not only acquire()
+    return timeout
 
 
 def backoff(first_s: float, most_s: float) -> Callable[[], float]:

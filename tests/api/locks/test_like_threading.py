@@ -1,0 +1,75 @@
+"""A lock takes the arguments of threading's, and stays with the process that acquired it."""
+
+from __future__ import annotations
+
+import os
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from itertools import count
+
+import pytest
+
+import marram
+from marram.api.recipes import coroutines
+from tests.api.client.faces import opened
+from tests.e2e.cluster import until
+from tests.server.serving import DEADLINE_S
+from tests.system import is_alive, not_on_windows
+
+
+class Hurried:
+    """An Env whose clock gains an hour whenever it is read."""
+
+    def __init__(self):
+        self.hours = count()
+
+    def monotonic_ns(self):
+        return next(self.hours) * 3600 * 10**9
+
+
+@pytest.mark.parametrize("face", ["DB", "AsyncDB"])
+def test_true_and_minus_one_wait_without_a_limit_and_other_numbers_do_not(
+    face, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(coroutines, "posix_env", lambda env=Hurried(): env)  # noqa: B008
+    with opened(face, tmp_path, durability="none") as db, ThreadPoolExecutor() as threads:
+        holder, waiters = db.lock("x"), [db.lock("x"), db.lock("x"), db.lock("x", timeout=-1)]
+        assert holder.acquire()
+        for timeout in (False, 0, 1, -2, -0.5, timedelta(seconds=-1), float("-inf")):
+            assert not db.lock("x").acquire(timeout)
+        assert not db.lock("x", timeout=timedelta(seconds=-1)).acquire()
+        waits, keys = [], db.count()
+        for waiter, given in zip(waiters, [(True,), (-1,), ()], strict=True):
+            waits.append(threads.submit(waiter.acquire, *given))
+            until(lambda: db.count() == keys + len(waits), "the waiter to join")
+        for waiter, wait in zip(waiters, waits, strict=True):
+            holder.release()
+            assert wait.result(DEADLINE_S)
+            holder = waiter
+
+
+@not_on_windows("it forks")
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_forked_child_does_not_hold_its_parents_lock(tmp_path):
+    with opened("SharedDB", tmp_path, durability="none") as db:
+        lock = db.lock("x")
+        assert lock.acquire()
+        token = lock.token
+        if not (pid := os.fork()):
+            code = 1
+            try:
+                assert (lock.token, lock.key) == (0, b"")
+                for call in (lock.renew, lock.release):
+                    with pytest.raises(marram.LockLost):
+                        call()
+                assert not lock.acquire(False)
+                db.put(b"child", b"has tried")
+                with lock:
+                    assert lock.token > token
+                code = 0
+            finally:
+                os._exit(code)
+        until(lambda: db.get(b"child") or not is_alive(pid), "the child to try")
+        lock.release()
+        assert os.waitpid(pid, 0)[1] == 0
