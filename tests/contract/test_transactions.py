@@ -278,3 +278,10 @@ def test_a_transaction_sets_deadlines(db):
         t.put(b"l", b"v")
     assert 90 < db.ttl(b"k") <= 100
     assert db.ttl(b"l") is None
+
+
+def test_a_transaction_says_why_it_has_no_collections(db):
+    with db.transaction() as t:
+        for name in ("hash", "list", "set", "sorted_set"):
+            with pytest.raises(AttributeError, match="Change them through the handle"):
+                getattr(t, name)

@@ -231,6 +231,13 @@ class Command:
         stop = len(args) + last if last < 0 else last
         return list(range(first, min(stop, len(args) - 1) + 1, step))
 
+    def added_elements(self, args: Args) -> list[bytes]:
+        """The arguments that it may add to a collection. max_value_bytes limits each of them."""
+        if self.group not in _COLLECTION_GROUPS or "denyoom" not in self.flags:
+            return []
+        skipped = {0, *self.key_indexes(args)}
+        return [arg for at, arg in enumerate(args) if at not in skipped]
+
     def access_parts(self) -> list[str]:
         """`access`, or its default, split into its parts."""
         # A row that writes and states nothing gets the flags that need the most rights.

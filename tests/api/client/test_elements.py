@@ -15,6 +15,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 import marram
+from marram.api.client import elements as sent_elements
 from marram.api.handles import aio_elements, element_calls, elements
 from marram.api.handles.keyed import Keyed
 from marram.commands.call import Call
@@ -384,6 +385,48 @@ def test_an_expired_collection_is_empty_and_can_be_created_again(db, kind):
     assert db.ttl(KEY) is None
 
 
+def test_a_score_beyond_the_floats_is_refused(db):
+    with pytest.raises(marram.InvalidArgument, match="too large"):
+        db.sorted_set(KEY).put(b"m", 10**400)
+
+
+def test_a_call_may_have_more_elements_than_a_request_has_arguments(db, monkeypatch):
+    monkeypatch.setattr(sent_elements, "MAX_ARGUMENTS", 6)
+    names = [b"%02d" % number for number in range(11)]
+    fields, values, members, scores = (held(db, kind, kind.encode() + KEY) for kind in KINDS)
+    fields.update(zip(names, names, strict=True))
+    values.extendleft(names)
+    scores.update(zip(names, range(11), strict=True))
+    assert (members.update(names), members.difference_update(names[1:])) == (11, 10)
+    assert (fields.get_many(names), values.copy()) == (names, names[::-1])
+    assert scores.get_many(names) == list(range(11))
+    fields.clear()
+    assert fields.copy() == {}
+    with pytest.raises(marram.WrongType):
+        held(db, "set", values.key).update(names)
+
+
+@pytest.mark.parametrize("face", ["DB", "RemoteDB"])
+def test_an_element_is_limited_like_a_value_and_its_call_changes_nothing(face, tmp_path):
+    long = b"x" * 2001
+    with opened(face, tmp_path, durability="none", max_value_bytes=2000) as db:
+        db.list(b"list").append(long[1:])
+        db.set(b"set").add(b"m")
+        before = db.position()
+        for call in (
+            lambda: db.hash(b"hash").put(b"field", long),
+            lambda: db.hash(b"hash").setdefault(long, b"v"),
+            lambda: db.list(b"list").extend([b"short", long]),
+            lambda: db.list(b"list").__setitem__(0, long),
+            lambda: db.set(b"set").__ixor__({b"m", long}),
+            lambda: db.sorted_set(b"scores").increment(long),
+        ):
+            with pytest.raises(marram.InvalidArgument, match="2000"):
+                call()
+        assert db.position() == before
+        assert not db.set(b"set").discard(long), "it may have been stored under a higher limit"
+
+
 # -- the calls -------------------------------------------------------------------------------------
 
 
@@ -391,6 +434,7 @@ def every_call() -> Iterator[Call[Any]]:
     """One of each, with plain arguments."""
     plain = {"field": b"f", "fields": [b"f"], "member": b"m", "members": [b"m"], "value": b"v"}
     plain |= {"values": [b"v"], "score": 1.0, "index": 0, "ttl": 1}
+    plain |= {"added": [b"m"], "removed": [b"n"]}
     for name, make in vars(element_calls).items():
         if inspect.isfunction(make) and name.startswith(("hash_", "list_", "set_", "sorted_")):
             items = {b"f": b"v" if name.startswith("hash") else 1.0}
@@ -403,9 +447,8 @@ CALLS = list(every_call())
 
 
 @pytest.mark.parametrize("call", CALLS, ids=lambda call: call.commands[0][0].decode())
-def test_at_most_one_command_of_a_call_writes(call):
-    writing = [command for command in call.commands if TABLE[command[0].lower()].writes]
-    assert len(writing) == call.writes
+def test_a_call_says_whether_it_writes(call):
+    assert any(TABLE[command[0].lower()].writes for command in call.commands) == call.writes
 
 
 @settings(max_examples=deep(200))

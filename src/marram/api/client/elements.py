@@ -1,7 +1,8 @@
 """Hashes, lists, sets and sorted sets over a connection.
 
 Their calls come from handles/element_calls.py. If a call has several commands, this module puts
-them between MULTI and EXEC, so that they are atomic on the server too.
+them between MULTI and EXEC, so that they are atomic on the server too. A command with more
+arguments than a server takes becomes several.
 
 Threading: as the handle that it is mixed into.
 """
@@ -9,6 +10,9 @@ Threading: as the handle that it is mixed into.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import reduce
+from itertools import chain, islice
+from operator import add
 from typing import TypeVar
 
 from marram.api.client.calls import MAX_ARGUMENTS
@@ -23,7 +27,7 @@ T = TypeVar("T")
 def in_one_step(call: Call[T]) -> Call[T]:
     """Return the call in the form to send: atomic, and raising the server's errors when read."""
     if any(len(command) > MAX_ARGUMENTS for command in call.commands):
-        raise InvalidArgument(f"one call has at most {MAX_ARGUMENTS} arguments; split it")
+        call = _in_parts(call)
     if len(call.commands) < 2:
         return call._replace(read=lambda replies: call.read(_answers(replies)))
 
@@ -35,6 +39,30 @@ def in_one_step(call: Call[T]) -> Call[T]:
         return call.read(_answers(found))
 
     return call._replace(commands=[(b"MULTI",), *call.commands, (b"EXEC",)], read=read)
+
+
+def _in_parts(call: Call[T]) -> Call[T]:
+    """Split long commands. Each is a name, a key, and any number of elements or pairs."""
+    size = MAX_ARGUMENTS - 2  # even, so that no pair is split
+    parts = [
+        [[name, key, *rest[at : at + size]] for at in range(0, len(rest), size)]
+        for name, key, *rest in call.commands
+    ]
+
+    def read(replies: list[Reply]) -> T:
+        left = iter(replies)
+        return call.read([_joined(list(islice(left, len(each)))) for each in parts])
+
+    return call._replace(commands=list(chain.from_iterable(parts)), read=read)
+
+
+def _joined(replies: list[Reply]) -> Reply:
+    """Return the reply to a command from those to its parts: counts are added, and lists joined."""
+    for reply in replies:
+        if not isinstance(reply, int | list):
+            return reply
+    joined: Reply = reduce(add, replies)
+    return joined
 
 
 def _answers(replies: Sequence[Reply]) -> list[Reply]:

@@ -1,9 +1,9 @@
 """Run the server's command handlers on a store in this process, for db.hash() and the like.
 
 The commands of one call run under the store's lock, and their changes are written at once. So no
-other thread sees the store between two of them. A crash can't separate them either, because at most
-one of them writes (rule one-write-per-call). The result, or the error, is returned only once all
-that it depends on is committed.
+other thread sees the store between two of them. A crash can't separate them either, because several
+that write are one unit in the log (rule one-commit-per-call). The result, or the error, is returned
+only once all that it depends on is committed.
 
 Not here: what a handler does (marram.commands).
 Threading: any thread.
@@ -25,7 +25,7 @@ from marram.foundation.arguments import check_value
 from marram.foundation.coding.batch import Batch, Change, changes_of
 from marram.foundation.env.api import Env
 from marram.foundation.native.bulks import Bulks
-from marram.foundation.protocol.replies import ErrorReply, NullArray, Pairs, loose
+from marram.foundation.protocol.replies import ErrorReply, NullArray, Pairs, Reply, loose
 from marram.storage.store.keyspace_reader import KeyspaceReader
 from marram.storage.store.store import Store
 
@@ -63,8 +63,9 @@ class Handlers:
         store.group_commit.check_outermost()
         limit = store.options.max_value_bytes
         for command in call.commands:
-            for item in command[2:]:
-                check_value(item, limit)
+            if max(map(len, command)) > limit:
+                for element in _ROWS[command[0]].added_elements(command):
+                    check_value(element, limit)
         position = 0
         try:
             with store.lock:
@@ -75,7 +76,7 @@ class Handlers:
                     store.group_commit.check_not_closed()
                 self._position = 0
                 try:
-                    replies = [self._reply(command) for command in call.commands]
+                    replies = self._replies(call.commands)
                 finally:
                     position = self._position
         finally:
@@ -86,6 +87,16 @@ class Handlers:
         """Write a handler's changes as one batch."""
         if changes:
             self._depend_on(self._store.write(Batch(None, changes)))
+
+    def _replies(self, commands: Sequence[Sequence[bytes]]) -> list[Reply]:
+        if len(commands) == 1 or sum(_ROWS[command[0]].writes for command in commands) < 2:
+            return [self._reply(command) for command in commands]
+        writer = self._store.writer
+        writer.begin_unit(sum(len(word) for command in commands for word in command))
+        try:
+            return [self._reply(command) for command in commands]
+        finally:
+            self._depend_on(writer.end_unit())
 
     def _reply(self, command: Sequence[bytes]) -> Any:
         row, reader = _ROWS[command[0]], self._store.shared_reader(self._keyspace)

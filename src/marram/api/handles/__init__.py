@@ -23,6 +23,7 @@ Their parts:
     aio_watch.py            the same iterator for asyncio
     awaitables.py           objects that can be awaited or entered
     job_steps.py            what a back end may offer queues
+    copying.py              copy.copy() of collections and typed views
     hiding.py               keeps the names of earlier releases out of dir()
 
 Hashes, lists, sets and sorted sets:

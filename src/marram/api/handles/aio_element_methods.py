@@ -12,7 +12,7 @@ from typing import Any
 from marram.api.handles import element_calls as calls
 from marram.api.handles.element_calls import MISSING, Items, Scores
 from marram.api.handles.keyed import AsyncRun, Keyed
-from marram.errors import InvalidArgument, ServerError, StoreFull
+from marram.errors import ServerError, StoreFull
 from marram.foundation.arguments import NOT_GIVEN, Duration
 
 
@@ -33,7 +33,7 @@ class AsyncHashMethods(Keyed[AsyncRun]):
         """Set `field` to `value`."""
         await self._run(calls.hash_put(self.key, field, value))
 
-    async def update(self, items: Items) -> None:
+    async def update(self, items: Items = ()) -> None:
         """Set many fields atomically. items: a mapping, or pairs."""
         await self._run(calls.hash_update(self.key, items))
 
@@ -189,8 +189,7 @@ class AsyncSetMethods(Keyed[AsyncRun]):
         """Remove all members."""
         try:
             await self._run(calls.set_clear(self.key))
-        except (StoreFull, ServerError, InvalidArgument):
-            # A full store or an ACL refuses to store a set; or the key is over max_value_bytes.
+        except (StoreFull, ServerError):  # a full store or an ACL refuses to store a set
             await self._run(calls.set_pop_all(self.key))
 
     async def copy(self) -> set[bytes]:
@@ -215,7 +214,7 @@ class AsyncSortedSetMethods(Keyed[AsyncRun]):
         """Set the score of `member`, adding the member if it is missing."""
         await self._run(calls.sorted_put(self.key, member, score))
 
-    async def update(self, items: Scores) -> None:
+    async def update(self, items: Scores = ()) -> None:
         """Set the scores of many members atomically. items: a mapping, or pairs."""
         await self._run(calls.sorted_update(self.key, items))
 

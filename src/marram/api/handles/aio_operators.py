@@ -13,7 +13,7 @@ from collections.abc import AsyncIterable
 from typing import TYPE_CHECKING, Final
 
 from marram.api.handles.acks import Acks
-from marram.api.handles.hiding import Hiding
+from marram.api.handles.hiding import Hiding, WithoutCollections
 from marram.api.handles.loading import PORTION, Items, Portion, async_batches
 from marram.api.handles.scans import AsyncChunks, AsyncKeys, Pair
 from marram.errors import InvalidType
@@ -54,7 +54,12 @@ class _AsyncReadable(WithoutSubscripts, Hiding):
 
 
 AsyncSnapshotOperators = _AsyncReadable
-AsyncTransactionOperators = _AsyncReadable
+
+
+class AsyncTransactionOperators(_AsyncReadable, WithoutCollections):
+    """contains() for `in`."""
+
+    __slots__ = ()
 
 
 class AsyncHandleOperators(_AsyncReadable):

@@ -8,14 +8,15 @@ their docstrings, are in aio_element_methods.py: hash_get() is behind Hash.get()
 * An invalid argument raises before anything is sent or changed.
 * A reply of the wrong type raises ProtocolError; it never becomes a wrong value.
 
-Rule one-write-per-call: the commands of one call run atomically, and at most one of them writes.
+Rule one-commit-per-call: the commands of one call run atomically, and their changes are one batch.
 
 Threading: pure functions over immutable values.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from itertools import compress
 from math import isnan
 from typing import Any, Final, TypeVar
 
@@ -314,6 +315,25 @@ def set_difference_update(key: bytes, members: Iterable[bytes]) -> Call[int]:
     return _many(key, b"SREM", [_member(member) for member in members])
 
 
+def set_among(key: bytes, members: Iterable[bytes]) -> Call[set[bytes]]:
+    """Return those of `members` that are in the set."""
+    asked = [_member(member) for member in members]
+    if not asked:
+        return _nothing(set())
+    return _asks(key, [b"SMISMEMBER", key, *asked], lambda r: set(compress(asked, _list(r))))
+
+
+def set_exchange(key: bytes, added: Collection[bytes], removed: Collection[bytes]) -> Call[None]:
+    """Add members, and then remove others. In this order, the key keeps its time to live."""
+    commands = [*set_update(key, added).commands, *set_difference_update(key, removed).commands]
+
+    def read(replies: list[Reply]) -> None:
+        for reply in replies:
+            _value(reply)
+
+    return Call(commands, read, writes=True, key=key)
+
+
 def set_pop(key: bytes, default: Any = MISSING) -> Call[bytes | Any]:
     """See AsyncSet.pop()."""
     return _changes(key, [b"SPOP", key], lambda r: _popped(_or(None, bytes, r), None, default))
@@ -516,6 +536,11 @@ def _member(given: object) -> bytes:
     return to_bytes(given, "member")
 
 
+def members_of(given: Iterable[object]) -> set[bytes]:
+    """Return the other operand of a set's operator. Raises InvalidType."""
+    return {_member(member) for member in given}
+
+
 def _pairs(items: Mapping[bytes, T] | Iterable[tuple[bytes, T]]) -> Iterable[tuple[bytes, T]]:
     return items.items() if isinstance(items, Mapping) else items
 
@@ -531,12 +556,13 @@ def _whole(number: object, what: str) -> bytes:
 def _score(number: object) -> bytes:
     if not isinstance(number, int | float):
         raise InvalidType(f"a score must be a number, not {type(number).__name__}")
-    if isnan(number):
-        raise InvalidArgument("a score is a number, not nan")
     try:
-        return repr(float(number)).encode()
+        score = float(number)
     except OverflowError:
         raise InvalidArgument("the score is too large") from None
+    if isnan(score):
+        raise InvalidArgument("a score is a number, not nan")
+    return repr(score).encode()
 
 
 def _bounds(start: float | None, stop: float | None) -> tuple[bytes, bytes]:

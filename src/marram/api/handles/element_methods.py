@@ -13,7 +13,7 @@ from typing import Any
 from marram.api.handles import element_calls as calls
 from marram.api.handles.element_calls import MISSING, Items, Scores
 from marram.api.handles.keyed import Keyed, Run
-from marram.errors import InvalidArgument, ServerError, StoreFull
+from marram.errors import ServerError, StoreFull
 from marram.foundation.arguments import NOT_GIVEN, Duration
 
 
@@ -34,7 +34,7 @@ class HashMethods(Keyed[Run]):
         """Set `field` to `value`."""
         self._run(calls.hash_put(self.key, field, value))
 
-    def update(self, items: Items) -> None:
+    def update(self, items: Items = ()) -> None:
         """Set many fields atomically. items: a mapping, or pairs."""
         self._run(calls.hash_update(self.key, items))
 
@@ -190,8 +190,7 @@ class SetMethods(Keyed[Run]):
         """Remove all members."""
         try:
             self._run(calls.set_clear(self.key))
-        except (StoreFull, ServerError, InvalidArgument):
-            # A full store or an ACL refuses to store a set; or the key is over max_value_bytes.
+        except (StoreFull, ServerError):  # a full store or an ACL refuses to store a set
             self._run(calls.set_pop_all(self.key))
 
     def copy(self) -> set[bytes]:
@@ -216,7 +215,7 @@ class SortedSetMethods(Keyed[Run]):
         """Set the score of `member`, adding the member if it is missing."""
         self._run(calls.sorted_put(self.key, member, score))
 
-    def update(self, items: Scores) -> None:
+    def update(self, items: Scores = ()) -> None:
         """Set the scores of many members atomically. items: a mapping, or pairs."""
         self._run(calls.sorted_update(self.key, items))
 

@@ -6,8 +6,10 @@ db.hash(key) and the like return these objects. They keep no data: each method r
 
 * The key is created with the first element and deleted with the last. A missing key looks like an
   empty collection.
-* Each method is atomic, with two exceptions. Iterating over a list fetches it in pieces, and may
-  see concurrent writes. Hash.clear() first reads the fields, and then deletes them.
+* Each method makes one commit at most, and is atomic, with these exceptions. Iterating over a list
+  fetches it in pieces, and may see concurrent writes. Hash.clear(), and `&=` and `^=` of a set,
+  first read and then write.
+* Each method that these classes inherit is listed in tests/api/test_inherited.py.
 
 Not here: the other methods (element_methods.py).
 Threading: any thread, as the handle that they came from.
@@ -49,6 +51,7 @@ class Hash(HashMethods, MutableMapping[bytes, bytes]):  # type: ignore[misc]  # 
     """A mapping of fields to values, in insertion order."""
 
     __slots__ = ()
+    __copy__ = HashMethods.copy
 
     def __getitem__(self, field: bytes) -> bytes:
         return _there(self.get(field), field)
@@ -96,6 +99,7 @@ class List(ListMethods, Sequence[bytes]):  # type: ignore[misc]  # index() takes
     """A sequence that grows and shrinks at both ends. Elements in between can be replaced."""
 
     __slots__ = ()
+    __copy__ = ListMethods.copy
 
     def count(self, value: bytes) -> int:
         """Return how many elements are equal to `value`."""
@@ -121,6 +125,13 @@ class List(ListMethods, Sequence[bytes]):  # type: ignore[misc]  # index() takes
     def __len__(self) -> int:
         return self._run(calls.list_count(self.key))
 
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, list | List):
+            return NotImplemented
+        return self.copy() == other.copy()
+
+    __hash__ = object.__hash__  # programs use it as a key; a dict compares hashes before contents
+
     def __iter__(self) -> Iterator[bytes]:
         """Iterate from the first element, in pieces; concurrent writes may be seen."""
         start = 0
@@ -140,6 +151,7 @@ class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() returns
     """An unordered set. Operators such as & and | work on a copy, and return a Python set."""
 
     __slots__ = ()
+    __copy__ = SetMethods.copy
 
     def isdisjoint(self, other: Iterable[Any]) -> bool:
         """Return whether no member is in `other`."""
@@ -160,6 +172,17 @@ class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() returns
 
     def __isub__(self, members: Iterable[bytes]) -> Self:  # type: ignore[misc]
         self.difference_update(members)
+        return self
+
+    def __iand__(self, members: Iterable[bytes]) -> Self:
+        kept = calls.members_of(members)
+        self.difference_update(self.copy() - kept)
+        return self
+
+    def __ixor__(self, members: Iterable[bytes]) -> Self:  # type: ignore[override, misc]
+        given = calls.members_of(members)
+        present = self._run(calls.set_among(self.key, given))
+        self._run(calls.set_exchange(self.key, given - present, present))
         return self
 
     # Operators copy both sets, instead of making one call for each member.
@@ -215,6 +238,7 @@ class SortedSet(SortedSetMethods, MutableMapping[bytes, float]):  # type: ignore
     """A mapping of members to scores, lowest score first. Equal scores are ordered by member."""
 
     __slots__ = ()
+    __copy__ = SortedSetMethods.copy
 
     def __getitem__(self, member: bytes) -> float:
         return _there(self.get(member), member)

@@ -11,7 +11,7 @@ from __future__ import annotations
 from abc import ABCMeta
 from collections.abc import Callable
 from operator import attrgetter
-from typing import Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 FORMER_NAMES: Final = {
     "again": "_send_again",
@@ -51,6 +51,25 @@ def add_former_names(cls: type) -> None:
     for former, name in FORMER_NAMES.items():
         if hasattr(cls, name) and former not in vars(cls):
             setattr(cls, former, getattr(cls, name))
+
+
+class WithoutCollections(Hiding):
+    """The base of transactions. It explains why they lack hash(), list(), set(), sorted_set()."""
+
+    __slots__ = ()
+    _hidden = ("hash", "list", "set", "sorted_set")
+
+    if not TYPE_CHECKING:  # a type checker must go on reporting them
+
+        @property
+        def hash(self):
+            """Raises AttributeError."""
+            raise AttributeError(
+                "a transaction has no hashes, lists, sets or sorted sets. Change them through the "
+                "handle, after the commit; or keep such data in plain keys or a typed view"
+            )
+
+        list = set = sorted_set = hash
 
 
 def _of_reader(name: str) -> Callable[..., object]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Generic, Protocol, TypeVar
 
+from marram.api.handles.copying import Copying
 from marram.commands.call import Call
 
 T = TypeVar("T")
@@ -29,7 +30,7 @@ class AsyncRun(Protocol):
         ...
 
 
-class Keyed(Generic[R]):
+class Keyed(Copying, Generic[R]):
     """A collection at a key, which need not exist. R: the type of what runs its calls."""
 
     __slots__ = ("_run", "key")

@@ -14,7 +14,7 @@ from collections.abc import Iterator, MutableMapping
 from typing import Any, Final, Protocol
 
 from marram.api.handles.acks import Acks
-from marram.api.handles.hiding import Hiding, OfEmbeddedSnapshots
+from marram.api.handles.hiding import Hiding, OfEmbeddedSnapshots, WithoutCollections
 from marram.api.handles.loading import PORTION, Items, Portion, batches
 from marram.api.handles.pairs import ScannedItems, ScannedValues
 from marram.api.handles.scans import Chunks, Rows, rows
@@ -63,7 +63,7 @@ class SnapshotOperators(_Readable, OfEmbeddedSnapshots):
         return (key for key, _ in self.scan())
 
 
-class TransactionOperators(_Readable):
+class TransactionOperators(_Readable, WithoutCollections):
     """transaction[key] to read, assign and delete, and `key in transaction`."""
 
     __slots__ = ()

@@ -32,6 +32,7 @@ from marram.api.codecs.values import (
     encoded,
     value_codec,
 )
+from marram.api.handles.copying import Copying
 from marram.api.handles.writes import BatchWrites
 from marram.errors import InvalidArgument, InvalidType, ServerError
 from marram.former_names import former_module
@@ -89,7 +90,7 @@ class Writes(Protocol):
     def delete(self, key: bytes, /) -> object: ...
 
 
-class TypedBase(Generic[K, V]):
+class TypedBase(Copying, Generic[K, V]):
     """The base of all views: a handle (or transaction, snapshot, batch), codecs and a prefix.
 
     Each subclass declares what more it needs of `_db`.

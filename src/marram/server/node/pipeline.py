@@ -12,7 +12,7 @@ A command takes these steps, which _attempt() lists:
     1  find the command's row
     2  check, in Redis's order: the arity is right, the session is logged in, MULTI and the ACL
        allow it, no script is busy, this node serves its slot, the store accepts writes, subscriber
-       mode allows it, and its keys are valid
+       mode allows it, and its keys and elements are valid
     3  hold it back during a pause, or queue it inside MULTI
     4  run its handler, and write the batch that this returns (runner.py)
     5  serve the blocked commands that waited for that batch
@@ -176,6 +176,8 @@ class Pipeline(Runner):
             return False
         if not row.fast_path:
             return row.is_script and not self.is_member
+        if self._check_values and row.adds and self._check_elements(row, args) is not None:
+            return False
         if row.many_keys:
             return not self.is_member and self.check_keys(row, args) is None
         return 0 < len(args[1]) <= self._max_key_bytes and (
@@ -279,7 +281,18 @@ class Pipeline(Runner):
             return OUT_OF_MEMORY
         if session.in_subscriber_mode and not row.subscriber_mode:
             return _SUBSCRIBED.format(row.name)
+        if self._check_values and row.adds:
+            return self.check_keys(row, args) or self._check_elements(row, args)
         return self.check_keys(row, args)
+
+    def _check_elements(self, row: Row, args: list[bytes]) -> str | None:
+        """Return why an element is too long, or None. Unlike a string's, its size is known now."""
+        limit = self.store.options.max_value_bytes
+        if max(map(len, args)) > limit and any(
+            len(element) > limit for element in row.command.added_elements(args)
+        ):
+            return f"ERR value is longer than {limit} bytes"
+        return None
 
     def _denies_oom(self, session: Session, row: Row) -> bool:
         """Whether Redis's clients expect OOM above the memory limit, even if nothing would grow.

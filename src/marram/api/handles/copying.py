@@ -1,0 +1,26 @@
+"""What copy.copy() and copy.deepcopy() do with a collection or a typed view.
+
+Python's default would return a second view of the same stored data, so that changing the "copy"
+changed the store. A pickle is such a second view, which is its purpose.
+
+Threading: as the handle.
+"""
+
+from __future__ import annotations
+
+from marram.errors import InvalidType
+
+
+class Copying:
+    """A base for views of stored data. A subclass that can read its contents overrides __copy__."""
+
+    __slots__ = ()
+
+    def __copy__(self) -> object:
+        raise InvalidType(
+            f"a copy of this {type(self).__name__} would change the same stored data: "
+            "read its contents with copy() or scan(), or use this object itself"
+        )
+
+    def __deepcopy__(self, memo: object) -> object:
+        return self.__copy__()  # each read returns new objects
