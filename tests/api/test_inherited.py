@@ -1,4 +1,4 @@
-"""What collections and typed views inherit from Python: each method was decided on, and is right."""
+"""What collections and typed views inherit from Python: each method was decided on."""
 
 from __future__ import annotations
 
@@ -93,7 +93,8 @@ def test_views_are_compared_by_their_contents(store, filled):
     view, other = (store.typed(str, "json", prefix=prefix) for prefix in ("view/", "other/"))
     other.update(view)
     assert view == other
-    assert view != {"a": [1], "b": 0} and view != {"a": [1], "b": None, "c": None}
+    assert view != {"a": [1], "b": 0}
+    assert view != {"a": [1], "b": None, "c": None}
 
 
 def test_a_list_and_a_typed_view_are_still_keys_of_a_dict(store):

@@ -195,6 +195,8 @@ def test_the_last_close_ends_an_owner_that_is_still_starting(data):
     with marram.open(data, shared=True):
         processes.reach(str(data), SOCKET).close()  # a visitor that gives up
         until(lambda: processes.is_log_held(str(data / "owner.log")))
+    assert not processes.is_log_held(str(data / "owner.log"))
+    assert not (data / SOCKET).exists()
     shutil.rmtree(data)
 
 

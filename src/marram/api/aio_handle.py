@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, overload
 
 from marram.api.handles.aio_elements import AsyncHash, AsyncList, AsyncSet, AsyncSortedSet
+from marram.api.recipes import leases
 from marram.api.recipes.aio_retry import AsyncRetrying
 from marram.api.recipes.coroutines import timeout_of
 from marram.commands.call import Call
@@ -39,6 +40,12 @@ class AsyncHandle(AsyncRetrying):
     """
 
     __slots__ = ()
+
+    async def close(self) -> None:
+        try:
+            await self._resource.async_close()
+        finally:
+            leases.forget(self)
 
     # -- collections -------------------------------------------------------------------------------
 

@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, overload
 
 from marram.api.handles.elements import Hash, List, Set, SortedSet
+from marram.api.recipes import leases
 from marram.api.recipes.coroutines import timeout_of
 from marram.api.recipes.retry import Retrying
 from marram.commands.call import Call
@@ -40,6 +41,12 @@ class Handle(Retrying):
     """
 
     __slots__ = ()
+
+    def close(self) -> None:
+        try:
+            self._resource.close()
+        finally:
+            leases.forget(self)
 
     # -- collections -------------------------------------------------------------------------------
 

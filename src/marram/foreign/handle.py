@@ -29,7 +29,6 @@ from marram.api.handles.loading import Portion
 from marram.api.handles.scans import AsyncChunks, AsyncKeys, Fetched, Pair, Scan
 from marram.api.handles.watch import parse_after
 from marram.api.handles.writes import KEEP_TTL, Write, checked_key, checked_value, ttl_ms_of
-from marram.api.recipes import leases
 from marram.errors import Behind, Conflict, Error, NotFound, Unsupported
 from marram.foreign import DRIVERS
 from marram.foreign.driver import Commit, Driver
@@ -43,6 +42,7 @@ from marram.foundation.coding.batch import DELETE, PUT
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.env.installation import install_command
+from marram.foundation.env.resource import Resource
 
 
 def driver_at(target: ForeignTarget, timeout_s: float | None) -> Driver:
@@ -68,16 +68,28 @@ def opened(url: str, timeout_s: float | None, max_connections: int = 16) -> Asyn
     return AsyncForeignDB(target, driver_at(target, timeout_s), timeout_s)
 
 
+class _Connections(Resource):
+    """A driver as what a handle closes."""
+
+    def __init__(self, driver: Driver) -> None:
+        super().__init__(posix_env())
+        self._driver = driver
+
+    def _refuse_calls(self) -> None:
+        self._driver.close()
+
+
 class AsyncForeignDB(AsyncRemoteDB):
     """A handle on the keys below a prefix of a foreign store, for asyncio."""
 
-    __slots__ = ("_keys", "_target", "_timeout_s")
+    __slots__ = ("_connections", "_keys", "_target", "_timeout_s")
 
     def __init__(self, target: ForeignTarget, driver: Driver, timeout_s: float | None) -> None:
         """Use marram.connect_async()."""
         self._target = target
         self._timeout_s = timeout_s
         self._keys = Keys(driver, target.prefix)
+        self._connections = _Connections(driver)
 
     @property
     def target(self) -> ForeignTarget:
@@ -137,10 +149,6 @@ class AsyncForeignDB(AsyncRemoteDB):
             **await self._keys.driver.stats(),
         }
 
-    async def close(self) -> None:
-        leases.forget(self)
-        self._keys.driver.close()
-
     def __repr__(self) -> str:
         return f"<marram.AsyncForeignDB {self.target}>"
 
@@ -153,8 +161,8 @@ class AsyncForeignDB(AsyncRemoteDB):
         self._keys.driver.check_open()
 
     @property
-    def _resource(self) -> Driver:
-        return self._keys.driver
+    def _resource(self) -> Resource:
+        return self._connections
 
     async def _position(self) -> Position:
         return await self._keys.position()

@@ -224,6 +224,14 @@ def ended(what: str) -> InvalidArgument:
     return InvalidArgument(f"the {what} has ended: begin another one")
 
 
+def other_loop() -> InvalidArgument:
+    """The error for an asynchronous handle that is used on an event loop other than its own."""
+    return InvalidArgument(
+        "this handle belongs to another event loop, and the call has changed nothing: open a "
+        "handle on each loop, such as inside each asyncio.run()"
+    )
+
+
 def check_keyspace(number: int) -> int:
     """Return the number of a keyspace, if it is in 0 .. 15. Raises InvalidArgument."""
     if isinstance(number, bool) or not isinstance(number, int) or not 0 <= number < DATABASES:

@@ -9,7 +9,6 @@ Threading: on the loop that opened it.
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any, NoReturn, Self
 
 from marram.api.aio_handle import AsyncHandle
@@ -17,16 +16,17 @@ from marram.api.client.aio import async_handle
 from marram.api.client.aio_server import AsyncServerDB
 from marram.api.client.target import Target
 from marram.api.embedded.aio_db import AsyncDB, on_loop
+from marram.api.embedded.db import DB
 from marram.api.embedded.worker import Worker, run_in_thread
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_watch import AsyncSource
 from marram.api.handles.watch import OnQuiet, ignore_quiet
-from marram.api.recipes import leases
 from marram.errors import Closed, Error
 from marram.foundation.arguments import Duration
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
+from marram.foundation.env.resource import Resource
 from marram.shared.aio_forwarding import AsyncForwarding
 from marram.shared.following import After, FollowingSource
 from marram.shared.handle import SharedDB
@@ -49,12 +49,13 @@ class _Sides:
             if self.worker is not None:
                 self.worker.stop()
             self.worker = Worker(store.env, "marram-commit")
-            self.local = on_loop(store, self.worker)
+            self.local = on_loop(DB(store, resource=self.sharing), self.worker)
         return self.local
 
     def client(self) -> AsyncServerDB:
         if self.remote is None:
             self.remote = async_handle(Target(self.sharing.name, connector=self.sharing), None)
+            self.sharing.on_close(self.remote._resource, Resource.shut)
         return self.remote
 
 
@@ -101,23 +102,17 @@ class AsyncSharedDB(AsyncForwarding):
     async def stats(self) -> dict[str, Any]:
         if self._sharing.plan is None:
             return await super().stats()
-        return await asyncio.to_thread(self._sides.blocking.stats)
+        return await run_in_thread(posix_env(), "marram-aside", self._sides.blocking.stats)
 
     async def close(self) -> None:
-        """Close this handle, and the store if this process has it for no other one; idempotent."""
-        leases.forget(self)
         sides = self._sides
         try:
-            await asyncio.to_thread(sides.blocking.close)
+            await super().close()
         finally:
-            worker = sides.worker
-            sides.local = sides.worker = self._local = None
-            if worker is not None:
-                worker.stop()
+            if sides.worker is not None:
+                await sides.worker.end()
             if sides.remote is not None:
-                await sides.remote.close()
-        if worker is not None:
-            await asyncio.to_thread(worker.join)  # it may still sync for another task
+                await sides.remote.close()  # it is shut; this waits for its sockets
 
     def __reduce__(self) -> NoReturn:
         raise Error("an asynchronous handle belongs to its event loop; pass the path and open it")

@@ -117,7 +117,7 @@ class AsyncForwarding(AsyncRemoteDB):
     def __repr__(self) -> str:
         sharing = self._sharing
         state = "alone" if sharing.is_alone else "with other processes"
-        state = "closed" if sharing.is_closed else state
+        state = "closed" if sharing.is_closing else state
         return f"<marram.AsyncSharedDB {sharing.name!r} keyspace {self._number} {state}>"
 
     # -- primitives --------------------------------------------------------------------------------

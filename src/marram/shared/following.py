@@ -37,7 +37,15 @@ class FollowingSource(Generic[S]):
     reads, which is None for a background owner's.
     """
 
-    __slots__ = ("_hold", "_is_open", "_open_source", "_sharing", "_source", "_store")
+    __slots__ = (
+        "__weakref__",
+        "_hold",
+        "_is_open",
+        "_open_source",
+        "_sharing",
+        "_source",
+        "_store",
+    )
 
     def __init__(
         self,
@@ -50,6 +58,7 @@ class FollowingSource(Generic[S]):
         self._is_open = True
         self._hold: _LogHold | None = None
         self._source, self._store = open_source(after)
+        sharing.on_close(self, FollowingSource._wake)
 
     @property
     def position(self) -> str:
@@ -81,8 +90,17 @@ class FollowingSource(Generic[S]):
         self._move_hold()
         on_quiet()
 
+    def _wake(self) -> None:
+        """The handle is closing. That ends its connections, but not always a store that is here."""
+        if self._store is not None:
+            self._source.close()
+        if self._hold is not None:
+            self._hold.release()
+
     def _checked(self, events: list[Event]) -> list[Event]:
-        """Return what the source has returned."""
+        """Return what the source has returned; raise Closed if _wake() has ended its wait."""
+        if self._is_open:
+            self._sharing.check_not_closing()
         self._move_hold()
         return events
 

@@ -116,7 +116,7 @@ class Forwarding(RemoteDB):
     def __repr__(self) -> str:
         sharing = self._sharing
         state = "alone" if sharing.is_alone else "with other processes"
-        state = "closed" if sharing.is_closed else state
+        state = "closed" if sharing.is_closing else state
         return f"<marram.SharedDB {sharing.name!r} keyspace {self._number} {state}>"
 
     # -- primitives --------------------------------------------------------------------------------

@@ -9,7 +9,7 @@ Threading: any thread. A handle may be pickled, and used after fork().
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import closing, suppress
+from contextlib import suppress
 from copy import copy
 from functools import partial
 from typing import Any, Final, Self
@@ -24,19 +24,18 @@ from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.readers import Batch
 from marram.api.handles.scans import Chunks, Scan
 from marram.api.handles.watch import OnQuiet, Source, ignore_quiet
-from marram.api.recipes import leases
 from marram.errors import Closed, Error, Unsupported
 from marram.foundation.coding.batch import DELETE, DELETE_RANGE, PUT, Change
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
+from marram.foundation.env.resource import Resource
 from marram.shared import uploads
 from marram.shared.backups import BackupRefused  # noqa: F401 - pickles name it here
 from marram.shared.following import After, FollowingSource
 from marram.shared.forwarding import Forwarding
 from marram.shared.key_methods import SharedKeyMethods
 from marram.shared.sharing import Sharing
-from marram.storage.bucket.plan import BackupPlan
 from marram.storage.store.store import Store
 
 MAX_CONNECTIONS: Final = 64
@@ -59,7 +58,7 @@ class SharedDB(SharedKeyMethods, Forwarding):
         self._sharing = sharing
         self._remotes = {} if remotes is None else remotes
         self._number = keyspace
-        sharing.handles.add(self)
+        sharing.on_close(self, SharedDB._forget_store)
 
     @property
     def number(self) -> int:
@@ -96,27 +95,6 @@ class SharedDB(SharedKeyMethods, Forwarding):
                 lambda db: db._send(uploads.figures_at_owner(plan)),
             )
         return figures
-
-    def close(self) -> None:
-        """Close this handle, and the store if this process has it for no other one; idempotent.
-
-        With `backup_to`, it first waits until the bucket has all writes that any process made
-        before this call. If that fails, it closes the handle, and then raises BackupFailed.
-        """
-
-        def upload(plan: BackupPlan) -> str:
-            return self._on_either(
-                lambda db: uploads.upload_here(plan, db.store),
-                lambda db: db._send(uploads.upload_at_owner(plan)),
-            )
-
-        leases.forget(self)
-        try:
-            with closing(self._sharing):
-                self._sharing.finish_uploads(upload)
-        finally:
-            for remote in list(self._remotes.values()):
-                remote.close()
 
     def __copy__(self) -> SharedDB:
         return SharedDB(copy(self._sharing), self._number)  # which is closed on its own
@@ -176,8 +154,8 @@ class SharedDB(SharedKeyMethods, Forwarding):
         local = self._local
         if type(local) is not DB or local._store is not store:  # isinstance() of an ABC is slow
             self._direct = None
-            local = self._local = DB(store, self._number, partial(_wait, store))
-            if self._sharing.is_closed:  # another thread closed it, and found nothing to forget
+            local = self._local = DB(store, self._number, partial(_wait, store), self._sharing)
+            if self._sharing.is_closing:  # another thread closed it, and found nothing to forget
                 self._forget_store()
         return local
 
@@ -190,6 +168,7 @@ class SharedDB(SharedKeyMethods, Forwarding):
             first = remotes.get(0)
             if first is None:
                 first = remotes.setdefault(0, PooledDB.at(self.target, None, MAX_CONNECTIONS))
+                self._sharing.on_close(first._resource, Resource.shut)
             remotes.setdefault(self._number, first.keyspace(self._number))
         if self._direct is None:
             self._direct = DirectCalls(remotes[self._number])

@@ -159,6 +159,7 @@ class LocalHost:
         """
         self.backup = backup
         self.store: Store | None = store
+        self.write_lock = store.writer.get_write_lock()  # it may be held after a hand-over, too
         self.options = {**asdict(store.options), "engine": store.engine.name}
         self._directory = store.directory
         # Resolved now, because a symbolic link in the path may point elsewhere by the end.
@@ -170,7 +171,6 @@ class LocalHost:
         self._forks = fork_count()
         self._lock = threading.RLock()
         self._has_successor = False  # a background owner has inherited the socket
-        self._moved_lock: MovedLock | None = None
         self._moving, self._syncing = _Job("marram-move"), _Job("marram-sync")
         # Twice an interval: a writer that finds the last sync a whole interval old syncs by itself.
         self._sync_every_ns, self._sync_at_ns = store.options.sync_within_ns // 2, 0
@@ -181,7 +181,7 @@ class LocalHost:
             self._watcher = watch(self, f"{self._real_path}/{OWNER_LOCK}")
 
     def close(self) -> None:
-        """Close the store; after a hand-over, end the lock that moved. Raises as Store.close()."""
+        """Close the store, if it is still here. Raises as Store.close()."""
         try:
             if self.backup is not None:
                 self._tell_visitors(_UPLOADING)
@@ -189,8 +189,6 @@ class LocalHost:
         finally:
             self._moving.join()
             self._syncing.join()
-            if self._moved_lock is not None:
-                self._moved_lock.release()
 
     def check(self) -> None:
         """Give the store up if it has failed, is unused, or new processes might not find it.
@@ -379,10 +377,9 @@ class LocalHost:
 
     def _hand_over_if_unlocked(self) -> bool:
         """Return False if an exclusive transaction goes on; else the store is here no longer."""
-        store = self.store
-        if store is None:
+        if self.store is None:
             return True
-        lock, ticket = store.writer.get_write_lock(), Ticket(True)
+        lock, ticket = self.write_lock, Ticket(True)
         try:
             lock.acquire(ticket, _TRANSACTION_S)
             self.give_up()
@@ -397,8 +394,7 @@ class LocalHost:
         store = self.store
         if store is None:
             return False
-        self._moved_lock = MovedLock(self._directory, own_end)
-        store.writer.get_write_lock().successor = self._moved_lock
+        self.write_lock.successor = MovedLock(self._directory, own_end)
         self.give_up()
         return store.has_moved and store.writer.is_locked
 

@@ -30,9 +30,11 @@ import sys
 import threading
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import Any, Final, Protocol
-from weakref import WeakSet, WeakValueDictionary, ref
+from typing import Any, Final, TypeVar
+from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary, ref
 
+from marram.api.client.pooled import PooledDB
+from marram.api.client.target import Target
 from marram.api.embedded.db import open_db
 from marram.api.embedded.preloading import load_for_buckets, load_for_store
 from marram.errors import (
@@ -51,6 +53,7 @@ from marram.foundation.env.green import is_patched
 from marram.foundation.env.layout import OWNER_BACKUP, OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.presence import Presence
 from marram.foundation.env.processes import is_log_held
+from marram.foundation.env.resource import Resource
 from marram.foundation.options import Options, options_from
 from marram.shared.backup_plans import BACKUP_ERROR, agree, plan_in
 from marram.shared.connect import (
@@ -62,11 +65,13 @@ from marram.shared.connect import (
     holder_of,
 )
 from marram.shared.local_host import LocalHost
-from marram.shared.uploads import NOT_UPLOADED
+from marram.shared.uploads import NOT_UPLOADED, upload_at_owner, upload_here
 from marram.storage.bucket.plan import BackupPlan, lack_text
 from marram.storage.store.catch_up import catch_up
 from marram.storage.store.store import Store
 from marram.version import __version__
+
+T = TypeVar("T")
 
 _logger = logging.getLogger("marram.backup")
 
@@ -115,13 +120,7 @@ class _Directory:
 _directories: WeakValueDictionary[str, _Directory] = WeakValueDictionary()  # by real path
 
 
-class Handle(Protocol):
-    """A handle on one keyspace, which keeps the store that it last used."""
-
-    def _forget_store(self) -> None: ...
-
-
-class Sharing(OwnerConnector):
+class Sharing(OwnerConnector, Resource):
     """One open() of a shared directory: its handles, one for each keyspace, find the store here.
 
     It is also their client's connector, which raises Moved if the store is in this process.
@@ -144,14 +143,14 @@ class Sharing(OwnerConnector):
         load_for_store(directory, options.get("engine"))
         if plan is not None:
             load_for_buckets()
-        super().__init__(directory, options, linger_s, near_bytes)
+        OwnerConnector.__init__(self, directory, options, linger_s, near_bytes)
+        Resource.__init__(self, posix_env())
         self.plan = plan
         self._asking = Presence(f"{directory}/{OWNER_BACKUP}")
         self._asking_pid = 0  # of the last process that has used it with a plan
         self._can_upload = True  # until an attempt has failed in this process
-        self.handles: WeakSet[Handle] = WeakSet()
+        self._parts: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
         self.limits: Options = options_from(options)
-        self.is_closed = False
         self._was_client = False
         self._directory = _directories.setdefault(
             os.path.realpath(directory), _Directory(directory)
@@ -186,8 +185,10 @@ class Sharing(OwnerConnector):
 
     def store(self) -> Store | None:
         """Return the store if this process has it. Raises Closed, and as check_options() does."""
-        if self.is_closed:
-            raise Closed("the store is closed")
+        self.check_not_closing()
+        return self._store_here()
+
+    def _store_here(self) -> Store | None:
         notice_fork()
         host = self._directory.host
         if host is None or (store := host.store) is None:
@@ -221,23 +222,56 @@ class Sharing(OwnerConnector):
         connector.backup = self.backup
         connector.connect().close()
 
-    def finish_uploads(self, upload: Callable[[BackupPlan], str]) -> None:
-        """Before close(): return once the bucket has all writes so far, or raise BackupFailed.
+    # -- closing (rule close-is-a-state) ---------------------------------------------------------
 
-        It does nothing without `backup_to`, or in a process that has not used its copy of a handle.
-        upload: uploads wherever the store is, and returns why that failed, or "".
-        """
+    def on_close(self, part: T, end: Callable[[T], None]) -> None:
+        """Have end(part) called when close() begins, if `part` is alive then. It must not wait."""
+        self._parts[part] = end
+        if self.is_closing:
+            end(part)
+
+    def _refuse_calls(self) -> None:
+        """The store may stay open for another open(), so it cannot end what this one has begun."""
         notice_fork()
-        if self.plan is None or self.is_closed or self._asking_pid != posix_env().pid():
-            return
-        if self._close_as_last(self.plan):
+        for reference in self._parts.keyrefs():
+            if (part := reference()) is not None:
+                self._parts[part](part)
+        if (host := self._directory.host) is not None:
+            host.write_lock.revoke(self)
+
+    def _run_shielded(self, job: Callable[[], None]) -> None:
+        # A signal handler may have interrupted the search for the store, which has the lock.
+        if self._directory.lock._is_owned():  # type: ignore[attr-defined]
+            job()
+        else:
+            super()._run_shielded(job)
+
+    def _release(self) -> None:
+        """Finish the uploads, and close the store if no other open() uses it."""
+        directory = self._directory
+        try:
+            # Not in a process that has never used its copy of a handle, nor if open() has failed.
+            if self.plan and self._asking_pid == posix_env().pid() and self._agreed is not None:
+                self._finish_uploads(self.plan)
+        finally:
+            with directory.lock:
+                directory.sharings.discard(self)
+                self._asking.end()
+                with suppress(BackupFailed):  # it is logged; only _finish_uploads() promises more
+                    directory.close_if_unused()
+                if not directory.is_used():
+                    self.end_unused_owner()
+
+    def _finish_uploads(self, plan: BackupPlan) -> None:
+        """Return once the bucket has all writes so far, or raise BackupFailed."""
+        if self._close_as_last(plan):
             return
         try:
-            why = upload(self.plan)
+            why = self._upload(plan)
         except (Error, OSError) as error:
-            why = "" if self.is_closed else str(error)  # by another thread, which has waited
+            why = str(error)
         if why:
-            text = lack_text(self.plan.url, why)
+            text = lack_text(plan.url, why)
             _logger.error("%s", text)
             raise BackupFailed(text)
 
@@ -249,28 +283,20 @@ class Sharing(OwnerConnector):
                 return False
             if len(self._directory.sharings) > 1 or not plan.has_archive_of(host.backup):
                 return False
-            try:
-                host.close()
-            finally:
-                if not store.has_moved:  # else a visitor was faster
-                    self.close()
-            return self.is_closed
+            host.close()
+            return not store.has_moved  # else a visitor was faster
 
-    def close(self) -> None:
-        """Make all handles raise Closed; close the store if no other open() uses it. Idempotent."""
-        notice_fork()
-        directory = self._directory
-        with directory.lock:
-            if not self.is_closed:
-                self.is_closed = True
-                for handle in list(self.handles):
-                    handle._forget_store()
-                directory.sharings.discard(self)
-                self._asking.end()
-                with suppress(BackupFailed):  # it is logged; only finish_uploads() promises more
-                    directory.close_if_unused()
-                if not directory.is_used():
-                    self.end_unused_owner()
+    def _upload(self, plan: BackupPlan) -> str:
+        """Upload wherever the store is; return why that failed, or "". The handles are shut."""
+        while True:
+            store = self._store_here()
+            try:
+                if store is not None:
+                    return upload_here(plan, store)
+                with PooledDB.at(Target(self.name, connector=self), None, 1) as owner:
+                    return owner._send(upload_at_owner(plan))
+            except Moved:
+                continue
 
     def _is_in_background(self) -> bool:
         """After close(), an owner that this process has started may not have the store yet."""
@@ -329,12 +355,14 @@ class Sharing(OwnerConnector):
         notice_fork()
         directory = self._directory
         with directory.lock:
+            if self not in directory.sharings:  # close() has ended, and would not close the store
+                self.check_not_closing()
             self.backup = self.plan or directory.plan()
             if directory.host is not None:
                 directory.host.check()
                 if self.plan is not None and directory.host.backup is None:
                     directory.host.give_up()
-            if self.store() is not None:
+            if self._store_here() is not None:
                 raise Moved("the store is in this process")
             found = super()._reach()
             self._was_client = True

@@ -60,6 +60,35 @@ def test_a_call_that_is_connecting_during_close_raises_closed(tmp_path):
         run(lambda: main(running))
 
 
+@pytest.mark.parametrize("greets", [False, True])
+def test_close_ends_a_call_that_waits_for_a_silent_server(greets):
+    async def main() -> None:
+        is_silent, asked = asyncio.Event(), asyncio.Event()
+
+        async def serve(reader, writer):
+            with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+                await reader.readuntil(b"POSITION\r\n")
+                if greets or not is_silent.is_set():
+                    writer.write(GREETING)
+                    await reader.readuntil(b"\r\n")
+                if not is_silent.is_set():
+                    writer.write(b"+PONG\r\n")
+                else:
+                    asked.set()
+                await reader.read()
+
+        async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+            db = await marram.connect_async(url_at(server))
+            is_silent.set()
+            call = asyncio.ensure_future(db.sync())  # on a connection of its own, without a timeout
+            await asked.wait()
+            await db.close()
+            with pytest.raises(marram.Closed):
+                await call
+
+    run(main)
+
+
 @pytest.mark.parametrize("error", [marram.Closed, marram.ConnectionLost, PermissionError])
 def test_close_does_not_raise_the_error_of_a_connect_that_has_just_failed(
     tmp_path, monkeypatch, error

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import math
 import os
 import pickle
 import select
@@ -13,6 +14,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -429,7 +431,7 @@ def test_threads_get_connections_in_the_order_of_asking(running):
     assert found == ["who waited"]
     pool.drop(connection)
     thread.join(DEADLINE_S)
-    finished(pool.close())
+    pool.shut()
 
 
 def test_all_connections_in_use_for_too_long_is_an_error():
@@ -586,6 +588,27 @@ def test_a_connection_that_is_opened_during_close_is_not_used(running, monkeypat
         assert db.get(b"k") is None
 
 
+@pytest.mark.parametrize("name", ["sync", "checkpoint", "stats"])
+def test_close_ends_a_call_that_waits_for_a_silent_server(name):
+    asked = threading.Event()
+
+    def listen(connection):
+        greet(connection)
+        hear(connection, b"PING\r\n")
+        connection.sendall(b"+PONG\r\n")
+        assert connection.recv(1000)
+        asked.set()
+        while connection.recv(1000):
+            pass
+
+    with Fake(listen) as fake, ThreadPoolExecutor() as threads:
+        db = marram.connect(f"marram://127.0.0.1:{fake.port}", timeout=math.inf)
+        call = threads.submit(getattr(db, name))
+        assert asked.wait(DEADLINE_S)
+        db.close()
+        assert isinstance(call.exception(DEADLINE_S), marram.Closed)
+
+
 def test_a_closed_router_makes_no_transport():
     made = []
 
@@ -594,7 +617,7 @@ def test_a_closed_router_makes_no_transport():
         return made[-1]
 
     router = Router(Target("localhost"), 1, make)
-    finished(router.close())
+    router.close()
     with pytest.raises(marram.Closed):
         router.transport(router.shards.home, 0)
     assert not made

@@ -321,26 +321,3 @@ def test_a_collected_handle_releases_the_directory_and_its_thread(tmp_path: Path
         if thread.name == "marram-commit":
             thread.join(DEADLINE_S)
             assert not thread.is_alive()
-
-
-def test_a_close_after_a_cancelled_close_does_not_block_the_loop(tmp_path: Path) -> None:
-    async def work() -> None:
-        db, disk = await marram.open_async(tmp_path), threading.Event()
-
-        def sync_slowly() -> None:
-            disk.wait(DEADLINE_S)
-
-        db._worker.submit(sync_slowly)
-        first = asyncio.create_task(db.close())
-        await turns()
-        first.cancel()
-        await turns()
-        second = asyncio.create_task(db.close())
-        await turns()
-        was_done_on_the_loop = second.done()
-        disk.set()
-        await second
-        assert first.cancelled() and not was_done_on_the_loop
-
-    run(work)
-    marram.open(tmp_path).close()

@@ -11,8 +11,7 @@ from marram.foundation.env import posix_env
 def test_a_job_that_comes_after_the_stop_is_not_left_waiting():
     async def late() -> int:
         worker = Worker(posix_env(), "marram-test")
-        worker.stop()
-        worker.join()
+        await worker.end()
         return await asyncio.wait_for(worker.run(lambda: 7), 10)
 
     assert asyncio.run(late()) == 7

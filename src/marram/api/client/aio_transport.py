@@ -10,18 +10,17 @@ When the route turns to another node, the shared stream is retired: it gets no n
 requests and snapshots of other tasks finish on it. The first call after that closes it.
 
 Not here: which commands are sent (calls.py), and to which shard (router.py).
-Threading: on the loop that created it.
+Threading: on the loop that created it; shut() from any thread.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
-from weakref import WeakSet
 
 from marram.api.client import calls
 from marram.api.client.aio_connection import Stream
@@ -57,12 +56,13 @@ class SharedConnection:
 
     __slots__ = (
         "_connecting",
-        "_dedicated",
+        "_connects",
         "_locking",
         "_more",
         "_parking",
         "_retired",
         "_stream",
+        "_streams",
         "closed",
         "keyspace",
         "near",
@@ -85,8 +85,10 @@ class SharedConnection:
         self._locking: list[Stream] = []  # for snapshots with the write lock, one at a time each
         self._parking: list[Stream] = []  # those that no parked call uses at present
         self._retired: list[Stream] = []
-        self._dedicated: WeakSet[Stream] = WeakSet()
-        self._connecting: asyncio.Task[Stream] | None = None
+        self._connecting: asyncio.Task[Stream] | None = None  # of the shared stream
+        # All that shut() ends. It may run on another thread, so these are replaced, not changed.
+        self._connects: frozenset[asyncio.Task[Stream]] = frozenset()
+        self._streams: list[Stream] = []
 
     @property
     def target(self) -> Target:
@@ -109,7 +111,7 @@ class SharedConnection:
             self._retired.append(stream)
             self._close_retired()
         if self._connecting is None:
-            self._connecting = asyncio.create_task(Stream.connect(self.target, self.timeout_s))
+            self._connecting = self._begin_connect(Stream.connect(self.target, self.timeout_s))
             self._connecting.add_done_callback(self._connected)
         # wait(), because neither may cancel the other: a caller the connect that others wait for,
         # or close(), which cancels the connect, its callers.
@@ -125,10 +127,7 @@ class SharedConnection:
             if stream.snapshots < _SNAPSHOTS and not stream.closed:
                 stream.snapshots += 1
                 return stream
-        stream = await Stream.connect(self.target, self.timeout_s)
-        if self.closed:
-            stream.close()
-        self.check()
+        stream = await self._connect(self.target, self.timeout_s)
         stream.snapshots = 1
         self._more.append(stream)
         return stream
@@ -142,10 +141,7 @@ class SharedConnection:
             if not stream.snapshots and (stream.address, stream.timeout_s) == (address, timeout_s):
                 break
         else:
-            stream = await Stream.connect(self.target, timeout_s)
-            if self.closed:
-                stream.close()
-            self.check()
+            stream = await self._connect(self.target, timeout_s)
             self._locking.append(stream)
         stream.snapshots = 1
         return stream
@@ -179,8 +175,7 @@ class SharedConnection:
 
     async def run_alone(self, call: Call[T]) -> T:
         """See Transport."""
-        self.check()
-        stream = await Stream.connect(self.target, None if call.patient else self.timeout_s)
+        stream = await self._connect(self.target, None if call.patient else self.timeout_s)
         try:
             return await run_on(stream, call)
         finally:
@@ -226,25 +221,27 @@ class SharedConnection:
 
     async def discover(self, target: Target) -> None:
         """See Transport."""
-        stream = await Stream.connect(target, self.timeout_s, leads=False)
+        stream = await self._connect(target, self.timeout_s, leads=False)
         stream.close()
         await stream.wait_closed()
         self.shards.learn(stream.topology)
 
-    async def close(self) -> None:
+    def shut(self) -> None:
         """See Transport."""
         self.closed = True
         self.near = None
-        connecting = self._connecting
-        if connecting is not None:
-            connecting.cancel()
-        held = (self._stream, *self._more, *self._locking, *self._retired, *self._dedicated)
-        streams = [stream for stream in held if stream is not None]
-        for stream in streams:
-            stream.close()  # before any wait, which may be cancelled
-        if connecting is not None:
-            await asyncio.wait([connecting])  # if it has failed already, that is no error of ours
-        for stream in streams:
+        for connecting in self._connects:
+            with suppress(RuntimeError):  # its loop has ended
+                connecting.get_loop().call_soon_threadsafe(connecting.cancel)
+        for stream in self._streams:
+            stream.shut()
+
+    async def wait_closed(self) -> None:
+        """See Transport."""
+        loop = asyncio.get_running_loop()
+        if connects := [each for each in self._connects if each.get_loop() is loop]:
+            await asyncio.wait(connects)  # if one has failed, that is no error of ours
+        for stream in self._streams:
             await stream.wait_closed()
 
     # -- private -----------------------------------------------------------------------------------
@@ -276,15 +273,39 @@ class SharedConnection:
         return await self._dedicated_stream()
 
     async def _dedicated_stream(self) -> Stream:
-        """Open a stream that close() will end."""
-        self.check()
-        stream = await Stream.connect(self.target, self.timeout_s)
+        stream = await self._connect(self.target, self.timeout_s)
         self.shards.learn(stream.topology, self.route)
-        if self.closed:
-            stream.close()
-        self.check()
-        self._dedicated.add(stream)
         return stream
+
+    async def _connect(
+        self, target: Target, timeout_s: float | None, *, leads: bool = True
+    ) -> Stream:
+        """Open a stream for one caller. Raises as Stream.connect() does, and Closed."""
+        self.check()
+        connecting = self._begin_connect(Stream.connect(target, timeout_s, leads=leads))
+        try:
+            await asyncio.wait([connecting])
+        except asyncio.CancelledError:
+            if not connecting.cancel() and _has_succeeded(connecting):
+                connecting.result().close()
+            raise
+        self.check()
+        return connecting.result()
+
+    def _begin_connect(self, connect: Coroutine[None, None, Stream]) -> asyncio.Task[Stream]:
+        """Run a connect, so that shut() ends it, or later its stream."""
+
+        def register(task: asyncio.Task[Stream]) -> None:
+            if _has_succeeded(task):
+                self._streams = [task.result(), *(s for s in self._streams if not s.closed)]
+                if self.closed:
+                    task.result().shut()
+            self._connects -= {task}
+
+        task = asyncio.create_task(connect)
+        task.add_done_callback(register)
+        self._connects |= {task}
+        return task
 
     def _close_retired(self) -> None:
         """Close the retired streams that are no longer in use."""
@@ -295,24 +316,23 @@ class SharedConnection:
 
     def _connected(self, task: asyncio.Task[Stream]) -> None:
         self._connecting = None
-        if task.cancelled() or task.exception() is not None:
-            return
-        stream = task.result()
-        self.shards.learn(stream.topology, self.route)
-        if self.closed:
-            stream.close()
-        else:
-            self._stream = stream
+        if _has_succeeded(task) and not self.closed:
+            self._stream = stream = task.result()
+            self.shards.learn(stream.topology, self.route)
             connector = self.route.target.connector
             self.near = None if connector is None else connector.near(self.near, self.keyspace)
 
 
+def _has_succeeded(done: asyncio.Future[T]) -> bool:
+    return not done.cancelled() and done.exception() is None
+
+
 def _abandon(stream: Stream, opening: asyncio.Future[Part[Opened]]) -> None:
     """Close a snapshot whose opening was cancelled, by creating its object and dropping it."""
-    if opening.cancelled() or opening.exception() is not None:
-        stream.snapshots -= 1
-    else:
+    if _has_succeeded(opening):
         StreamSnapshot(stream, opening.result())
+    else:
+        stream.snapshots -= 1
 
 
 class StreamSnapshot:
@@ -334,7 +354,8 @@ class StreamSnapshot:
         return await run_on(self._stream, call)
 
     def check(self) -> None:
-        """Raise InvalidArgument if the snapshot is closed."""
+        """See SnapshotConnection."""
+        self._stream.check_not_shut()
         if self.closed:
             raise InvalidArgument("the snapshot is closed")
 
@@ -357,7 +378,7 @@ class StreamSnapshot:
         if self.closed:
             return
         self._ended()
-        with suppress(*LOST):  # the server forgets the snapshot with the connection
+        with suppress(*LOST, Closed):  # the server forgets the snapshot with the connection
             await run_on(self._stream, calls.close_snapshot(self.opened))
 
     def __del__(self) -> None:
@@ -423,7 +444,7 @@ class DedicatedStream:
 
 
 async def run_on(stream: Stream, call: Call[T]) -> T:
-    """Run a call on a connection. Raises ConnectionLost; OutcomeUnknown for a write in doubt."""
+    """Run a call on a connection. Raises ConnectionLost, Closed; OutcomeUnknown for a write."""
     if not call.commands:
         return call.read([])
     try:
@@ -431,5 +452,6 @@ async def run_on(stream: Stream, call: Call[T]) -> T:
     except ConnectionLost as error:
         if call.writes and not isinstance(error, Unsent):
             raise in_doubt(error) from error
+        stream.check_not_shut()
         raise
     return answer_of(call, replies)

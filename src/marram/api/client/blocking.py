@@ -29,6 +29,7 @@ from marram.commands.call import Call
 from marram.foundation.arguments import Columns, Duration
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
+from marram.foundation.env.resource import Resource
 from marram.foundation.protocol.replies import Reply
 from marram.storage.engines.contract import Progress
 from marram.storage.tools.verify import Report
@@ -103,9 +104,6 @@ class BlockingDB(RemoteDB):
 
     def stats(self) -> dict[str, Any]:
         return block_on(self._db.stats())
-
-    def close(self) -> None:
-        block_on(self._db.close())
 
     def __repr__(self) -> str:
         return f"<marram.RemoteDB {self._db.target}>"
@@ -183,7 +181,7 @@ class BlockingDB(RemoteDB):
         return self._db._shard_of(key)
 
     @property
-    def _resource(self) -> object:
+    def _resource(self) -> Resource:
         return self._db._resource
 
     @property

@@ -163,6 +163,7 @@ class DirectCalls:
                 reply = _only_reply(connection.exchange(encode_command(command), 1, True))
             except LOST as error:
                 connection.close()
+                self._pool.check()
                 if isinstance(error, Redirected):  # the owner is stopping
                     timeouts = timeouts or Timeouts(self._pool.timeout_s)
                     timeouts.lost(error)

@@ -14,7 +14,7 @@ cdef class Connections:
     cdef bint _is_local
 
     @cython.locals(connection=Connection, was_used=bint)
-    cpdef tuple take(self, bint writes, bint fresh)
+    cpdef tuple take(self, bint writes, bint fresh, bint patient=*)
     cpdef give(self, Connection connection)
     cpdef free(self, permit)
     cpdef tuple lend(self)

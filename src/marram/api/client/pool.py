@@ -102,12 +102,12 @@ class Connections:
         for _ in range(self.size):
             self.permits.put(_Permit(self._weak, self.forks))
 
-    def take(self, writes: bool, fresh: bool) -> tuple[Connection, bool]:
+    def take(self, writes: bool, fresh: bool, patient: bool = False) -> tuple[Connection, bool]:
         """Return a connection for one call, and whether it was used before.
 
         Then give() or drop() it.
         writes: the call can't be retried, so check first that an idle connection is still alive.
-        fresh: open a new connection.
+        fresh: open a new connection. patient: as in a Call.
         Raises Closed, or ConnectionLost if no server answers or no permit is free within the
         timeout.
         """
@@ -124,6 +124,7 @@ class Connections:
             was_used = connection is not None
             if connection is None:
                 connection = self._met(Connection(self.target, self.timeout_s, self.forks))
+            connection.may_finish = writes and not patient
             connection.permit = permit
             if self.closed:  # shut() may have hung it up just before it had the permit
                 self.drop(connection)
@@ -190,7 +191,8 @@ class Connections:
     def shut(self) -> None:
         """Refuse calls from now on, and end the snapshots and locks of connections that are lent.
 
-        Calls in flight go on. Waiting threads wake one by one, as each passes a permit on.
+        Calls in flight end, except for brief writes, whose outcome would be unknown. Threads that
+        wait for a permit wake one by one, as each passes it on.
         """
         notice_fork()  # the connections that close() hangs up next must be this process's
         self.closed = True
@@ -198,7 +200,7 @@ class Connections:
         self._close_idle()
         for reference in self._made.valuerefs():
             connection = reference()
-            if connection is not None and connection.permit is None:
+            if connection is not None and (connection.permit is None or not connection.may_finish):
                 connection.hang_up()
         self.free(_Permit(self._weak, self.forks))
 
@@ -222,7 +224,7 @@ class Connections:
 
         writes, patient: as in a Call. fresh: use a new connection.
         """
-        connection, was_used = self.take(writes, fresh)
+        connection, was_used = self.take(writes, fresh, patient)
         try:
             replies = connection.exchange(request, count, patient)
         except ConnectionLost as error:
@@ -230,6 +232,7 @@ class Connections:
             if writes and not isinstance(error, Unsent):
                 self.route.leave(connection.address, error)
                 raise in_doubt(error) from error
+            self.check()
             if not was_used or isinstance(error.__cause__, TimeoutError):
                 raise
         except BaseException:

@@ -37,6 +37,8 @@ from marram.api.client.shards import (
 from marram.api.client.target import Target
 from marram.errors import Closed, ConnectionLost, CrossSlot, Error, ReadOnly
 from marram.foundation.coding.slots import Slots
+from marram.foundation.env import posix_env
+from marram.foundation.env.resource import Resource
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
 T = TypeVar("T")
@@ -57,7 +59,7 @@ class SnapshotConnection(Protocol):
     slots: Slots
 
     def check(self) -> object:
-        """Raise InvalidArgument if the snapshot is closed."""
+        """Raise Closed if its handle is closed, or InvalidArgument if the snapshot is."""
         ...
 
     async def run(self, call: Call[T]) -> T:
@@ -150,15 +152,19 @@ class Transport(Protocol):
         """Ask a server which shard owns which slots, and update the map. Raises ConnectionLost."""
         ...
 
-    async def close(self) -> None:
-        """Close the connections; idempotent."""
+    def shut(self) -> None:
+        """Refuse calls, and end the connections without waiting; idempotent, from any thread."""
+        ...
+
+    async def wait_closed(self) -> None:
+        """After shut(), wait until an event loop has closed the sockets."""
         ...
 
 
 Make = Callable[[Shards, Route, int, float | None], Transport]
 
 
-class Router:
+class Router(Resource):
     """Routes the calls of one handle and its keyspaces.
 
     make: creates the transport for a shard and keyspace.
@@ -167,13 +173,11 @@ class Router:
     and it runs every call as long as only one shard is known.
     """
 
-    __slots__ = ("_is_closed", "_make", "_transports", "shards", "timeout_s")
-
     def __init__(self, target: Target, timeout_s: float | None, make: Make) -> None:
+        super().__init__(posix_env())
         self.shards: Shards = Shards(target)
         self.timeout_s: float | None = timeout_s
         self._make = make
-        self._is_closed = False
         self._transports: dict[tuple[Route, int], Transport] = {}
 
     def transport(self, route: Route, keyspace: int) -> Transport:
@@ -182,20 +186,24 @@ class Router:
         After close() no transport is created: that raises Closed.
         """
         transport = self._transports.get((route, keyspace))
-        if transport is None and not self._is_closed:
+        if transport is None and not self.is_closing:
             # If two threads race here, both use the transport that was stored first.
             made = self._make(self.shards, route, keyspace, self.timeout_s)
             transport = self._transports.setdefault((route, keyspace), made)
         # Checked again, because close() may have come before it could see a new transport.
-        if transport is None or (self._is_closed and not transport.closed):
+        if transport is None or (self.is_closing and not transport.closed):
             raise Closed("the connection was closed")
         return transport
 
-    async def close(self) -> None:
-        """Close all transports."""
-        self._is_closed = True
+    async def async_close(self) -> None:
+        """It needs no thread: once the transports are shut, the event loop does the rest."""
+        self.shut()
         for transport in list(self._transports.values()):
-            await transport.close()
+            await transport.wait_closed()
+
+    def _refuse_calls(self) -> None:
+        for transport in list(self._transports.values()):
+            transport.shut()
 
     # -- one shard ---------------------------------------------------------------------------------
 

@@ -98,14 +98,14 @@ class Pool(Connections):
         connection.close()
         self.shards.learn(connection.topology)
 
-    async def close(self) -> None:
-        """Close the idle connections now, and the others when they come back; idempotent.
-
-        Threads that wait for a permit, or on a dedicated connection, are woken.
-        """
-        self.shut()
+    def shut(self) -> None:
+        """See Connections. Threads that wait on a dedicated connection are woken, too."""
+        super().shut()
         for guard in list(self.dedicated_connections):
             guard.hang_up()
+
+    async def wait_closed(self) -> None:
+        """See Transport. A connection that is in use is closed by its user."""
 
 
 class Guard:
@@ -216,7 +216,8 @@ class LeasedConnection:
         return answer_of(call, replies)
 
     def check(self) -> Connection:
-        """Return the connection. Raises InvalidArgument if it was closed or returned."""
+        """Return the connection. Raises Closed; InvalidArgument if it was closed or returned."""
+        self._pool.check()
         if self._connection is None:
             raise InvalidArgument("the snapshot is closed")
         return self._connection

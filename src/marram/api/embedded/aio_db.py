@@ -10,7 +10,8 @@ A method that is cancelled while it waits has already taken effect: its change i
 Other tasks are not affected. Long operations, such as checkpoint(), run on a thread.
 
 Not here: the guarantees, which are DB's (db.py).
-Threading: everything on the loop that opened it. Threads may use `blocking` at the same time.
+Threading: on the loop that opened it; another one may only close it, and read what is committed.
+Threads may use `blocking` at the same time.
 """
 
 from __future__ import annotations
@@ -36,7 +37,6 @@ from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.scans import AsyncChunks, Chunks, Pair, Scan
 from marram.api.handles.watch import parse_after
 from marram.api.handles.writes import Limits, ReadsAndWrites, Write
-from marram.api.recipes import leases
 from marram.commands.call import Call
 from marram.errors import BackupFailed, Error
 from marram.foundation.arguments import (
@@ -48,6 +48,7 @@ from marram.foundation.coding.event import Scope
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.env.api import Env
+from marram.foundation.env.resource import Resource
 from marram.storage.engines.contract import Progress
 from marram.storage.store.read.counting import Counted, type_number
 from marram.storage.store.store import Store
@@ -109,15 +110,16 @@ def open_async(
             worker.submit(close_quietly)
             worker.stop()
             raise
-        return on_loop(made[0].store, worker)
+        return on_loop(made[0], worker)
 
     return Opening(opened)
 
 
-def on_loop(store: Store, worker: Worker) -> AsyncDB:
-    """Return a handle on an open store for the running loop. worker: syncs the log for it."""
+def on_loop(db: DB, worker: Worker) -> AsyncDB:
+    """Return a handle like `db` for the running loop. worker: syncs the log for it."""
+    store = db.store
     store.writer.may_block = False  # _AsyncWrapper._wait_for_engine() stalls writers instead
-    return AsyncDB(DB(store), worker, store, LoopCommitter(store, worker))
+    return AsyncDB(db, worker, store, LoopCommitter(store, worker))
 
 
 class _AsyncWrapper:
@@ -139,6 +141,7 @@ class _AsyncWrapper:
 
     async def _write(self, method: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Like _read(), for a method that would block while the write lock is held."""
+        self._committer.check_caller()
         if self._store.writer.is_locked:
             return await self._write_in_turn(LOCK_WAIT_S, partial(method, *args, **kwargs))
         return await self._read(method, *args, **kwargs)
@@ -223,7 +226,7 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
         """Use marram.open_async(). blocking: the same keyspace, for threads."""
         super().__init__(store, committer)
         self._blocking = blocking
-        self._db = DB(store, blocking.number, committer.note)
+        self._db = DB(store, blocking.number, committer.note, blocking._resource)
         self._worker = worker
 
     @property
@@ -260,6 +263,7 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
         if self._store.writer.is_locked:
             await self._write(self._db.put, key, value, ttl, keep_ttl=keep_ttl, acks=acks)
             return
+        self._committer.check_caller()
         try:
             self._db.put(key, value, ttl, keep_ttl=keep_ttl, acks=acks)
         finally:
@@ -303,16 +307,10 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
         return self._db.stats()
 
     async def close(self) -> None:
-        def close_and_stop() -> None:
-            try:
-                self._blocking.close()
-            finally:  # not before, if this task is cancelled: a second close() has to queue
-                self._worker.call_on_loop(self._worker.stop)
-
-        leases.forget(self)
-        if self._store.closed is None:
-            await self._worker.run(close_and_stop)
-            self._worker.join()
+        try:
+            await super().close()
+        finally:
+            await self._worker.end()
 
     def __repr__(self) -> str:
         return repr(self._db).replace("marram.DB", "marram.AsyncDB", 1)
@@ -326,8 +324,8 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
         self._db._check_open()
 
     @property
-    def _resource(self) -> Store:
-        return self._store
+    def _resource(self) -> Resource:
+        return self._db._resource
 
     @property
     def _limits(self) -> Limits:
@@ -378,6 +376,7 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
     async def _step(
         self, step: Step, root: bytes, args: Sequence[Argument], now_ms: int, wait_ms: int
     ) -> Result | None:
+        self._committer.check_caller()
         return await self._read(self._db._step, step, root, args, now_ms, wait_ms)
 
     async def _compare_and_set(
@@ -416,6 +415,7 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
         acks: Acks | None,
     ) -> Outcome:
         write = partial(self._db._commit_if, expected, writes, add, ttl_ms, timeout_s, None)
+        self._committer.check_caller()
         if self._store.writer.is_locked:
             return await self._write_in_turn(timeout_s, write)
         return await self._read(write)
@@ -477,6 +477,7 @@ class _LocalReader(_AsyncWrapper, AsyncReader):
         elif self._store.has_moved:  # it waits for the store's new owner
             await run_in_thread(self._store.env, "marram-aside", partial(reader.commit, done))
         else:
+            self._committer.check_caller()
             await self._read(reader.commit, done)
 
     async def close(self) -> None:

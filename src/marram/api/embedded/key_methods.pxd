@@ -14,6 +14,7 @@ cdef ForkMark _fork
 
 cdef class KeyMethods:
     cdef readonly object _store
+    cdef readonly object _resource
     cdef readonly object _wait
     cdef Writer _writer
     cdef LogPositions _positions

@@ -36,6 +36,7 @@ from marram.foundation.coding.entry import Stored, deadline_of, string_of
 from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
+from marram.foundation.env.resource import Resource
 from marram.foundation.native.fork_mark import mark
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
@@ -58,11 +59,27 @@ number, and awaits the commit afterwards (aio_db.py).
 class KeyMethods:
     """get(), put() and delete() on one keyspace."""
 
-    __slots__ = ("_keyspace", "_max_key", "_max_value", "_positions", "_store", "_wait", "_writer")
+    __slots__ = (
+        "_keyspace",
+        "_max_key",
+        "_max_value",
+        "_positions",
+        "_resource",
+        "_store",
+        "_wait",
+        "_writer",
+    )
 
-    def __init__(self, store: Store, keyspace: int = 0, wait: Wait | None = None) -> None:
-        """Use marram.open()."""
+    def __init__(
+        self,
+        store: Store,
+        keyspace: int = 0,
+        wait: Wait | None = None,
+        resource: Resource | None = None,
+    ) -> None:
+        """Use marram.open(). resource: that of the shared handle whose calls this one runs."""
         self._store = store
+        self._resource: Resource = store if resource is None else resource
         self._wait = store.wait if wait is None else wait
         self._writer: Writer = store.writer
         self._positions: LogPositions = store.positions

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from marram.api.embedded.key_methods import Wait
+from marram.api.embedded.key_methods import KeyMethods
 from marram.api.handles.readers import Reader
 from marram.api.handles.scans import Chunks, Pair, Scan
 from marram.api.handles.writes import Limits
@@ -25,7 +25,6 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded_if_plain
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS, Absent, Pin, Rows
-from marram.storage.store.store import Store
 
 CHUNK_ROWS = knob("embedded.snapshot.chunk_rows", SLICE_KEYS)
 """The number of rows that a scan yields at a time, by default."""
@@ -40,18 +39,19 @@ _RELEASED: Pin = Absent(InvalidArgument("the snapshot is closed"))
 class SnapshotReader(Reader):
     """A pinned state of one keyspace. It is released when it is closed or garbage collected."""
 
-    __slots__ = ("_keyspace", "_now_ms", "_pin", "_sequence", "_store")
+    __slots__ = ("_keyspace", "_now_ms", "_pin", "_resource", "_sequence", "_store")
     chunk_rows = CHUNK_ROWS
 
-    def __init__(self, store: Store, keyspace: int, wait: Wait) -> None:
+    def __init__(self, db: KeyMethods) -> None:
         """Returns once the snapshot's position is committed."""
-        self._store = store
-        self._keyspace = keyspace
+        self._store = store = db._store
+        self._resource = db._resource
+        self._keyspace = db._keyspace
         self._pin: Pin = store.snapshot()
         self._sequence = self._pin.position
         self._now_ms = store.now_ms()
         try:
-            wait(self._sequence)
+            db._wait(self._sequence)
         except BaseException:
             self.close()
             raise
@@ -207,6 +207,8 @@ class SnapshotReader(Reader):
     def _check(self) -> None:
         if self._store.closed is not None and not self._store.has_moved:
             self._store.check_open()
+        if self._resource.is_closing:
+            self._resource.check_not_closing()
         if self._pin is _RELEASED:
             raise InvalidArgument("the snapshot is closed")
 

@@ -106,7 +106,7 @@ class TransactionReader(SnapshotReader):
         self._wait = db._wait
         self._until_ms = 0  # the earliest deadline of the values that it read, or 0
         db._store.writer.keep_pace()  # now: the snapshot would keep what compactions free
-        SnapshotReader.__init__(self, db._store, db._keyspace, db._wait)
+        SnapshotReader.__init__(self, db)
 
     def get(self, key: bytes) -> bytes | None:
         entry = self._seen(key)
@@ -122,6 +122,7 @@ class TransactionReader(SnapshotReader):
         store.group_commit.check_outermost()
         with store.lock:
             store.writer.wait_for_turn()
+            self._resource.check_not_closing()
             _check_here(store)
             if 0 < self._until_ms <= store.now_ms() or store.changed_since(self._pin, keys, ranges):
                 raise Conflict("something this transaction read has changed or expired since")
@@ -187,7 +188,7 @@ class ExclusiveReader(TransactionReader):
 
 
 class HeldLock:
-    """Keeps all other writers out until it commits, rolls back, or is garbage collected."""
+    """Keeps all other writers out until it commits, rolls back, is collected, or is revoked."""
 
     __slots__ = ("_db", "_store", "lock", "ticket")
 
@@ -195,7 +196,7 @@ class HeldLock:
         """Nothing is locked yet."""
         self._db = db
         self._store = db._store
-        self.ticket = Ticket(True)
+        self.ticket = Ticket(True, db._resource)
         self.lock = db._store.writer.get_write_lock()
 
     @property
@@ -231,6 +232,7 @@ class HeldLock:
         store = self._store
         store.group_commit.check_outermost()
         with store.lock:  # so that the next writer comes after this batch
+            self._db._resource.check_not_closing()  # which has revoked the ticket
             if store.has_moved and self.lock.successor:
                 return False
             _check_here(store)
@@ -266,6 +268,7 @@ class HeldLock:
         """Return the newest sequence number, once the writes that were let through have one."""
         with self._store.lock:
             self._store.group_commit.check_open()
+            self._db._resource.check_not_closing()
             last: int = self._store.positions.last
             return last
 

@@ -25,6 +25,7 @@ from queue import SimpleQueue
 from typing import TypeVar
 
 from marram.errors import OutcomeUnknown
+from marram.foundation.arguments import other_loop
 from marram.foundation.env.api import Env
 from marram.storage.store.store import Store
 
@@ -36,11 +37,10 @@ _END_S = 1.0
 class Worker:
     """A thread that runs jobs in order. It ends after stop(), or when this object is dropped."""
 
-    __slots__ = ("_is_stopped", "_jobs", "_loop", "_thread")
+    __slots__ = ("_is_stopped", "_jobs", "_thread")
 
     def __init__(self, env: Env, name: str) -> None:
-        """Start the thread. Results are delivered to the running loop."""
-        self._loop = asyncio.get_running_loop()
+        """Start the thread."""
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._is_stopped = False
         # No reference to self, or __del__ would never run.
@@ -53,23 +53,19 @@ class Worker:
         else:
             self._jobs.put(job)
 
-    def call_on_loop(self, callback: Callable[[], None]) -> None:
-        """From a job: schedule `callback` on the loop."""
-        with suppress(RuntimeError):  # the loop is closed, so no task waits any more
-            self._loop.call_soon_threadsafe(callback)
-
     async def run(self, work: Callable[[], T]) -> T:
         """Queue `work`, and return its result or raise its exception."""
-        future: asyncio.Future[T] = self._loop.create_future()
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[T] = loop.create_future()
 
         def job() -> None:
             try:
                 result = work()
             except BaseException as error:  # of any kind: it is raised on the loop
                 failure = error
-                self.call_on_loop(lambda: None if future.done() else future.set_exception(failure))
+                _call_on(loop, lambda: None if future.done() else future.set_exception(failure))
             else:
-                self.call_on_loop(lambda: None if future.done() else future.set_result(result))
+                _call_on(loop, lambda: None if future.done() else future.set_result(result))
 
         self.submit(job)
         return await future
@@ -79,12 +75,22 @@ class Worker:
         self._is_stopped = True
         self._jobs.put(None)
 
-    def join(self) -> None:
-        """After stop() and the last job: wait for the thread's end, which is then very near."""
-        self._thread.join(_END_S)
+    async def end(self) -> None:
+        """Stop, and wait for the thread's end; idempotent."""
+        if not self._is_stopped:
+            try:
+                await self.run(int)  # after the last job, that end is very near
+            finally:
+                self.stop()
+            self._thread.join(_END_S)
 
     def __del__(self) -> None:
         self.stop()
+
+
+def _call_on(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
+    with suppress(RuntimeError):  # the loop is closed, so no task waits any more
+        loop.call_soon_threadsafe(callback)
 
 
 def _work(jobs: SimpleQueue[Callable[[], None] | None]) -> None:
@@ -116,6 +122,11 @@ class LoopCommitter:
         self._armed = False  # _flush() is scheduled
         self._busy = False  # the worker has a job
 
+    def check_caller(self) -> None:
+        """Before a change: raise InvalidArgument if the caller could not await its commit."""
+        if asyncio.get_running_loop() is not self._loop:
+            raise other_loop()
+
     def note(self, position: int) -> None:
         """The Wait of a DB that runs on the loop: remember the position, and don't block."""
         self.noted = max(self.noted, position)
@@ -125,6 +136,7 @@ class LoopCommitter:
         position, self.noted = self.noted, 0
         if position <= self._store.committed:
             return
+        self.check_caller()
         future: asyncio.Future[None] = self._loop.create_future()
         self._waiting.append((position, future))
         if not self._armed and not self._busy:
@@ -155,7 +167,7 @@ class LoopCommitter:
             self._store.wait(position)
         except Exception as error:  # of any kind: no task may be left waiting for ever
             self._store.group_commit.fail(error)  # no effect if the store has already failed
-        self._worker.call_on_loop(self._committed)
+        _call_on(self._loop, self._committed)
 
     def _committed(self) -> None:
         self._busy = False

@@ -174,7 +174,7 @@ class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() returns
         self.difference_update(members)
         return self
 
-    def __iand__(self, members: Iterable[bytes]) -> Self:
+    def __iand__(self, members: Iterable[bytes]) -> Self:  # type: ignore[misc]
         kept = calls.members_of(members)
         self.difference_update(self.copy() - kept)
         return self

@@ -65,6 +65,7 @@ from marram.foundation.arguments import (
 from marram.foundation.coding.batch import DELETE_RANGE
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
+from marram.foundation.env.resource import Resource
 from marram.storage.engines.contract import Progress
 from marram.storage.store.read.counting import type_number
 from marram.storage.tools.verify import Report
@@ -463,8 +464,10 @@ class Operations(HandleOperators):
     def close(self) -> None:
         """Release the directory or the connections; idempotent.
 
-        A store in this process first makes all writes durable. With `backup_to`, it then raises
-        BackupFailed if the bucket may lack writes.
+        All keyspaces of the handle raise Closed from now on, and so do its snapshots, transactions
+        and watches. Once it has begun, it cannot be cancelled, and every caller waits for its end.
+        A store in this process first makes all writes durable. With `backup_to`, it waits until the
+        bucket has them; if that fails, it closes the handle, and then raises BackupFailed.
         """
 
     def __enter__(self) -> Self:
@@ -486,7 +489,7 @@ class Operations(HandleOperators):
 
     @property
     @abstractmethod
-    def _resource(self) -> object:
+    def _resource(self) -> Resource:
         """What close() closes. It is the same object for all keyspaces."""
 
     @abstractmethod

@@ -44,7 +44,7 @@ class AllShards:
 
     def close(self) -> None:
         """Close the connections; idempotent."""
-        block_on(self._router.close())
+        self._router.close()
 
     def _scan(self, args: Sequence[bytes]) -> Reply:
         """Run SCAN on one shard.

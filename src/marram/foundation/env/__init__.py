@@ -21,6 +21,7 @@
     green.py          threads and waits under gevent and eventlet
     uninterrupted.py  running a call where signal handlers cannot interrupt it
     deferred_signals.py  the same for a brief call, without a second thread
+    resource.py       close() as a state, for every kind of handle
     layout.py         the file names in a store's directory, and the switch between generations
     lock.py           the lock that gives a directory one owner
     processes.py      lock files, local sockets and detached processes, for shared directories

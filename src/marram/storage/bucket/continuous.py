@@ -35,7 +35,6 @@ from marram.storage.bucket.segment import End
 from marram.storage.bucket.upkeep import Upkeep
 from marram.storage.bucket.uploader import NewCopy, OtherStore, Replaced, Uploader
 from marram.storage.store.store import Store
-from marram.storage.store.write.writer import CLOSING
 
 if TYPE_CHECKING:
     from marram.storage.store.stats import BackupStats
@@ -176,11 +175,9 @@ class ContinuousBackup:
         return text
 
     def close_with_store(self) -> str:
-        """Like close(), but first end the store's writes, so that none is acknowledged later."""
+        """Like close(), for a store that refuses new writes. It waits for those in flight."""
         store = self._store
         if store.closed is None:
-            with store.lock:
-                store.writer.refuse(CLOSING)
             with suppress(StoreFailed):  # the writers that wait get this error themselves
                 store.wait(store.last)
         return self.close()

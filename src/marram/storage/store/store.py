@@ -3,8 +3,9 @@
 Store builds its parts on a recovered directory, makes checkpoints, and closes. Everything above it,
 the embedded DB and the server's node, reads and changes data through it alone.
 
-After close(), every read and write raises Closed, also through a reader or a snapshot. A store that
-is garbage-collected while open is closed, with a ResourceWarning.
+Once close() has begun (rule close-is-a-state), every read and write raises Closed, also through a
+reader or a snapshot. Only while a backup uploads the rest, reads go on. A store that is
+garbage-collected while open is closed, with a ResourceWarning.
 
 hand_over() closes a store that other threads are using, so that another process can open it. They
 get Moved, and only from calls that have changed nothing. Snapshots go on in the old state.
@@ -31,6 +32,7 @@ from marram.foundation.coding.entry import NEVER_MS, entry_of
 from marram.foundation.env.api import Env
 from marram.foundation.env.forks import fork_count, in_child
 from marram.foundation.env.lock import CloseNote, DirectoryLock
+from marram.foundation.env.resource import Resource
 from marram.foundation.knobs import knob
 from marram.foundation.options import Options
 from marram.storage.engines.closed import ClosedEngine
@@ -52,7 +54,7 @@ from marram.storage.store.room.pace import Pace
 from marram.storage.store.room.policy import rules_of
 from marram.storage.store.room.room import Room, Victims
 from marram.storage.store.write.invalidation import version_writer_for
-from marram.storage.store.write.writer import Writer
+from marram.storage.store.write.writer import CLOSING, Writer
 
 if TYPE_CHECKING:
     from marram.storage.store.stats import BackupStats, StoreStats
@@ -92,11 +94,11 @@ class Backup(Protocol):
         ...
 
     def close_with_store(self) -> str:
-        """End the store's writes and upload the rest; return what the bucket may lack, or ""."""
+        """After the store's last write: upload the rest; return what the bucket may lack, or ""."""
         ...
 
 
-class Store(StoreAccess):
+class Store(StoreAccess, Resource):
     """An open store."""
 
     _is_built = False  # __init__() has ended
@@ -158,7 +160,8 @@ class Store(StoreAccess):
         )
         room = Room(env, group_commit, clock.now_ms, expiry, eviction, pace, self.reserve)
         writer: Writer = Writer(env, engine, group_commit, expiry, room)
-        super().__init__(env, clock, writer)
+        StoreAccess.__init__(self, env, clock, writer)
+        Resource.__init__(self, env)
         self.limit(rules_of(options, recovered.engine.name))
         self.installation: Arrival | None = None
         self.served: bytes | None = None
@@ -166,6 +169,7 @@ class Store(StoreAccess):
         self.backup: Backup | None = None
         """A backup that belongs to the store: it is in stats(), and close() finishes it."""
         self._directory_lock = lock
+        self._closing_engine: Engine | None = None  # from _stop() until _release()
         self._is_built = True
 
     def serve(self, slots: bytes | None, arrives_since_ms: int) -> None:
@@ -336,23 +340,45 @@ class Store(StoreAccess):
         except OSError:
             self.group_commit.check_not_failed()
 
-    def close(self) -> None:
-        """Finish the backup, sync, leave a closing note, and unlock the directory; idempotent.
+    def _refuse_calls(self) -> None:
+        self.env.uninterrupted(self._stop if self.backup is None else self._stop_writes)
+        if self.writer.write_lock is not None:
+            self.writer.write_lock.revoke(self)
+
+    def _release(self) -> None:
+        """Finish the backup, sync, leave a closing note, and unlock the directory.
 
         Raises BackupFailed after all that, if the bucket may lack writes.
         """
         lack = "" if self.backup is None else self.backup.close_with_store()
-        self._close()
+        self._stop()
+        engine, self._closing_engine = self._closing_engine, None
+        if engine is not None:  # else it was handed over, or is the parent's
+            self._close_files(engine)
         if lack:
             raise BackupFailed(lack)
 
-    def _close(self) -> None:
+    def _stop_writes(self) -> None:
         with self.lock:
-            if self.closed is not None:
-                return
-            self.watch_clocks()
-            self.group_commit.closed = Closed("the store is closed")
-            self.group_commit.wait_queue.notify_listeners()
+            if self.closed is None:
+                self.writer.refuse(CLOSING)
+
+    def _stop(self) -> None:
+        with self.lock:
+            if self.closed is None:
+                self.watch_clocks()
+                self._closing_engine = self._refuse_with(Closed("the store is closed"))
+
+    def _refuse_with(self, error: Closed) -> Engine:
+        """Make all use of the store raise `error`; return its engine. Needs the lock."""
+        engine = self.engine
+        self.group_commit.closed = error
+        self.writer.engine = ClosedEngine(error)
+        self._shared_readers.clear()
+        self.group_commit.wait_queue.notify_listeners()
+        return engine
+
+    def _close_files(self, engine: Engine) -> None:
         if self.installation is not None:
             self.installation.abort()
         try:
@@ -360,8 +386,7 @@ class Store(StoreAccess):
             if note is not None:
                 self._leave_note(note)
         finally:
-            self.engine.close()
-            self.writer.engine = ClosedEngine(Closed("the store is closed"))
+            engine.close()
             if self.writer.version_writer is not None:
                 self.writer.version_writer.close()
             self._directory_lock.release()
@@ -383,12 +408,8 @@ class Store(StoreAccess):
         with self.lock:
             if self.closed is not None:
                 return
-            engine = self.engine
             self.writer.release_dropped()
-            self.group_commit.closed = Moved()
-            self.writer.engine = ClosedEngine(Moved())
-            self._shared_readers.clear()
-            self.group_commit.wait_queue.notify_listeners()
+            engine = self._refuse_with(Moved())
         try:
             self._end_writing(engine)
         finally:

@@ -25,19 +25,31 @@ from typing import Protocol
 from marram.errors import Forked, Locked
 from marram.foundation.arguments import WRITE_LOCKED
 from marram.foundation.env.api import Env
+from marram.foundation.env.resource import Resource
 from marram.foundation.env.uninterrupted import shielded_if_plain
 from marram.storage.store.commit.group_commit import GroupCommit
 
 
 class Ticket:
-    """A place in the queue, and then the right to write. wake: called when it is granted."""
+    """A place in the queue, and then the right to write.
 
-    __slots__ = ("is_exclusive", "is_granted", "wake")
+    resource: that of a transaction's handle, whose close() revokes the ticket.
+    wake: called when it is granted or revoked.
+    """
 
-    def __init__(self, is_exclusive: bool) -> None:
+    __slots__ = ("is_exclusive", "is_granted", "resource", "wake")
+
+    def __init__(self, is_exclusive: bool, resource: Resource | None = None) -> None:
         self.is_exclusive = is_exclusive
+        self.resource = resource
         self.is_granted = False
         self.wake: Callable[[], object] | None = None
+
+    def grant(self) -> None:
+        """End the wait for it."""
+        self.is_granted = True
+        if self.wake is not None:
+            self.wake()
 
 
 class Successor(Protocol):
@@ -95,6 +107,8 @@ class WriteLock:
         with self._group_commit.lock:
             if isinstance(self._group_commit.closed, Forked):  # the holder may be in the parent
                 self._group_commit.check_not_closed()
+            if ticket.resource is not None:
+                ticket.resource.check_not_closing()
             self._queue.append(ticket)
             self._grant()
         return ticket.is_granted
@@ -131,6 +145,16 @@ class WriteLock:
                 self._queue.remove(ticket)
             self._grant()
 
+    @shielded_if_plain
+    def revoke(self, resource: Resource) -> None:
+        """End the tickets of a resource that is closing. Those that wait seem to be granted."""
+        with self._group_commit.lock:
+            for ticket in (*reversed(self._queue), *self._granted):  # so that none gets its turn
+                if ticket.resource is resource:
+                    self.give_back(ticket)
+                    if not ticket.is_granted:
+                        ticket.grant()
+
     def let_through(self, timeout_s: float) -> None:
         """Block until one write may run. Raises Locked.
 
@@ -153,11 +177,9 @@ class WriteLock:
                 return
             ticket = queue.popleft()
             self._granted.add(ticket)
-            ticket.is_granted = True
             if ticket.is_exclusive:
                 self._set_held(True)
-            if ticket.wake is not None:
-                ticket.wake()
+            ticket.grant()
 
     def _set_held(self, is_held: bool) -> None:
         self._is_held = is_held

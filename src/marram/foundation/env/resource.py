@@ -1,0 +1,111 @@
+"""Resource: what one open() or connect() has acquired, and the one way in which it is closed.
+
+All keyspaces of a handle have the same resource, and so have its snapshots, transactions and
+watches. It is a Store, a shared directory's Sharing, or a client's connections.
+
+Rule close-is-a-state: a resource is open, closing or closed.
+
+    open -> closing     shut(), at once: new calls raise Closed, and calls that wait are woken
+    closing -> closed   one job does all that takes time: it syncs, uploads and unlocks
+
+Neither a signal handler nor a task's cancellation stops the job, and every close() returns only
+after it has ended. Its error goes to all callers that wait for it; if they were all cancelled, to
+the next one.
+
+Threading: any thread or event loop. A forked child does not wait for its parent's job.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+
+from marram.errors import Closed
+from marram.foundation.env.api import Env
+from marram.foundation.env.forks import fork_count
+
+
+class Resource:
+    """The base of all that a handle's close() closes. is_closing: it is closing or closed."""
+
+    def __init__(self, env: Env) -> None:
+        self.is_closing: bool = False
+        self._env = env
+        self._job_locks: dict[int, threading.RLock] = {}  # by fork_count()
+        self._is_job_running = self._is_closed = False  # written under this process's lock
+        self._unreported: list[Exception] = []  # the job's error; replaced when a caller gets it
+
+    def check_not_closing(self) -> None:
+        """Raise Closed once close() has begun."""
+        if self.is_closing:
+            raise Closed("the store is closed")
+
+    def shut(self) -> None:
+        """Begin to close, without waiting; idempotent."""
+        self.is_closing = True
+        self._refuse_calls()
+
+    def close(self) -> None:
+        """Close, and return when that is done; idempotent. Raises what _release() raises."""
+        errors = self._unreported
+        try:
+            if not self._is_closed:
+                self._run_shielded(lambda: self._job(errors))
+        except RuntimeError:
+            if self._is_closed:  # a signal handler has raised it
+                raise
+            self._job(errors)  # no thread can be started
+        self._report(errors)
+
+    async def async_close(self) -> None:
+        """close() for a task. The job has a thread of its own (rule no-default-executor)."""
+        import asyncio
+
+        errors, loop, ended = self._unreported, asyncio.get_running_loop(), asyncio.Event()
+
+        def work() -> None:
+            try:
+                self._job(errors)
+            finally:
+                with suppress(RuntimeError):  # the loop is closed, so no task waits any more
+                    loop.call_soon_threadsafe(ended.set)
+
+        self.shut()
+        try:
+            thread = self._env.start("marram-close", work)
+        except RuntimeError:  # no more threads
+            self._job(errors)
+        else:
+            await ended.wait()
+            thread.join()
+        self._report(errors)
+
+    def _refuse_calls(self) -> None:
+        """Make calls raise Closed, also those that wait. It may be called again, on any thread."""
+
+    def _release(self) -> None:
+        """The rest of close(), which may block. It is called after _refuse_calls()."""
+
+    def _run_shielded(self, job: Callable[[], None]) -> None:
+        self._env.uninterrupted(job)
+
+    def _job(self, errors: list[Exception]) -> None:
+        # Reentrant for a finalizer, and made only now (rule look-up-late).
+        with self._job_locks.setdefault(fork_count(), threading.RLock()):
+            if self._is_closed or self._is_job_running:
+                return
+            try:
+                self._is_job_running = True
+                self.shut()
+                self._release()
+            except Exception as error:
+                errors.append(error)
+            finally:  # a greenlet has no shield: after an interrupt, the next close() goes on
+                self._is_job_running = False
+            self._is_closed = True
+
+    def _report(self, errors: list[Exception]) -> None:
+        if errors:
+            self._unreported = []
+            raise errors[0]
