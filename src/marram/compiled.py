@@ -108,6 +108,7 @@ MODULES: Final = (
     "marram.foundation.native.rdb_items",
     "marram.foundation.native.requests",
     "marram.foundation.native.sockets",
+    "marram.foundation.native.stack",
     "marram.foundation.protocol.resp",
     "marram.foundation.protocol.resp_client",
     "marram.server.assembly",

@@ -20,6 +20,7 @@ from marram.api.recipes.coroutines import timeout_of
 from marram.commands.call import Call
 from marram.errors import InvalidType
 from marram.foundation.arguments import A_VIEW, Duration, check_key
+from marram.foundation.native.stack import check_stack
 
 if TYPE_CHECKING:
     from marram.api.codecs.values import Codec
@@ -42,6 +43,7 @@ class AsyncHandle(AsyncRetrying):
     __slots__ = ()
 
     async def close(self) -> None:
+        check_stack()
         try:
             await self._resource.async_close()
         finally:

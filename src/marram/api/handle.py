@@ -21,6 +21,7 @@ from marram.api.recipes.retry import Retrying
 from marram.commands.call import Call
 from marram.errors import InvalidType
 from marram.foundation.arguments import A_VIEW, Duration, check_key
+from marram.foundation.native.stack import check_stack
 
 if TYPE_CHECKING:
     from marram.api.codecs.values import Codec
@@ -43,6 +44,7 @@ class Handle(Retrying):
     __slots__ = ()
 
     def close(self) -> None:
+        check_stack()
         try:
             self._resource.close()
         finally:

@@ -54,6 +54,7 @@ from marram.foundation.env.layout import OWNER_BACKUP, OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.presence import Presence
 from marram.foundation.env.processes import is_log_held
 from marram.foundation.env.resource import Resource
+from marram.foundation.native.stack import check_stack
 from marram.foundation.options import Options, options_from
 from marram.shared.backup_plans import BACKUP_ERROR, agree, plan_in
 from marram.shared.connect import (
@@ -373,6 +374,7 @@ class Sharing(OwnerConnector, Resource):
 
     def _start(self, options: dict[str, Any]) -> None:
         """Open the store here and raise Moved; or start a background owner, if that is better."""
+        check_stack(2)  # as in open()
         # A killed owner's other clients are about to come, and opening the store here would only
         # make them wait for two recoveries.
         was_killed = self._was_client and os.path.exists(f"{self.name}/{OWNER_SOCKET}")

@@ -41,6 +41,7 @@ from marram.errors import (
     ServerError,
 )
 from marram.foundation.coding.slots import Slots
+from marram.foundation.native.stack import check_stack
 
 T = TypeVar("T")
 
@@ -100,6 +101,7 @@ class SharedConnection:
 
         Raises ConnectionLost, ServerError, Closed, Redirected.
         """
+        check_stack()
         self.check()
         if self._retired:
             self._close_retired()

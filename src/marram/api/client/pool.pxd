@@ -2,6 +2,7 @@ cimport cython
 
 from marram.api.client.connection cimport Connection, answer_of, request_of
 from marram.api.client.near_cache cimport NearCache
+from marram.foundation.native.stack cimport check_stack
 
 cdef class Connections:
     cdef readonly object shards, route, keyspace, forks, permits, waiting

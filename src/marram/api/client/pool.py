@@ -37,6 +37,7 @@ from marram.api.client.target import Target
 from marram.commands.call import Parking
 from marram.errors import Closed, ConnectionLost, Forked
 from marram.foundation.env.forks import fork_count, notice_fork
+from marram.foundation.native.stack import check_stack
 from marram.foundation.protocol.replies import Reply
 
 T = TypeVar("T")
@@ -112,6 +113,7 @@ class Connections:
         timeout.
         """
         notice_fork()
+        check_stack()
         try:
             permit = self.permits.get_nowait()
         except Empty:
@@ -158,6 +160,7 @@ class Connections:
         Closed.
         """
         notice_fork()
+        check_stack()
         self.check()
         idle = self._pop(not self._is_local)
         if idle is not None:

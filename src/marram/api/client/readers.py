@@ -42,6 +42,7 @@ from marram.api.handles.writes import Range, ReadsAndWrites
 from marram.errors import Conflict, ConnectionLost, ReadOnly, ServerError
 from marram.foundation.coding.position import PartPosition, Position
 from marram.foundation.coding.slots import ALL_SLOTS, slot_of, slot_of_range
+from marram.foundation.native.stack import check_stack
 
 T = TypeVar("T")
 
@@ -272,6 +273,7 @@ class RemoteReader(AsyncReader):
         None among the slots stands for a range that may have keys in any slot. Raises CrossSlot if
         no remaining shard owns them all, and InvalidArgument if the snapshot is closed.
         """
+        check_stack()
         self._snapshots[0].check()
         if len(self._snapshots) > 1 or self._snapshots[0].slots != ALL_SLOTS:
             chosen = owner_of(self._snapshots, slots)

@@ -44,6 +44,7 @@ from marram.errors import Error, InvalidType, Unsupported
 from marram.former_names import former_module
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.native.json_text import loads_many
+from marram.foundation.native.stack import check_stack
 
 T = TypeVar("T")
 
@@ -89,6 +90,7 @@ def decoded(codec: Codec[Any], data: bytes, key: object) -> Any:
 
 
 def _too_deep() -> str:
+    check_stack()  # if the caller's recursion has used the stack up, the value is not to blame
     return f"is nested too deeply for Python's recursion limit, {sys.getrecursionlimit()}"
 
 

@@ -38,6 +38,7 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
 from marram.foundation.env.resource import Resource
 from marram.foundation.native.fork_mark import mark
+from marram.foundation.native.stack import check_stack
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
 from marram.storage.store.commit.positions import LogPositions
@@ -112,6 +113,8 @@ class KeyMethods:
         if type(key) is not bytes:
             key = to_bytes(key, "key")
         writer = self._writer
+        if type(writer.engine) is not MemoryEngine:
+            check_stack()  # it may open a table
         committed = self._positions.committed
         entry = newest_entry(writer, self._keyspace, key)
         if writer.usage is not None and entry is not None:
@@ -236,6 +239,7 @@ def committed_entry(
     entry: what was read without the lock.
     committed: positions.committed from before that read.
     """
+    check_stack()  # it may write the log
     positions: LogPositions = store.positions
     if positions.stepwise > committed:
         # The entry may come from a half-applied batch (commit/positions.py), so read it again.

@@ -24,6 +24,7 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded_if_plain
 from marram.foundation.knobs import knob
+from marram.foundation.native.stack import check_stack
 from marram.storage.engines.contract import SLICE_KEYS, Absent, Pin, Rows
 
 CHUNK_ROWS = knob("embedded.snapshot.chunk_rows", SLICE_KEYS)
@@ -205,6 +206,7 @@ class SnapshotReader(Reader):
             pass
 
     def _check(self) -> None:
+        check_stack()
         if self._store.closed is not None and not self._store.has_moved:
             self._store.check_open()
         if self._resource.is_closing:

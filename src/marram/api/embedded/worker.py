@@ -27,6 +27,7 @@ from typing import TypeVar
 from marram.errors import OutcomeUnknown
 from marram.foundation.arguments import other_loop
 from marram.foundation.env.api import Env
+from marram.foundation.native.stack import check_stack
 from marram.storage.store.store import Store
 
 T = TypeVar("T")
@@ -101,6 +102,7 @@ def _work(jobs: SimpleQueue[Callable[[], None] | None]) -> None:
 
 async def run_in_thread(env: Env, name: str, work: Callable[[], T]) -> T:
     """Run one long piece of work on a thread of its own, with the caller's context variables."""
+    check_stack()
     worker = Worker(env, name)
     try:
         return await worker.run(partial(copy_context().run, work))
@@ -123,7 +125,11 @@ class LoopCommitter:
         self._busy = False  # the worker has a job
 
     def check_caller(self) -> None:
-        """Before a change: raise InvalidArgument if the caller could not await its commit."""
+        """Before a change: raise if the caller could not await its commit (rule stack-first)."""
+        check_stack()
+        self._check_loop()
+
+    def _check_loop(self) -> None:
         if asyncio.get_running_loop() is not self._loop:
             raise other_loop()
 
@@ -136,13 +142,13 @@ class LoopCommitter:
         position, self.noted = self.noted, 0
         if position <= self._store.committed:
             return
-        self.check_caller()
+        self._check_loop()
         future: asyncio.Future[None] = self._loop.create_future()
         self._waiting.append((position, future))
         if not self._armed and not self._busy:
             # Flush after this iteration of the loop, so that other tasks' writes share the sync.
-            self._armed = True
             self._loop.call_soon(self._flush)
+            self._armed = True
         await future
 
     def _flush(self) -> None:

@@ -66,6 +66,7 @@ from marram.foundation.coding.batch import DELETE_RANGE
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.env.resource import Resource
+from marram.foundation.native.stack import check_stack
 from marram.storage.engines.contract import Progress
 from marram.storage.store.read.counting import type_number
 from marram.storage.tools.verify import Report
@@ -376,6 +377,7 @@ class AsyncOperations(AsyncHandleOperators):
         from marram.api.handles.aio_watch import AsyncWatch
         from marram.api.handles.watch import checked_timeout
 
+        check_stack()
         timeout_s, prefix = checked_timeout(timeout, timeout_s), to_bytes(prefix, "prefix")
         return AsyncWatch(self._watch_source(prefix, after, copies=snapshot), timeout_s)
 

@@ -10,6 +10,7 @@ from typing import Any, Protocol, Self
 
 from marram.api.handles.watch import BufferedWatch, Closable, OnQuiet, ignore_quiet
 from marram.foundation.coding.event import Event
+from marram.foundation.native.stack import check_stack
 
 
 class AsyncSource(Closable, Protocol):
@@ -48,6 +49,7 @@ class AsyncWatch(BufferedWatch[AsyncSource]):
 
     async def __anext__(self) -> Event:
         if not self._events and self._is_open:
+            check_stack()
             self._events += await self._source.more(self._timeout_s, self._take_source_position)
         if not self._events or not self._is_open:
             raise StopAsyncIteration

@@ -66,6 +66,7 @@ from marram.foundation.coding.batch import DELETE_RANGE
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.env.resource import Resource
+from marram.foundation.native.stack import check_stack
 from marram.storage.engines.contract import Progress
 from marram.storage.store.read.counting import type_number
 from marram.storage.tools.verify import Report
@@ -369,6 +370,7 @@ class Operations(HandleOperators):
         """
         from marram.api.handles.watch import Watch, checked_timeout
 
+        check_stack()
         timeout_s, prefix = checked_timeout(timeout, timeout_s), to_bytes(prefix, "prefix")
         return Watch(self._watch_source(prefix, after, copies=snapshot), timeout_s)
 

@@ -49,6 +49,7 @@ from marram.former_names import former_module
 from marram.foundation.arguments import NOT_GIVEN, Duration, check_seconds, renamed
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import fork_count
+from marram.foundation.native.stack import check_stack
 
 
 class _Entry:
@@ -169,6 +170,7 @@ class AsyncLock:
 
     async def _acquire(self, timeout: Duration | None) -> _Entry | None:
         """Return the entry that holds the lock; None at the timeout."""
+        check_stack(2)
         caller = self._caller()
         if caller in self._held:
             raise InvalidArgument(f"lock {self.name!r} is already held by this object")

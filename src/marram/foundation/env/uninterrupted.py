@@ -34,6 +34,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Protocol, 
 from marram.compiled import state
 from marram.foundation.env.forks import in_child, notice_fork
 from marram.foundation.env.green import is_patched
+from marram.foundation.native.stack import check_stack
 
 if TYPE_CHECKING:
     from marram.foundation.env.api import Env
@@ -183,10 +184,17 @@ S = TypeVar("S", bound=_HasEnv)
 
 
 def shielded(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
-    """Decorate a method that must not be left half done and that always runs interpreted code."""
+    """Decorate a user's call that must not be left half done, and always runs interpreted code."""
+    return _shielded(method, checks_stack=True)
 
+
+def _shielded(
+    method: Callable[Concatenate[S, P], T], *, checks_stack: bool
+) -> Callable[Concatenate[S, P], T]:
     @wraps(method)
     def call(self: S, *args: P.args, **kwargs: P.kwargs) -> T:
+        if checks_stack:
+            check_stack()
         return self._env.uninterrupted(partial(method, self, *args, **kwargs))
 
     return call  # type: ignore[return-value]  # mypy gives `self` a name
@@ -194,4 +202,4 @@ def shielded(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, 
 
 def shielded_if_plain(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
     """Like shielded(), for a method that is all C when compiled. Handlers never interrupt C."""
-    return method if state() == "compiled" else shielded(method)
+    return method if state() == "compiled" else _shielded(method, checks_stack=False)

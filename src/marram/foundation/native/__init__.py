@@ -8,6 +8,7 @@ holds both to the same contract.
     guard.py     the store's reentrant lock
     gate.py      where a thread sleeps until it is woken; a mutex
     fork_mark.py a mark that is set in the child of every fork
+    stack.py     whether a call has room below the recursion limit
     marks.py     a set of key hashes, which records the keys that were written
     requests.py  parsing many RESP commands at once
     bulks.py     encoding many RESP bulk strings at once

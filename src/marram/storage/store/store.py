@@ -401,7 +401,7 @@ class Store(StoreAccess, Resource):
 
         Raises Reentered; nothing has changed then.
         """
-        self.group_commit.check_outermost()
+        self.group_commit.check_not_reentered()
         self.env.uninterrupted(self._hand_over)
 
     def _hand_over(self) -> None:

@@ -2,6 +2,7 @@ cimport cython
 from libc.stdint cimport int64_t
 
 from marram.foundation.native.guard cimport Guard
+from marram.foundation.native.stack cimport check_stack
 from marram.storage.log.writer cimport LogWriter
 from marram.storage.store.clock cimport StoreClock, ask
 from marram.storage.store.commit.group cimport Group, Pending
@@ -29,8 +30,10 @@ cdef class GroupCommit:
 
     cpdef check_not_failed(self)
 
-    @cython.locals(holder=Waiter)
     cpdef check_outermost(self)
+
+    @cython.locals(holder=Waiter)
+    cpdef check_not_reentered(self)
 
     cpdef fail(self, object error)
 

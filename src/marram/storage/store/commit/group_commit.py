@@ -28,6 +28,7 @@ from marram.errors import Closed, OutcomeUnknown, Reentered, StoreFailed
 from marram.foundation.env.api import Env
 from marram.foundation.knobs import knob
 from marram.foundation.native.guard import Guard
+from marram.foundation.native.stack import check_stack
 from marram.storage.log.figures import Figures
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.clock import StoreClock, ask
@@ -112,10 +113,12 @@ class GroupCommit:
             raise StoreFailed(why) from self.failure
 
     def check_outermost(self) -> None:
-        """Raise Reentered if this thread is in the middle of a call of the store.
+        """What a user's call checks first. Raises RecursionError (rule stack-first), Reentered."""
+        check_stack()
+        self.check_not_reentered()
 
-        A user's call checks this first, because a finalizer or a signal handler may run anywhere.
-        """
+    def check_not_reentered(self) -> None:
+        """Raise Reentered in a finalizer or signal handler that interrupts a call of the store."""
         holder = self._holder  # read once: the caller may not have the lock
         if self.lock.is_mine() or (
             holder is not None and holder.thread == get_ident() and self._is_log_in_use()
@@ -153,7 +156,7 @@ class GroupCommit:
         reached = positions.durable if locally else positions.committed
         if reached >= sequence or positions.last < sequence <= positions.former_committed:
             return
-        self.check_outermost()
+        self.check_not_reentered()
         deadline_ns = 0 if timeout_s is None else self.monotonic_ns() + int(timeout_s * 1e9)
         waiter = Waiter(sequence, locally, deadline_ns)
         while self._holder is waiter or not self._is_reached(waiter):
@@ -261,7 +264,7 @@ class GroupCommit:
 
         Raises StoreFailed, Reentered.
         """
-        self.check_outermost()
+        self.check_not_reentered()
         waiter = Waiter(0, True)
         while True:
             try:
