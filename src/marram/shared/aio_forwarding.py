@@ -100,7 +100,8 @@ class AsyncForwarding(AsyncRemoteDB):
             db._check_open()
             return self._sharing.local_stats(db._store)
 
-        return await self._on_either(here, lambda db: db.stats())
+        figures = await self._on_either(here, lambda db: db.stats())
+        return {**figures, "directory": self._sharing.name}
 
     async def ping(self) -> None:
         async def here(db: AsyncDB) -> None:

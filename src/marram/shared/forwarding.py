@@ -99,7 +99,8 @@ class Forwarding(RemoteDB):
             db._check_open()
             return self._sharing.local_stats(db._store)
 
-        return self._on_either(here, lambda db: db.stats())
+        figures = self._on_either(here, lambda db: db.stats())
+        return {**figures, "directory": self._sharing.name}
 
     def ping(self) -> None:
         def here(db: DB) -> None:

@@ -30,7 +30,7 @@ import sys
 import threading
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary, ref
 
 from marram.api.client.pooled import PooledDB
@@ -50,13 +50,13 @@ from marram.errors import (
 from marram.foundation.env import new_env, posix_env
 from marram.foundation.env.forks import in_child, notice_fork
 from marram.foundation.env.green import is_patched
-from marram.foundation.env.layout import OWNER_BACKUP, OWNER_LOG, OWNER_SOCKET
+from marram.foundation.env.layout import OWNER_BACKUP, OWNER_LOG, OWNER_SOCKET, VERSION
 from marram.foundation.env.presence import Presence
 from marram.foundation.env.processes import is_log_held
 from marram.foundation.env.resource import Resource
 from marram.foundation.native.stack import check_stack
 from marram.foundation.options import Options, options_from
-from marram.shared.backup_plans import BACKUP_ERROR, agree, plan_in
+from marram.shared.backup_plans import BACKUP_ERROR, agree, asked_plan, plan_in
 from marram.shared.connect import (
     ALONE,
     HAND_BACK_S,
@@ -64,6 +64,7 @@ from marram.shared.connect import (
     UPLOADING_LIBRARY,
     OwnerConnector,
     holder_of,
+    prepare_to_share,
 )
 from marram.shared.local_host import LocalHost
 from marram.shared.uploads import NOT_UPLOADED, upload_at_owner, upload_here
@@ -71,6 +72,9 @@ from marram.storage.bucket.plan import BackupPlan, lack_text
 from marram.storage.store.catch_up import catch_up
 from marram.storage.store.store import Store
 from marram.version import __version__
+
+if TYPE_CHECKING:
+    from marram.api.embedded.bucket import Source
 
 T = TypeVar("T")
 
@@ -127,9 +131,12 @@ class Sharing(OwnerConnector, Resource):
     It is also their client's connector, which raises Moved if the store is in this process.
 
     plan: of its own `backup_to`. The connector's `backup` may be that of another open() here.
+    restore_from, may_create: what open() was given for a store that is missing.
     """
 
     library = SHARING_LIBRARY
+    restore_from: Source | None = None
+    may_create = True
 
     def __init__(
         self,
@@ -330,7 +337,8 @@ class Sharing(OwnerConnector, Resource):
 
     def __reduce__(self) -> Any:
         arguments = self.name, self.options, self.linger_s, self.near_bytes, self.plan
-        return Sharing, arguments, {"_given": self._given, "_agreed": self._agreed}
+        kept = ("_given", "_agreed", "restore_from", "may_create")
+        return Sharing, arguments, {name: getattr(self, name) for name in kept}
 
     # -- as a connector --------------------------------------------------------------------------
 
@@ -374,7 +382,7 @@ class Sharing(OwnerConnector, Resource):
 
     def _start(self, options: dict[str, Any]) -> None:
         """Open the store here and raise Moved; or start a background owner, if that is better."""
-        check_stack(2)  # as in open()
+        self._prepare(options)
         # A killed owner's other clients are about to come, and opening the store here would only
         # make them wait for two recoveries.
         was_killed = self._was_client and os.path.exists(f"{self.name}/{OWNER_SOCKET}")
@@ -389,6 +397,18 @@ class Sharing(OwnerConnector, Resource):
             # first kind to end, and reports the second.
             return super()._start(options)
         raise Moved("the store is in this process")
+
+    def _prepare(self, options: dict[str, Any]) -> None:
+        """Do what open() has done, because the directory may have been emptied or replaced."""
+        check_stack(2)
+        if self.restore_from is not None and not os.path.exists(f"{self.name}/{VERSION}"):
+            from marram.api.embedded.bucket import restore_if_missing
+
+            engine = options.get("engine")
+            restore_if_missing(self.name, posix_env(), self.restore_from, self.plan, engine)
+        prepare_to_share(self.name, Options(create=self.may_create))
+        if self.plan is not None and asked_plan(self.name) is None:
+            agree(self.name, self.plan, (), None)
 
     def _can_host(self) -> bool:
         return self._can_upload and _host_suits_threads()

@@ -20,6 +20,7 @@ STATS_COMMAND = (
     b"memory",
     b"marram",
     b"lsm",
+    b"store",
     b"stats",
     b"clients",
     b"keyspace",
@@ -52,7 +53,7 @@ def store_figures(sections: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
         group: {name: own[given] for name, given in names.items() if given in own}
         for group, names in _GROUPS.items()
     }
-    return {
+    found = {
         "num_keys": sum(figures["keys"] for figures in keyspaces.values()),
         "data_bytes": own.get("data_bytes", sections.get("memory", {}).get("used_memory_dataset")),
         **{name: own.get(name) for name in ("engine", "durability", "generation")},
@@ -71,6 +72,17 @@ def store_figures(sections: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
             "clients": sections.get("clients", {}).get("connected_clients"),
         },
     }
+    _complete(found, json.loads(sections.get("store", {}).get("stats", "{}")))  # from 0.6 on
+    return found
+
+
+def _complete(figures: dict[str, Any], of_store: Mapping[str, Any]) -> None:
+    """Add the figures of Store.stats() for which INFO has no field of their own."""
+    for name, value in of_store.items():
+        if isinstance(value, dict) and isinstance(figures.get(name), dict):
+            _complete(figures[name], value)
+        elif value is not None:
+            figures.setdefault(name, value)
 
 
 _GROUPS: Mapping[str, Mapping[str, str]] = {

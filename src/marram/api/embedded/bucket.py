@@ -31,24 +31,26 @@ from marram.storage.store.store import Store
 from marram.storage.tools.series import HOLDER
 
 Place = str | os.PathLike[str] | None
+Source = tuple[str, str]
+"""The URL of restore_from, and the key file or ""."""
 _DAY_S = 24 * 3600
 
 
 class Arguments(NamedTuple):
-    """The checked arguments of marram.open(). source: the URL of restore_from, or ""."""
+    """The checked arguments of marram.open(). source: None without restore_from."""
 
     options: Options
     plan: BackupPlan | None
-    source: str
-    key_file: str
+    source: Source | None
 
-    def restore_if_empty(self, path: str, env: Env) -> None:
-        """Restore the store if that was asked for, and it is missing."""
-        if self.source:
-            is_home = self.plan is not None and self.plan.is_home
-            purpose = Purpose.TAKE_OVER if is_home else Purpose.NEW_HISTORY
-            archive = Archive.open(env, self.source, self.key_file)
-            restore_if_empty(archive, path, purpose, self.options.engine)
+
+def restore_if_missing(
+    path: str, env: Env, source: Source | None, plan: BackupPlan | None, engine: str | None
+) -> None:
+    """Restore the store if that was asked for, and it is missing."""
+    if source is not None:
+        purpose = Purpose.TAKE_OVER if plan is not None and plan.is_home else Purpose.NEW_HISTORY
+        restore_if_empty(Archive.open(env, *source), path, purpose, engine)
 
 
 def open_store(path: str, env: Env, **given: Any) -> Store:
@@ -56,10 +58,9 @@ def open_store(path: str, env: Env, **given: Any) -> Store:
 
     given: as for check_arguments(). Nothing is changed before all of them are checked.
     """
-    arguments = check_arguments(path, env, **given)
-    options, plan = arguments.options, arguments.plan
+    options, plan, source = check_arguments(path, env, **given)
     archive = None if plan is None else plan.open_archive(env)
-    arguments.restore_if_empty(path, env)
+    restore_if_missing(path, env, source, plan, options.engine)
     if plan is None or archive is None:
         return env.uninterrupted(partial(opening.open_store, path, env, options))
     return open_with_backup(path, options, plan, archive)
@@ -101,7 +102,7 @@ def check_arguments(
         check_apart(target, path, "the store's directory")
         keep_s, log_bytes = backup_keep_days * _DAY_S, options.replica_log_bytes
         plan = BackupPlan(target, key_file, key_id, every_s, keep_s, log_bytes, target == source)
-    return Arguments(options, plan, source, key_file)
+    return Arguments(options, plan, (source, key_file) if source else None)
 
 
 def open_with_backup(

@@ -1,8 +1,8 @@
 """The replies of INFO and MEMORY STATS.
 
 A field that Redis has too has Redis's name and meaning. marram's own fields are in the sections
-Marram, Lsm, Problems and Machine, with their units in their names. Key counts are the engine's
-estimates, which need no lookups; DBSIZE gives the exact count.
+Marram, Lsm, Store, Problems and Machine, with their units in their names. Key counts are the
+engine's estimates, which need no lookups; DBSIZE gives the exact count.
 
 Not here: the counters, and the fields of the sections Replication (server/replication/figures.py)
 and Machine (storage/tools/machine.py).
@@ -254,6 +254,11 @@ def _marram(node: Node) -> Fields:
     }
 
 
+def _store(node: Node) -> Fields:
+    """All of Store.stats(), for the client's stats(). Only CONFIG GET reveals the directory."""
+    return {"stats": json.dumps({**node.store.stats(), "directory": None})}
+
+
 def _problems(node: Node) -> Fields:
     return {
         f"problem{number}_{name}": _field(value)
@@ -398,6 +403,7 @@ _SECTIONS: Final[dict[str, tuple[Callable[[Node], Fields | None], bool]]] = {
     "Persistence": (_persistence, True),
     "Marram": (_marram, True),
     "Lsm": (_lsm, True),
+    "Store": (_store, False),
     "Problems": (_problems, False),
     "Machine": (_machine, False),
     "Stats": (_stats, True),

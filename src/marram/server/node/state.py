@@ -209,8 +209,9 @@ class NodeState:
             return WRONG_TYPE
         if isinstance(error, MemoryError):
             return f"OOM {str(error) or 'not enough memory for this command'}"
-        if isinstance(error, LimitReached):
-            return OUT_OF_MEMORY
+        if isinstance(error, LimitReached):  # Redis's clients may look for Redis's words
+            is_own = self.session is not None and self.session.lib_name.startswith(b"marram")
+            return f"OOM {error}" if is_own else OUT_OF_MEMORY
         if isinstance(error, StoreFull):
             self.disk_refusal = (self.env.monotonic_ns(), str(error))
             return f"MISCONF {error}"
