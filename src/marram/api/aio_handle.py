@@ -45,7 +45,7 @@ class AsyncHandle(AsyncRetrying):
     async def close(self) -> None:
         check_stack()
         try:
-            await self._resource.async_close()
+            await self._close(self._resource)
         finally:
             leases.forget(self)
 

@@ -46,7 +46,7 @@ class Handle(Retrying):
     def close(self) -> None:
         check_stack()
         try:
-            self._resource.close()
+            self._close(self._resource)
         finally:
             leases.forget(self)
 

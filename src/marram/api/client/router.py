@@ -195,9 +195,8 @@ class Router(Resource):
             raise Closed("the connection was closed")
         return transport
 
-    async def async_close(self) -> None:
-        """It needs no thread: once the transports are shut, the event loop does the rest."""
-        self.shut()
+    async def wait_closed(self) -> None:
+        """After shut(), wait until the event loop has closed the sockets."""
         for transport in list(self._transports.values()):
             await transport.wait_closed()
 

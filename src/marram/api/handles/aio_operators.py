@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import AsyncIterable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from marram.api.handles.acks import Acks
@@ -20,6 +21,7 @@ from marram.errors import InvalidType
 from marram.foundation.arguments import A_VIEW, Duration
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.position import Position
+from marram.foundation.env.resource import Resource
 
 
 class WithoutSubscripts:
@@ -100,6 +102,19 @@ class AsyncHandleOperators(_AsyncReadable):
             count += len(batch)
             await sleep(0)  # a write that needs no sync doesn't let other tasks run
         return count
+
+    async def _close(self, resource: Resource) -> None:
+        import asyncio
+
+        loop, ended = asyncio.get_running_loop(), asyncio.Event()
+
+        def wake() -> None:
+            with suppress(RuntimeError):  # the loop is closed, so no task waits any more
+                loop.call_soon_threadsafe(ended.set)
+
+        finish = resource.start_close(wake)
+        await ended.wait()
+        finish()
 
     @property
     def _portion(self) -> Portion:

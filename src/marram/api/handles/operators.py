@@ -22,6 +22,7 @@ from marram.errors import InvalidArgument, NotFound
 from marram.foundation.arguments import A_VIEW, Duration, to_bytes
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.position import Position
+from marram.foundation.env.resource import Resource
 
 
 class _Reads(Protocol):
@@ -144,6 +145,9 @@ class HandleOperators(_Readable, Hiding, MutableMapping[bytes, bytes]):
             self.put_many(batch, ttl, acks=acks)
             count += len(batch)
         return count
+
+    def _close(self, resource: Resource) -> None:
+        resource.close()
 
     @property
     def _portion(self) -> Portion:

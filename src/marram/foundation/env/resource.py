@@ -12,14 +12,13 @@ Neither a signal handler nor a task's cancellation stops the job, and every clos
 after it has ended. Its error goes to all callers that wait for it; if they were all cancelled, to
 the next one.
 
-Threading: any thread or event loop. A forked child does not wait for its parent's job.
+Threading: any thread. A forked child does not wait for its parent's job.
 """
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 
 from marram.errors import Closed
 from marram.foundation.env.api import Env
@@ -58,28 +57,30 @@ class Resource:
             self._job(errors)  # no thread can be started
         self._report(errors)
 
-    async def async_close(self) -> None:
-        """close() for a task. The job has a thread of its own (rule no-default-executor)."""
-        import asyncio
+    def start_close(self, on_end: Callable[[], None]) -> Callable[[], None]:
+        """close() without waiting: the job gets a thread of its own, which then calls on_end().
 
-        errors, loop, ended = self._unreported, asyncio.get_running_loop(), asyncio.Event()
+        Returns the function to call after that, which raises what close() does.
+        """
+        errors, thread = self._unreported, None
 
         def work() -> None:
             try:
                 self._job(errors)
             finally:
-                with suppress(RuntimeError):  # the loop is closed, so no task waits any more
-                    loop.call_soon_threadsafe(ended.set)
+                on_end()
+
+        def finish() -> None:
+            if thread is not None:
+                thread.join()
+            self._report(errors)
 
         self.shut()
         try:
             thread = self._env.start("marram-close", work)
         except RuntimeError:  # no more threads
-            self._job(errors)
-        else:
-            await ended.wait()
-            thread.join()
-        self._report(errors)
+            work()
+        return finish
 
     def _refuse_calls(self) -> None:
         """Make calls raise Closed, also those that wait. It may be called again, on any thread."""

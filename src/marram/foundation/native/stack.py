@@ -15,18 +15,25 @@ Threading: any thread.
 from __future__ import annotations
 
 import sys
-from functools import reduce
-from typing import Final
+from typing import Final, TypeAlias
+
+_Kinds: TypeAlias = "type | tuple[_Kinds]"
 
 FRAMES: Final = 50
 """The room for one call. tests/api/test_deep_stack.py tries each kind of call with just that."""
 
 TOO_DEEP: Final = "too close to the recursion limit for a call of marram, which has changed nothing"
 
+
+def _nested(depth: int) -> _Kinds:
+    kinds: _Kinds = int
+    for _ in range(depth):
+        kinds = (kinds,)
+    return kinds
+
+
 # isinstance() recurses into nested tuples, ten times as fast as a function into itself.
-_NESTED: Final = [
-    reduce(lambda inner, _: (inner,), range(times * FRAMES), (int,)) for times in range(3)
-]
+_NESTED: Final = [_nested(times * FRAMES) for times in range(3)]
 _COUNTS_C_APART: Final = sys.version_info >= (3, 12)
 
 
