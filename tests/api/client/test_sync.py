@@ -378,7 +378,12 @@ def test_stats_name_eviction_as_open_does(running):
             ("noeviction", "none"),
         ):
             client.ask(b"CONFIG", b"SET", b"maxmemory-policy", theirs.encode())
-            assert db.stats()["eviction"] == {"policy": ours, "max_bytes": 0, "evicted_keys": 0}
+            assert db.stats()["eviction"] == {
+                "policy": ours,
+                "max_bytes": 0,
+                "evicted_keys": 0,
+                "bounded_bytes": 0,
+            }
 
 
 def test_a_refused_transaction_leaves_no_snapshot_behind(running):

@@ -5,7 +5,10 @@ from marram.storage.store.commit.group_commit cimport GroupCommit
 @cython.final
 cdef class Ticket:
     cdef readonly bint is_exclusive, is_granted
+    cdef readonly object resource
     cdef public object wake
+
+    cpdef grant(self)
 
 @cython.final
 cdef class WriteLock:
