@@ -35,6 +35,7 @@ from marram.foundation.coding.batch import DELETE, PUT, Batch, Change, delete, d
 from marram.foundation.coding.entry import Stored, deadline_of, is_string, lasts_until, string_of
 from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded_if_plain
+from marram.foundation.native.stack import check_stack
 from marram.storage.engines.contract import Rows
 from marram.storage.store.store import Store
 from marram.storage.store.write.write_lock import Ticket
@@ -194,6 +195,7 @@ class HeldLock:
 
     def __init__(self, db: KeyMethods) -> None:
         """Nothing is locked yet."""
+        check_stack()  # for rollback(), which comes in any case
         self._db = db
         self._store = db._store
         self.ticket = Ticket(True, db._resource)

@@ -3,6 +3,7 @@
 * One thread holds it at a time. That thread may enter again, and must leave as often as it entered.
 * No signal handler runs inside the calls that enter and leave, so an exception from a handler never
   leaves the lock taken.
+* A `with` block that could not be left for the recursion limit is not entered.
 * Compiled, garbage collection is off while the lock is held, so no finalizer runs in the middle of
   a change.
 * A waiting thread does not starve, even if other threads take the lock again right after leaving.

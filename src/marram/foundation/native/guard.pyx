@@ -17,6 +17,7 @@ from cpython.pythread cimport (
 
 from marram.foundation.native.fork_mark cimport ForkMark
 from marram.foundation.native.fork_mark import mark
+from marram.foundation.native.stack cimport check_frames
 
 cdef extern from "Python.h":
     int PyGC_Disable()
@@ -25,6 +26,7 @@ cdef extern from "Python.h":
 
 cdef enum:
     _PATIENCE = 4  # how often a thread is woken in vain before the guard is handed to it
+    _EXIT_FRAMES = 4  # compiled code needs more of the recursion limit for __exit__ than __enter__
 
 cdef ForkMark _fork = mark
 
@@ -103,6 +105,7 @@ cdef class Guard:
 
     @cython.binding(False)  # HOT: `with` then takes half as long
     def __enter__(self):
+        check_frames(_EXIT_FRAMES)
         self.enter()
         return True
 

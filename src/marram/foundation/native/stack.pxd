@@ -1,1 +1,2 @@
+cdef int check_frames(int frames) except -1
 cpdef check_stack(int times=*)

@@ -22,6 +22,11 @@ FRAMES = _FRAMES
 TOO_DEEP = "too close to the recursion limit for a call of marram, which has changed nothing"
 
 
-cpdef check_stack(int times=1):
-    if marram_frames_left() < times * _FRAMES:
+cdef int check_frames(int frames) except -1:
+    if marram_frames_left() < frames:
         raise RecursionError(TOO_DEEP)
+    return 0
+
+
+cpdef check_stack(int times=1):
+    check_frames(times * _FRAMES)
