@@ -61,6 +61,7 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import in_child, notice_fork
 from marram.foundation.knobs import knob
+from marram.foundation.native.stack import check_stack
 
 R = TypeVar("R")
 
@@ -122,6 +123,7 @@ class Results:
 
     def compute(self, db: Operations, key: bytes, args: Any, kwargs: Any) -> Any:
         """answer() for a thread that has found none. It takes two commits unless callers meet."""
+        check_stack(2)
         claim, owner = key + _CLAIM, _owner_ids.new()
         try:
             if _claim_at_once(db, key, owner, self._hold):
@@ -201,6 +203,7 @@ class Results:
         others: set[bytes] = set()
         silence_left, is_logged = countdown(_SILENT_S), False
         while result is None:
+            check_stack(2)
             owner = _owner_ids.new()
             try:
                 try:

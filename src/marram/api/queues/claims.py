@@ -32,6 +32,7 @@ from marram.errors import Error, OutcomeUnknown
 from marram.foundation.arguments import Duration, check_seconds
 from marram.foundation.coding.queue_keys import id_of
 from marram.foundation.env import posix_env
+from marram.foundation.native.stack import check_stack
 
 V = TypeVar("V")
 
@@ -145,6 +146,7 @@ class Claims:
 
         is_patient: whether to log an outage and wait for its end, instead of raising it.
         """
+        check_stack(2)
         time_left, wait_s, outage = countdown(timeout), 0.0, None
         while True:
             try:
