@@ -28,6 +28,7 @@ from marram.api.memo.code import code_hash
 from marram.api.memo.forms import NOTHING, Form, json_of, package_of
 from marram.api.recipes.warning import warn
 from marram.errors import InvalidType
+from marram.foundation.native.stack import check_stack
 
 CHOSEN: Final = "key="
 """The name of what key= returns. No parameter can have it."""
@@ -49,6 +50,7 @@ class ArgumentForms(BoundForms):
         try:
             return json_of(self.of(value, name))
         except RecursionError:
+            check_stack()  # the caller's recursion may be to blame
             raise self._refusal(name, "contains itself, or is nested too deeply") from None
 
     def _other(self, value: Any, path: str) -> Form:
