@@ -190,7 +190,7 @@ STORES = {
 @pytest.mark.parametrize("caller", ["main thread", "thread", "task"])
 @pytest.mark.parametrize("kind", STORES)
 def test_a_call_near_the_recursion_limit_works_or_changes_nothing(kind, caller, tmp_path):
-    path, options, rooms = tmp_path / "data", STORES[kind], range(-1, MOST_ROOM + 1)
+    path, options, rooms = tmp_path / "data", STORES[kind], range(-5, MOST_ROOM + 1)
     with ExitStack() as stack:
         threads = ThreadPoolExecutor(1)
         stack.callback(threads.shutdown, wait=False)

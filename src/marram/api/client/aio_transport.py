@@ -283,6 +283,7 @@ class SharedConnection:
         self, target: Target, timeout_s: float | None, *, leads: bool = True
     ) -> Stream:
         """Open a stream for one caller. Raises as Stream.connect() does, and Closed."""
+        check_stack()
         self.check()
         connecting = self._begin_connect(Stream.connect(target, timeout_s, leads=leads))
         try:
