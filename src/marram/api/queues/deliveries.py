@@ -82,11 +82,6 @@ class Delivery(Generic[V]):
     """
 
     value: V
-    may_retry = True
-    task = ""
-    keep_ms = 0
-    record: bytes | None = None
-    _refusals = 0  # of that result
 
     def __init__(self, terms: Terms, id_: bytes, state: bytes) -> None:
         self.terms = terms
@@ -103,6 +98,11 @@ class Delivery(Generic[V]):
             self.deadline_ns = self.taken_ns + int(terms.time_limit_s * 1e9)
         self.is_asked_to_stop = False
         self.ending = ""
+        self.may_retry = True
+        self.task = ""
+        self.keep_ms = 0
+        self.record: bytes | None = None
+        self._refusals = 0  # of that result
         self._transaction: AnyTransaction | None = None  # of the last done(on=...)
 
     def __str__(self) -> str:
@@ -165,7 +165,7 @@ class Delivery(Generic[V]):
 
     async def done(self, on: AnyTransaction | None = None) -> None:
         """See Job."""
-        _, steps, keys, sql = self.terms[:4]
+        steps, keys, sql = self.terms.steps, self.terms.keys, self.terms.sql
         step = SUCCEED if self.keep_ms else DONE
         if on is None and sql is not None and step is DONE and b"-u" not in self.id_:
             taken, value = keys.taken + self.id_, keys.job + self.id_

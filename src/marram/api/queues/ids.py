@@ -6,6 +6,7 @@ Threading: any thread.
 
 from __future__ import annotations
 
+from binascii import hexlify
 from hashlib import blake2b
 from itertools import count
 from math import ceil
@@ -25,7 +26,7 @@ def new_id(time_ms: int, due_ms: int, unique: str | None, attempts: int | None) 
 
     time_ms: its place in the order of the queue. due_ms: when it is first due.
     """
-    random = posix_env().random_bytes(6).hex().encode()
+    random = hexlify(posix_env().random_bytes(6))
     id_ = b"%015d-%06d-%s" % (time_ms, next(_numbers) % 10**6, random)
     if due_ms != time_ms:
         id_ += b"-o%d" % (due_ms - time_ms)
@@ -38,7 +39,7 @@ def new_id(time_ms: int, due_ms: int, unique: str | None, attempts: int | None) 
 def new_holder() -> bytes:
     """Return the name of one claim: a random id, by which it can be undone, and this process."""
     env = posix_env()
-    return b"%s %s:%d" % (env.random_bytes(8).hex().encode(), _HOST, env.pid())
+    return b"%s %s:%d" % (hexlify(env.random_bytes(8)), _HOST, env.pid())
 
 
 def checked_id(job_id: str) -> bytes:

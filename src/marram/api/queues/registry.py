@@ -88,8 +88,11 @@ class Registry:
 
 def _record(function: Function, job: Delivery[Any], value: object) -> None:
     if job.keep_ms and not job.has_ended:
-        job.may_retry = False  # the task has done its work, and would return the same again
-        job.record = function.encode_result(value)
+        try:
+            job.record = function.encode_result(value)
+        except Exception:
+            job.may_retry = False  # the task has done its work, and would return the same again
+            raise
 
 
 async def _record_awaited(function: Function, job: Delivery[Any], value: Awaitable[object]) -> None:

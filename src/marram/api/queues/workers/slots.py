@@ -124,7 +124,8 @@ class Slots:
             self._move(slot, State.RUNNING)
             self.started += 1
             slot.job = job
-            self._report_deadline(job)
+            if job.deadline_ns is not None:
+                self._report_deadline()
             return True
 
     def mark_late(self, slot: Slot, job: Delivery[object]) -> bool:
@@ -139,7 +140,8 @@ class Slots:
         """Note that the handler has ended. Return whether the job is still the slot's to end."""
         with self._lock:
             slot.job = None
-            self._report_deadline(job)
+            if job.deadline_ns is not None:
+                self._report_deadline()
             if slot.state is State.ABANDONED:
                 return False
             self._move(slot, State.ENDING)
@@ -165,9 +167,9 @@ class Slots:
         self._counts[state] += 1
         slot.state = state
 
-    def _report_deadline(self, changed: Delivery[object]) -> None:
+    def _report_deadline(self) -> None:
         """Report when a job will be stuck. That cannot wait for a tick: C code may keep the GIL."""
         plan = self._plan
-        if plan.on_deadline is not None and changed.deadline_ns is not None:
+        if plan.on_deadline is not None:
             deadlines = [job.deadline_ns for _, job in self.running() if job.deadline_ns]
             plan.on_deadline(min(deadlines) + plan.grace_ns if deadlines else None)

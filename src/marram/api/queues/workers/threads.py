@@ -75,7 +75,8 @@ class Threads(Shell):
         slot.runner = threading.get_ident()
         forks, failure = fork_count(), None
         try:
-            if isawaitable(route.run(job)):
+            returned = route.run(job)
+            if returned is not None and isawaitable(returned):
                 raise InvalidType("the handler has returned an awaitable: use marram.AsyncWorker")
         except BaseException as error:  # sys.exit() and a cancellation fail only this job
             failure = error
