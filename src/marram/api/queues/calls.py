@@ -4,8 +4,8 @@
     a result record   {"task":"resize","value":"small/a.png"}
 
 Each argument and result is encoded by its annotation; without one that has a codec, as "auto". An
-encoding that is JSON stands as it is, and any other as {"$base64":"..."}. Arguments are stored by
-name wherever the signature allows, so a waiting job survives a change of their order.
+encoding that is JSON stands as it is, and any other as {"$base64":"..."}. If all of a call's
+arguments have names, they are stored by these, so a waiting job survives a change of their order.
 
 Not here: which functions a queue has (registry.py), and the keys (docs/formats/queue.md).
 Threading: any thread.
@@ -50,11 +50,6 @@ class Function:
         if takes_job and not (parameters and parameters.pop(0).kind in _BY_PLACE):
             raise InvalidType(f"with takes_job=True, {name}() needs a first parameter for the job")
         self._signature = signature.replace(parameters=parameters)
-        self._by_place = [each.name for each in parameters if each.kind in _BY_PLACE]
-        self._by_name = {each.name for each in parameters if each.kind in _BY_NAME}
-        starred = {each.kind: each.name for each in parameters}
-        self._further_args = starred.get(Parameter.VAR_POSITIONAL, "")
-        self._further_kwargs = starred.get(Parameter.VAR_KEYWORD, "")
 
     @property
     def returns_none(self) -> bool:
@@ -63,11 +58,11 @@ class Function:
 
     def encode_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
         """Return a job's value. Raises InvalidType."""
-        self._bind(args, kwargs)
-        names = self._by_place[: len(args)]
-        if len(names) == len(args) and self._by_name.issuperset(names):
-            args, kwargs = (), {**dict(zip(names, args, strict=True)), **kwargs}
-        args, kwargs = self._convert(args, kwargs, self._write)
+        bound = self._bind(args, kwargs, self._write)
+        if all(self._signature.parameters[name].kind in _BY_NAME for name in bound.arguments):
+            args, kwargs = (), bound.arguments
+        else:
+            args, kwargs = bound.args, bound.kwargs
         return _dumps({"task": self.name, "args": args, "kwargs": kwargs}).encode()
 
     def decode_call(self, stored: Mapping[str, Any]) -> BoundArguments:
@@ -75,8 +70,7 @@ class Function:
         args, kwargs = stored.get("args", []), stored.get("kwargs", {})
         if not (isinstance(args, list) and isinstance(kwargs, dict)):
             raise ValueError('"args" must be an array, and "kwargs" an object')
-        self._bind(args, kwargs)
-        return self._bind(*self._convert(args, kwargs, self._read))
+        return self._bind(args, kwargs, self._read)
 
     def encode_result(self, value: object) -> bytes:
         """Return a result record. Raises InvalidType."""
@@ -88,24 +82,26 @@ class Function:
 
     # -- private -----------------------------------------------------------------------------------
 
-    def _bind(self, args: Sequence[object], kwargs: Mapping[str, object]) -> BoundArguments:
-        try:
-            return self._signature.bind(*args, **kwargs)
-        except TypeError as error:
-            raise InvalidType(f"{self.name}(): {error}") from None
-
-    def _convert(
+    def _bind(
         self,
         args: Sequence[object],
         kwargs: Mapping[str, object],
         convert: Callable[[str, object], object],
-    ) -> tuple[list[object], dict[str, object]]:
-        """Return convert(the name of its parameter, argument) for each argument."""
-        names = self._by_place + [self._further_args] * len(args)
-        return list(map(convert, names, args)), {
-            key: convert(key if key in self._by_name else self._further_kwargs, value)
-            for key, value in kwargs.items()
-        }
+    ) -> BoundArguments:
+        """Bind the arguments, and replace each by convert(the name of its parameter, argument)."""
+        try:
+            bound = self._signature.bind(*args, **kwargs)
+        except TypeError as error:
+            raise InvalidType(f"{self.name}(): {error}") from None
+        for name, given in bound.arguments.items():
+            kind = self._signature.parameters[name].kind
+            if kind is Parameter.VAR_POSITIONAL:
+                bound.arguments[name] = [convert(name, each) for each in given]
+            elif kind is Parameter.VAR_KEYWORD:
+                bound.arguments[name] = {key: convert(name, each) for key, each in given.items()}
+            else:
+                bound.arguments[name] = convert(name, given)
+        return bound
 
     @cached_property
     def _codecs(self) -> dict[str, Codec[Any]]:

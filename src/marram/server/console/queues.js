@@ -167,7 +167,7 @@ function callOf(value) {
     if ("[{".includes(token)) depth += 1;
   }
   const given = lists.map((list) => list.join("")).filter(Boolean).join(", ");
-  return `${name}(${given}${depth === 0 && lists.length === 2 ? ")" : ""}`;
+  return `${name}(${given}${depth === 0 ? ")" : ""}`;
 }
 
 /** The prefix of a queue's keys, as root_of() in foundation/coding/queue_keys.py has it. */
