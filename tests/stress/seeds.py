@@ -4,6 +4,7 @@ OF_FAULTS = (
     14,  # a task that was connecting during close() got CancelledError
     28,  # after an outage, a scan asked only a shard without slots, and a feed followed that shard
     50,  # the test did not expect the longer time to live of a lease that etcd's keys share
+    57,  # the snapshot of a watch was empty beside a writer
     74,  # clients that had left during a script used up maxclients
     187,  # lsm refused writes although the disk had room again
     202,  # the test expected an owner that uploads to exit while a handle was idle

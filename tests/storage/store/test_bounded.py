@@ -18,6 +18,7 @@ from tests.storage.store.replicas import DIRECTORY
 
 LIMIT = 600_000
 WELL_BELOW = 0.75 * LIMIT
+UNFLUSHED = LIMIT // 8  # two memtables, whose compressed size is not known yet
 JOBS = 150
 LOCK = LOCKS.encode() + b"{held}"
 
@@ -107,6 +108,8 @@ class Model:
             self.write(keys[-1], self.random.randbytes(size_bytes))
             if len(keys) * size_bytes > 0.12 * LIMIT:
                 self.delete(keys.popleft())
+            counted_bytes = self.db.stats()["eviction"]["bounded_bytes"]
+            assert abs(counted_bytes - self.live_bytes) < UNFLUSHED
             if self.random.random() < 2 * size_bytes / LIMIT:
                 self.reopen()
 
