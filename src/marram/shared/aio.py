@@ -169,6 +169,7 @@ class _Source(FollowingSource[AsyncSource]):
         while self._is_open:
             try:
                 self._sharing.store()
+                self._move_hold()
                 return self._checked(
                     await self._source.more(wait_s, lambda: self._passed(on_quiet))
                 )

@@ -82,6 +82,7 @@ class FollowingSource(Generic[S]):
             self._hold.release()
 
     def _move_hold(self) -> None:
+        """Not while events are on their way to the watch: an interrupt here would lose them."""
         if self._hold is not None:
             self._hold.move(self.position)
 
@@ -101,7 +102,6 @@ class FollowingSource(Generic[S]):
         """Return what the source has returned; raise Closed if _wake() has ended its wait."""
         if self._is_open:
             self._sharing.check_not_closing()
-        self._move_hold()
         return events
 
     def _follow(self, error: Closed) -> None:

@@ -196,6 +196,7 @@ class _Source(FollowingSource[Source]):
         while self._is_open:
             try:
                 self._sharing.store()
+                self._move_hold()
                 return self._checked(self._source.more(wait_s, lambda: self._passed(on_quiet)))
             except Closed as error:
                 self._follow(error)

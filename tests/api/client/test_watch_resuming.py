@@ -172,6 +172,15 @@ def test_a_watch_that_is_closed_or_collected_keeps_no_log(shared, how, tmp_path)
         assert not list(tmp_path.glob("data/owner.watch*"))
 
 
+def test_the_watch_of_a_closed_handle_keeps_no_log(tmp_path):
+    with marram.open(tmp_path / "data", shared=True) as db:
+        watch = db.watch()
+        assert len(list(tmp_path.glob("data/owner.watch*"))) == 1
+    assert not list(tmp_path.glob("data/owner.watch*"))
+    with pytest.raises(marram.Closed):
+        next(watch)
+
+
 def test_a_watch_that_is_closed_during_a_read_keeps_no_log(tmp_path, monkeypatch):
     read = feed.Feed.read
 
