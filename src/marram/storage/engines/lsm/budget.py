@@ -23,7 +23,7 @@ DEFAULT_BYTES = 512 * MIB
 """The budget if options.memory_limit is 0; with max_bytes it is a share of that, up to this."""
 
 _BOUNDED_MIN = 32 * MIB
-_BUDGETS_PER_LIMIT = 32
+_BUDGETS_PER_LIMIT = 16
 
 _MEMTABLE_MAX = 64 * MIB
 _MEMTABLE_MIN = 1 * MIB
