@@ -530,9 +530,9 @@ def test_a_watch_that_is_not_read_keeps_its_log_wherever_the_store_is(data):
         write(db, b"back")
         assert [event.key for event in watch] == [b"alone", b"at an owner", b"back"]
         write(db, b"read")
-        assert next(watch).key == b"read"
+        assert [event.key for event in watch] == [b"read"]
         db.checkpoint()
-        assert db.stats()["history"]["kept_logs"] <= 1
+        assert db.stats()["history"]["kept_logs"] == 0
 
 
 @pytest.mark.slow
