@@ -12,7 +12,7 @@ from marram.foundation.env.layout import MEMBER
 from marram.shared import connect
 from marram.shared.backup_plans import asked_plan
 from tests.api.client.faces import open_shared, visit
-from tests.shared.test_moves import shared
+from tests.shared.test_moves import program, shared
 from tests.shared.test_processes import PATIENCE_S, owner_of, until
 from tests.shared.test_removed import empty
 from tests.system import not_on_windows
@@ -82,7 +82,7 @@ def test_a_handle_refuses_a_directory_that_open_would_refuse(data):
             db.get(b"k")
 
 
-def test_an_owner_is_replaced_only_after_its_clients_transactions(tmp_path, monkeypatch):
+def test_an_owner_is_replaced_only_after_its_clients_scans(tmp_path, monkeypatch):
     data, looks = tmp_path / "data", []
     look = connect.OwnerConnector._has_open_snapshots
     with open_shared(tmp_path) as older, ThreadPoolExecutor() as threads:
@@ -96,13 +96,31 @@ def test_an_owner_is_replaced_only_after_its_clients_transactions(tmp_path, monk
             lambda self: looks.append(look(self)) or looks[-1],
         )
         next(chunks)
-        with older.transaction(exclusive=True) as transaction:
-            newer = threads.submit(shared, data)
-            until(lambda: len(looks) >= 2)
-            transaction.put(b"c", b"committed")
+        newer = threads.submit(shared, data)
+        until(lambda: len(looks) >= 2)
         assert list(chunks) == [[(b"b", b"")]]
+        with newer.result(PATIENCE_S):
+            assert owner_of(data) != first
+
+
+def test_an_upgrade_waits_for_the_transaction_of_a_program_that_was_alone(data, monkeypatch):
+    code = """
+with db.transaction(exclusive=True) as transaction:
+    print(flush=True)
+    sys.stdin.readline()
+    transaction.put(b"k", b"committed")
+sys.stdin.readline()
+"""
+    with program(data, code) as older, ThreadPoolExecutor() as threads:
+        monkeypatch.setattr(connect, "__version__", "99.0.0")
+        monkeypatch.setattr(connect, "SNAPSHOTS_S", PATIENCE_S)
+        newer = threads.submit(shared, data)
+        until(lambda: owner_of(data) not in (0, older.pid))
+        with pytest.raises(TimeoutError):
+            newer.result(1)
+        print(file=older.stdin, flush=True)
         with newer.result(PATIENCE_S) as db:
-            assert db[b"c"] == b"committed" and owner_of(data) != first
+            assert db[b"k"] == b"committed"
 
 
 def test_a_snapshot_that_stays_open_does_not_hold_an_upgrade_up(tmp_path, monkeypatch, caplog):
