@@ -149,7 +149,7 @@ def test_a_dump_of_a_cluster_asks_for_no_other_keyspace(cli, tmp_path):
 
 def test_a_dump_whose_feed_ends_early_fails(cli, tmp_path, monkeypatch):
     with serving(tmp_path) as running:
-        monkeypatch.setattr(_BlockingSource, "more", lambda self, wait_s: [])
+        monkeypatch.setattr(_BlockingSource, "more", lambda self, wait_s, on_quiet: [])
         done = cli("dump", "--connect", ":".join(map(str, running.address())), tmp_path / "file")
     assert "ended early" in done.error
     assert not (tmp_path / "file").exists()
