@@ -17,6 +17,7 @@ from typing import (
     Generic,
     NamedTuple,
     ParamSpec,
+    Protocol,
     Self,
     TypeVar,
     overload,
@@ -31,9 +32,7 @@ from marram.foundation.arguments import Duration
 
 if TYPE_CHECKING:
     from marram.api.queues.aio_jobs import AsyncJob
-    from marram.api.queues.aio_queue import AsyncQueue
     from marram.api.queues.calls import Function
-    from marram.api.queues.queue import Job
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
@@ -52,12 +51,36 @@ class Options(NamedTuple):
 _DEFAULTS: Final = Options()
 
 
+class _Queue(Protocol):
+    """What a task needs of the AsyncQueue that has made it."""
+
+    _terms: Terms
+
+    async def put(
+        self,
+        value: bytes,
+        delay: Duration,
+        on: Writer | None,
+        *,
+        attempts: int | None,
+        unique: str | None,
+        ahead: Duration,
+    ) -> str: ...
+
+
+class _Job(Protocol):
+    """A Job, as type checkers tell it from an AsyncJob and from a task's other arguments."""
+
+    def renew(self) -> None: ...
+
+    @property
+    def should_stop(self) -> bool: ...
+
+
 class AnyTask:
     """What both kinds of task share."""
 
-    def __init__(
-        self, queue: AsyncQueue[bytes], function: Function, options: Options = _DEFAULTS
-    ) -> None:
+    def __init__(self, queue: _Queue, function: Function, options: Options = _DEFAULTS) -> None:
         """Use task() of a queue."""
         self._queue = queue
         self._function = function
@@ -90,7 +113,8 @@ class AnyTask:
         return type(self)(self._queue, self._function, options)
 
     def __repr__(self) -> str:
-        return f"<marram.{type(self).__name__} {self.name} of the queue {self._queue.name!r}>"
+        queue = self._queue._terms.name
+        return f"<marram.{type(self).__name__} {self.name} of the queue {queue!r}>"
 
     def __reduce__(self) -> str:
         """Pickle it by its name in its module, as the function would be."""
@@ -120,7 +144,7 @@ class Task(AnyTask, Generic[P, R_co]):
     @overload
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
     @overload
-    def __call__(self, job: Job[Any], /, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+    def __call__(self, job: _Job, /, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         return super().__call__(*args, **kwargs)
 
