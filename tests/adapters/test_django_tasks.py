@@ -48,9 +48,8 @@ TASKS = {"default": {
 }}
 """
 
-WORK = f"""
+WORK = """
 import asyncio, collections, multiprocessing, os, signal, sys, time
-from {TASKS} import task
 
 @task
 def add(one, two=0):
@@ -79,7 +78,7 @@ async def await_a_cancelled_task():
 def make(kind):
     return dict(
         bytes=b"text", deque=collections.deque([(1, 2)]), mapping=collections.UserDict(a=1),
-        infinity=float("inf"), set={{1}},
+        infinity=float("inf"), set={1},
     )[kind]
 
 @task
@@ -127,7 +126,7 @@ def app(directory: Path, db: Any, tmp_path_factory: pytest.TempPathFactory) -> I
     """A site's settings, and the module that has its tasks."""
     folder = tmp_path_factory.mktemp("site")
     (folder / "tasks_site.py").write_text(SITE)
-    (folder / "tasks_work.py").write_text(WORK)
+    (folder / "tasks_work.py").write_text(f"from {TASKS} import task\n{WORK}")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("MARRAM_PLACE", str(directory))
         patch.setenv("DJANGO_SETTINGS_MODULE", "tasks_site")
