@@ -71,9 +71,10 @@ def test_info_gives_the_sections_asked_for(client: Client) -> None:
     assert titles(client, "nosuch") == []
     default = titles(client)
     assert "Commandstats" not in default
-    assert set(titles(client, "all")) == {*default, "Commandstats", "Machine", "Problems"}
+    assert set(titles(client, "all")) == {*default, "Commandstats", "Machine", "Problems", "Store"}
     assert titles(client, "everything") == titles(client, "all")
-    assert titles(client, "commandstats", "machine", "problems", "default") == titles(client, "all")
+    named = titles(client, "commandstats", "machine", "problems", "store", "default")
+    assert named == titles(client, "all")
 
 
 def test_info_counts_commands_and_errors(client: Client) -> None:
