@@ -67,7 +67,7 @@ groups:
           summary: "{{ $labels.instance }} cannot log in to another node ({{ $labels.reason }})"
           description: Give all nodes the same password, and certificates that they trust.
       - alert: MarramChangeStuck
-        expr: marram_problem{reason=~"changing_voters|one_voter|slots_stuck|catching_up"} > 0
+        expr: marram_problem{reason=~"changing_voters|one_voter|slots_stuck|catching_up|unknown_shard"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:

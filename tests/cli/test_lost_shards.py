@@ -224,6 +224,24 @@ def test_a_survivor_is_not_recovered_while_its_shard_has_a_leader(cli: Cli, tmp_
         assert "leads it" in cli("cluster", "recover", "--dir", tmp_path / "c/data", "--yes").error
 
 
+def test_a_survivor_is_not_recovered_while_a_node_that_it_does_not_know_leads(
+    cli: Cli, tmp_path: Path, shards: tuple[Running, Running]
+) -> None:
+    first, second = shards
+    with group(tmp_path / "absent", second, joins=True) as absent:
+        await_groups(absent, 2)
+        until(lambda: reasons(cli, second) == ["one_voter"], "the node to join")
+    with group(tmp_path / "new", second, joins=True) as new:
+        await_groups(new, 2)
+        old = address_of(second)
+        assert cli("cluster", "replace", "--connect", old, old, address_of(new)).code == 0
+        until(lambda: address_of(new) in ask(first, "CLUSTER", "NODES").decode(), "gossip")
+        second.stop()
+        for more in ([], ["--connect", address_of(first)]):
+            done = cli("cluster", "recover", "--dir", tmp_path / "absent/data", "--yes", *more)
+            assert f"the node at {address_of(new)} leads it" in done.error
+
+
 def test_a_shard_is_not_recovered_twice(cli: Cli, tmp_path: Path) -> None:
     """Both would serve all slots, and a handle would take both for its cluster."""
     with ExitStack() as stack:
@@ -289,6 +307,30 @@ def test_a_shard_is_given_up_only_if_it_is_down_and_the_operator_confirms(
         assert db.get_many([LOW, HIGH]) == [None, b"v"]
         with db.lock("any"):
             assert reasons(cli, first) == []
+
+
+def test_a_shard_that_returns_to_a_restored_cluster_is_reported_and_can_be_given_up(
+    cli: Cli, tmp_path: Path
+) -> None:
+    with group(tmp_path / "a") as first:
+        await_rest(first)
+        copy = copy_of(first, tmp_path / "restored/data")
+        with group(tmp_path / "late", first) as late:
+            await_groups(late, 2)
+            take(late, range(8192))
+            await_rest(first, late)
+            name = id_of(late)[:8]
+    assert cli("cluster", "recover", "--dir", copy, "--yes").code == 0
+    with group(copy.parent) as first:
+        remove = "cluster", "remove", "--connect", address_of(first), name, "--force"
+        assert ask(first, "SET", LOW.decode(), "new")
+        assert "no shard's id begins with" in cli(*remove, "--yes").error
+        with group(tmp_path / "late", first) as late:
+            until(lambda: reasons(cli, first) == ["unknown_shard"], "a report")
+            assert cli(*remove).code != 0  # it asks first
+            assert "will never rejoin" in cli.ok(*remove, "--yes")
+            until(lambda: "shard_ended" in reasons(cli, late), "the stranger to end")
+            assert (reasons(cli, first), ask(first, "GET", LOW.decode())) == ([], b"new")
 
 
 def test_a_new_lock_name_is_refused_while_the_shard_of_the_floor_is_down(

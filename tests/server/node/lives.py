@@ -37,6 +37,8 @@ EVENTS = {
     "misuse": 1,
 }
 """With their weights."""
+RETURNS = EVENTS | {"impostor": 3, "haunt": 2, "blackout": 2, "latecomer": 2, "overfill": 1}
+"""Also the events in which marram has to refuse a shard or a move."""
 _MOVES = {"arriving", "leaving", "swept"}
 
 
@@ -54,6 +56,10 @@ class Life:
 
 def status_of(world: World) -> dict[str, Any]:
     return json.loads(world.client()("CLUSTER", "STATUS"))
+
+
+def reasons_of(world: World) -> list[str]:
+    return [each["reason"] for each in status_of(world)["details"]]
 
 
 def served(entry: dict[str, Any]) -> Slots:
@@ -84,6 +90,7 @@ class Lives:
         self.may: dict[str, set[str | None]] = {key: {None} for key in KEYS}
         self.ever: dict[str, set[str | None]] = {key: {None} for key in KEYS}
         self.written = 0
+        self.rewritten: set[str] = set()  # the keys that were written since the last restore
 
     # -- what is there -----------------------------------------------------------------------------
 
@@ -178,6 +185,7 @@ class Lives:
             if not isinstance(reply, ErrorReply):
                 self.may[key].add(value)
                 self.ever[key].add(value)
+                self.rewritten.add(key)
             if reply in (OK, 0, 1):
                 part = world.node.replication.membership
                 sent.append((key, value, world.store, client.reply_position, part, part.epoch))
@@ -279,13 +287,22 @@ class Lives:
                 self.may[key] = set(self.ever[key])
         return self._end(shard)
 
-    def rewind(self) -> None:
+    def rewind(self, haunts: float = 0.3) -> None:
         """A shard is lost, and recovered from an earlier copy of a disk, or from a backup."""
         shard, entries = self.rng.choice(self.shards), self.entries()
         if not entries or not shard.copies:
             return
         old = self._lose(shard, entries)
         del shard.copies[self.rng.randrange(len(shard.copies)) + 1 :]
+        self._bring_back(shard, self._contact)
+        if len(self.shards) == 1:  # it may know of shards that have been removed since
+            self._give_up_ghosts(shard)
+        self._add_followers(shard)
+        if self.rng.random() < haunts:
+            self._haunt(old)
+
+    def _bring_back(self, shard: Life, contact: Callable[[Life], str]) -> None:
+        """Recover a lost shard from its last copy, and start it."""
         copy, count = shard.copies[-1]
         disk = copy.crash_clone(1.0, self.rng.randrange(1 << 30))
         if self.rng.random() < 0.5:
@@ -293,14 +310,10 @@ class Lives:
         later = [bytes.fromhex(each) for each in shard.ids[count:][-1:]]
         recover(disk, "/data", is_sure=True, **({"replaces": later} if later else {}))
         name = self.rng.choice((shard.nodes[0], self._address()))
-        world = self.net.world(name, cluster="new", beside=self._contact(shard), machine=disk)
+        name = self._address() if name in self.net.worlds else name  # another heir has taken it
+        world = self.net.world(name, cluster="new", beside=contact(shard), machine=disk)
         shard.nodes = [name]
         shard.ids.append(status_of(world)["groups"][0]["id"])
-        if len(self.shards) == 1:  # it may know of shards that have been removed since
-            self._give_up_ghosts(shard)
-        self._add_followers(shard)
-        if self.rng.random() < 0.3:
-            self._haunt(old)
 
     def _give_up_ghosts(self, shard: Life) -> None:
         self.wait("an election", lambda: self.leader(shard))
@@ -319,17 +332,21 @@ class Lives:
                 self._haunt(old)
 
     def _haunt(self, disk: MemoryEnv) -> None:
-        """A node of a lost shard comes back. It soon serves nothing, and keeps its keys."""
+        """A node of a lost shard comes back. It serves nothing, and keeps its keys."""
         self.calm()
         name = self._address()
         world = self.net.world(name, machine=disk, cluster="new", beside=self._contact())
         slots, until_ms = served(status_of(world)["groups"][0]), self.net.now_ms + 3000
         space = world.store.engine.spaces[0]
         kept = [key for key in space.keys(b"", None, 100, False) if slot_of(key) in slots]
-        self.wait(
-            "a replaced shard",
-            lambda: world.client()("CLUSTER", "SHARE") == b"" and self.net.now_ms > until_ms,
-        )
+
+        def has_ended() -> bool:
+            for key in [key for key in KEYS if slot_of(key.encode()) in slots][:1]:
+                assert world.client()("SET", key, "ghost") != OK, "a replaced shard takes a write"
+            return world.client()("CLUSTER", "SHARE") == b"" and self.net.now_ms > until_ms
+
+        self.wait("a replaced shard", has_ended)
+        assert all(space.get(key.encode()) != b"ghost" for key in KEYS), "it takes a held write"
         assert all(space.get(key) is not None for key in kept), "a replaced shard deletes keys"
         vanish(self.net, name)
 
@@ -357,6 +374,140 @@ class Lives:
             self.net.worlds.pop(name).store.close()
         else:
             raise AssertionError("a part has founded a shard")
+
+    # -- returns -----------------------------------------------------------------------------------
+
+    def haunt(self) -> None:
+        self.rewind(haunts=1)
+
+    def impostor(self) -> None:
+        """A backup, or the disk of an absent node, is recovered although its shard is alive."""
+        self.calm()
+        shard = self.rng.choice(self.shards)
+        if len(self.shards) < 2:
+            return
+        disk = self.rng.choice(shard.copies)[0].crash_clone(1.0, self.rng.randrange(1 << 30))
+        if self.rng.random() < 0.5:
+            disk.remove("/data/member")
+        recover(disk, "/data", is_sure=True)
+        name = self._address()
+        world = self.net.world(name, cluster="new", beside=self._contact(), machine=disk)
+
+        def is_refused() -> bool:
+            assert world.client()("CLUSTER", "SHARE") == b"", "a copy has replaced a live shard"
+            return "shard_ended" in reasons_of(world)
+
+        self.wait("a copy of a live shard", is_refused)
+        vanish(self.net, name)
+
+    def blackout(self) -> None:
+        """A shard is retired. The others are lost in turn, and return from copies before that."""
+        self._copy_all()
+        self.retire()
+        self.may = {key: set(self.ever[key]) for key in KEYS}
+        first, *others = self.rng.sample(self.shards, len(self.shards))
+        witnesses, absent = others[:1], others[1:]
+        for shard in (first, *absent):
+            self._end(shard)
+        self._bring_back(first, lambda _: witnesses[0].nodes[0] if witnesses else "")
+        self.net.advance(self.rng.choice((0, 3000, 8000)))
+        for shard in witnesses:
+            self._end(shard)
+        self._restore(others, first)
+
+    def latecomer(self) -> None:
+        """All shards are lost, and restored without the newest one. Then that one boots."""
+        if len(self.shards) > 3:
+            return
+        self._copy_all()
+        self.grow()
+        late, slots = self.shards[-1], Slots.read(f"{self.rng.randrange(8000)}-12000")
+        self.wait("a move", lambda: self._takes(late, slots))
+        self.calm()
+        self.may = {key: set(self.ever[key]) for key in KEYS}
+        disks = {name: vanish(self.net, name) for name in self.shards.pop().nodes}
+        self.freed += disks
+        for shard in self.shards:
+            self._end(shard)
+        self._bring_back(self.shards[0], lambda _: "")
+        self._restore(self.shards[1:], self.shards[0])
+        for _ in range(self.rng.choice((0, 1, 5))):
+            self.write()
+        self.calm()
+        if len(disks) == 1:  # one of three nodes would have no leader
+            late.nodes, (disk,) = [self._address()], disks.values()
+            disk = disk.crash_clone(1.0, self.rng.randrange(1 << 30))  # for a run id of its own
+            self.net.world(late.nodes[0], cluster="new", beside=self._contact(), machine=disk)
+            self._await_verdict(late)
+
+    def _await_verdict(self, late: Life) -> None:
+        """A stranger rejoins, or else it is reported, and then given up."""
+        world = self.net.worlds[late.nodes[0]]
+
+        def refusers() -> list[Life]:
+            leaders = {shard: self.leader(shard) for shard in self.shards}
+            return [s for s, at in leaders.items() if at and "unknown_shard" in reasons_of(at)]
+
+        def has_rejoined() -> bool:
+            groups = status_of(self.net.worlds[self.shards[0].nodes[0]])["groups"]
+            return any(each["id"] == late.ids[-1] for each in groups)
+
+        self.wait("a stranger", lambda: refusers() or has_rejoined())
+        if refusers():
+            leader = self.leader(refusers()[0])
+            assert leader.client()("CLUSTER", "REMOVE", late.ids[-1], "FORCE") == OK
+            self.wait("a stranger's end", lambda: "shard_ended" in reasons_of(world))
+            self._end(late)
+            return
+        for key in KEYS:  # a key that was written since the recovery must keep that value
+            if key not in self.rewritten:
+                self.may[key] = set(self.ever[key])
+        self.shards.append(late)
+        self.calm()
+
+    def _copy_all(self) -> None:
+        self.calm()
+        for shard in self.shards:
+            self.copy(shard)
+
+    def _restore(self, shards: list[Life], first: Life) -> None:
+        """Bring these shards back beside one that runs, and give up those that none remembers."""
+        self.rewritten.clear()
+        for shard in shards:
+            self._bring_back(shard, lambda _: first.nodes[0])
+        lives = {each for shard in self.shards for each in shard.ids}
+
+        def has_no_ghosts() -> bool:
+            world = self.leader(first)
+            for ghost in status_of(world)["groups"] if world else ():
+                if ghost["id"] not in lives:
+                    world.client()("CLUSTER", "REMOVE", ghost["id"], "FORCE")
+            return bool(self.entries())
+
+        self.net.advance(1000)
+        self.wait("a restore", has_no_ghosts)
+        self.calm()
+
+    def overfill(self) -> None:
+        """A cache is asked to take more than it can hold. It stops, and has evicted nothing."""
+        self.calm()
+        entries = {shard: served(entry) for shard, entry in self.entries().items()}
+        source = max(entries, key=lambda shard: len(entries[shard]))
+        if not (others := [shard for shard in entries if shard is not source]):
+            return
+        tag = next(str(n) for n in range(999) if slot_of(b"%d" % n) in entries[source])
+        giver, cache = self.leader(source).client(), self.leader(self.rng.choice(others)).client()
+        fill = [f"{{{tag}}}{number}" for number in range(40)]
+        for key in fill:
+            giver("SET", key, self.rng.randbytes(2000))
+        self.calm()
+        cache("CONFIG", "SET", "maxmemory", "50000", "maxmemory-policy", "allkeys-lru")
+        if cache("CLUSTER", "TAKE", str(slot_of(tag.encode()))) == OK:
+            self.wait("a stop", lambda: "at most half" in str(status_of(cache.world)["problems"]))
+        cache("CONFIG", "SET", "maxmemory", "0")
+        self.calm()
+        for key in fill:
+            assert 1 in [self.leader(shard).client()("DEL", key) for shard in self.shards]
 
     # -- the end -----------------------------------------------------------------------------------
 

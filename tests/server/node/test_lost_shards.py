@@ -9,14 +9,16 @@ import pytest
 
 from marram.cluster.sharding.slot_map import SlotMap
 from marram.errors import InvalidArgument, LogGone
-from marram.foundation.coding.slots import ALL_SLOTS, Slots, slot_of
+from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, Slots, slot_of
 from marram.foundation.protocol.replies import OK
 from marram.server.shard.catch_up import CatchUp
 from marram.server.shard.own_slots import OwnSlots
 from marram.server.shard.recover import recover
+from marram.server.shard.slot_migration import SlotImporter
+from marram.server.shard.vetting import Vetting
 from tests.depth import SEED, deep
-from tests.server.node.harness import Client
-from tests.server.node.lives import check_lives, status_of, vanish
+from tests.server.node.harness import PENDING, Client
+from tests.server.node.lives import EVENTS, RETURNS, check_lives, reasons_of, status_of, vanish
 from tests.server.node.replicas import Net
 from tests.server.node.test_shards import begin, move, shard
 from tests.server.node.watching import Watcher
@@ -26,6 +28,7 @@ pytestmark = pytest.mark.slow
 
 LOW, HIGH = "b", "k1"  # keys in the lower and the upper half of the slots
 assert slot_of(LOW.encode()) < 8192 <= slot_of(HIGH.encode())
+VOTE_MS = 7000  # in which up to three shards find a lost one silent, and admit its heir
 
 
 @pytest.fixture
@@ -54,7 +57,7 @@ def backup_of(net: Net, name: str) -> MemoryEnv:
 
 
 def bring_back(net: Net, backup: MemoryEnv, at: str, *replaces: bytes, beside: str = "") -> Client:
-    disk = backup.crash_clone(1.0, net.now_ms)
+    disk = backup.crash_clone(1.0, 1000 * net.now_ms + ord(at))  # its seed gives the new id
     recover(disk, "/data", is_sure=True, replaces=replaces)
     return net.world(at, machine=disk, cluster="new", beside=beside).client()
 
@@ -238,12 +241,12 @@ def test_a_recovered_shard_serves_nothing_until_all_others_have_answered(net: Ne
     vanish(net, "b")
     disk = vanish(net, "c")
     b = bring_back(net, backup, "d")
-    net.advance(5000)
+    net.advance(VOTE_MS)
     for words in (("GET", LOW), ("SET", LOW, "new"), ("FLUSHALL",)):
         assert b.error(*words).startswith("CLUSTERDOWN this shard serves nothing")
     assert f"waits for {silent}" in problems(net, "d")
     net.world("c", machine=disk)
-    net.advance(3000)
+    net.advance(VOTE_MS)
     assert (b("GET", LOW), problems(net, "d")) == (b"old", "")
 
 
@@ -261,7 +264,7 @@ def test_a_key_that_was_deleted_in_another_shard_does_not_return(
         net.advance(2000)
     vanish(net, "b")
     b = bring_back(net, backup, "b")
-    net.advance(3000)
+    net.advance(VOTE_MS)
     assert (b if comes_back else a)("SET", LOW, "new", "NX") == OK
     assert stored(net, "b") == [LOW] * comes_back
 
@@ -272,7 +275,7 @@ def test_a_recovered_shard_imports_the_slots_that_were_on_their_way_to_it(net: N
     until_given(net, "a", b, "8192-16383")
     vanish(net, "b")
     b = bring_back(net, backup, "c")
-    net.advance(3000)
+    net.advance(VOTE_MS)
     assert (b("GET", HIGH), stored(net, "a")) == (b"old", [])
 
 
@@ -292,7 +295,7 @@ def test_an_import_ends_although_its_giver_was_recovered(net: Net, had_them: boo
     assert Slots.read(slots) <= shard(net, "a").slots_of(shard(net, "c").shard_id)
     vanish(net, "b", is_silent=True)
     bring_back(net, backup, "b")
-    net.advance(5000)
+    net.advance(VOTE_MS)
     assert c("GET", key) == (b"old" if had_them else None)
     assert a("GET", key).code == "MOVED"
 
@@ -308,7 +311,7 @@ def test_a_backup_from_before_the_second_shard_yields_its_slots(net: Net, beside
     a = bring_back(net, backup, "a", beside=beside)
     if beside:
         assert shard(net, "a").own != ALL_SLOTS
-    net.advance(5000)
+    net.advance(VOTE_MS)
     assert (a("GET", LOW).code, b("GET", LOW), stored(net, "a")) == ("MOVED", b"old", [])
 
 
@@ -317,16 +320,16 @@ def test_a_backup_older_than_a_recovery_must_name_the_shard_that_it_replaces(net
     backup = backup_of(net, "b")
     vanish(net, "b")
     first = bring_back(net, backup, "b")
-    net.advance(3000)
+    net.advance(VOTE_MS)
     first("SET", LOW, "new")
     heir = shard(net, "b").shard_id
     second = bring_back(net, backup, "c")
-    net.advance(5000)
+    net.advance(VOTE_MS)
     assert (first("GET", LOW), second("GET", LOW).code) == (b"new", "CLUSTERDOWN")
     assert f"recover --replaces {heir.hex()}" in problems(net, "c")
     vanish(net, "b")
     third = bring_back(net, vanish(net, "c"), "c", heir)
-    net.advance(3000)
+    net.advance(VOTE_MS)
     assert third("GET", LOW) == b"old"
 
 
@@ -346,9 +349,210 @@ def test_a_watch_ends_at_a_position_that_a_recovery_has_lost(net: Net) -> None:
     watcher.read()
     vanish(net, "b")
     bring_back(net, backup, "b")
-    net.advance(3000)
+    net.advance(VOTE_MS)
     with pytest.raises(LogGone):
         Watcher(net, "a", watcher.position).read()
+
+
+# -- a shard is replaced only if it is silent ------------------------------------------------------
+
+
+@pytest.mark.parametrize("beside", ["a", "b", ""])
+def test_a_recovered_copy_does_not_replace_a_shard_that_is_alive(net: Net, beside: str) -> None:
+    a, b = halves(net)
+    alive = shard(net, "b").shard_id
+    copy = bring_back(net, backup_of(net, "b"), "n", beside=beside)
+    b("SET", LOW, "new")
+    net.advance(VOTE_MS)
+    assert (b("GET", LOW), copy("GET", LOW).code) == (b"new", "CLUSTERDOWN")
+    assert f"shard {alive.hex()[:8]} is not lost" in problems(net, "n")
+    disk = vanish(net, "b")
+    net.advance(3 * VOTE_MS)  # nor does it wait for its chance
+    b = net.world("b", machine=disk).client()
+    net.advance(1000)
+    assert (b("GET", LOW), a("GET", HIGH), problems(net, "b")) == (b"new", b"old", "")
+
+
+def test_one_shard_that_hears_the_old_one_is_enough_to_refuse_a_copy(net: Net) -> None:
+    a, b, _ = halves(net, "abc")
+    backup = backup_of(net, "b")
+    net.cut(a.world, b.world)
+    net.advance(15_000)
+    copy = bring_back(net, backup, "n", beside="a")
+    net.cut(copy.world, b.world)
+    net.advance(15_000)
+    assert reasons_of(copy.world) == ["shard_ended"]
+    assert b("GET", LOW) == b"old"
+    assert a.error("GET", LOW).endswith(" b:7379")
+
+
+def test_a_recovered_node_does_not_remove_the_live_nodes_that_dial_it(net: Net) -> None:
+    _, b = halves(net)
+    for name in "cd":
+        net.world(name, cluster="b")
+    net.advance(5000)
+    absent = vanish(net, "d")
+    b("SET", LOW, "new")
+    bring_back(net, absent, "d")
+    net.advance(VOTE_MS)
+    assert (b("GET", LOW), reasons_of(net.worlds["d"])) == (b"new", ["shard_ended"])
+    assert reasons_of(net.worlds["c"]) in ([], ["node_down"])
+
+
+def test_the_other_survivors_are_removed_once_the_cluster_has_agreed(net: Net) -> None:
+    halves(net)
+    for name in "cdef":
+        net.world(name, cluster="b")
+    net.advance(8000)
+    disks = [vanish(net, name) for name in "bcde"]
+    survivor = bring_back(net, disks[0], "b")
+    net.advance(VOTE_MS)
+    assert (survivor("GET", LOW), reasons_of(net.worlds["f"])) == (b"old", ["removed"])
+
+
+# -- a shard that starts asks before it serves -----------------------------------------------------
+
+
+def test_a_shard_that_was_replaced_acknowledges_nothing_after_a_restart(net: Net) -> None:
+    halves(net)
+    backup, old = backup_of(net, "b"), vanish(net, "b")
+    bring_back(net, backup, "n", beside="a")
+    net.advance(VOTE_MS)
+    net.delay_ms = lambda: 100
+    world, clients = net.world("b", machine=old), []
+    for _ in range(100):
+        clients.append(client := world.client())
+        client("SET", LOW, "lost")
+        net.advance(50)
+    assert world.store.engine.spaces[0].get(LOW.encode()) == b"old"
+    assert {each.result().code for each in clients if each.deferred} == {"CLUSTERDOWN"}
+
+
+@pytest.mark.parametrize(("is_alone", "waits_ms"), [(False, 0), (True, 2500)])
+def test_a_shard_that_starts_serves_once_the_others_have_answered_or_after_three_seconds(
+    net: Net, is_alone: bool, waits_ms: int
+) -> None:
+    halves(net)
+    if is_alone:
+        vanish(net, "a")
+    b = net.world("b", machine=vanish(net, "b")).client()
+    assert b("GET", LOW) is PENDING
+    net.advance(waits_ms)
+    assert b.result() is PENDING
+    net.advance(700)
+    assert b.result() == b"old"
+
+
+# -- slots of a removed shard ----------------------------------------------------------------------
+
+
+def test_slots_that_all_backups_give_to_a_removed_shard_get_one_owner(net: Net) -> None:
+    a, _, _, d = halves(net, "abcd")
+    move(net, d, "8192-16383")
+    net.advance(5000)
+    backups = {name: backup_of(net, name) for name in "abc"}
+    move(net, a, "8192-16383")
+    net.advance(5000)
+    assert a("CLUSTER", "REMOVE", shard(net, "d").shard_id.hex()) == OK
+    net.advance(1000)
+    for name in "dac":
+        vanish(net, name)
+    bring_back(net, backups["a"], "a", beside="b")
+    net.advance(VOTE_MS)  # it learns of the removal, and waits for shard c
+    vanish(net, "b")
+    for name in "bc":
+        bring_back(net, backups[name], name, beside="a")
+    net.advance(2 * VOTE_MS)
+    assert sum(len(shard(net, name).own) for name in "abc") == len(ALL_SLOTS)
+    assert [net.worlds[name].client()("GET", HIGH) for name in "abc"].count(None) == 1
+    assert net.worlds["b"].client()("GET", LOW) == b"old"
+
+
+# -- a shard that the backups do not know ----------------------------------------------------------
+
+
+def restored_without_c(net: Net) -> tuple[Client, Client, MemoryEnv]:
+    """Shard c had taken LOW and HIGH from the others, after their backups. Returns its disk too."""
+    halves(net)
+    backups = {name: backup_of(net, name) for name in "ab"}
+    c = net.world("c", cluster="new", beside="a").client()
+    net.advance(3000)
+    move(net, c, f"{slot_of(LOW.encode())},{slot_of(HIGH.encode())}")
+    c("SET", LOW, "of c")
+    net.advance(3000)
+    *_, late = [vanish(net, name) for name in "abc"]
+    a, b = bring_back(net, backups["a"], "a"), bring_back(net, backups["b"], "b", beside="a")
+    net.advance(VOTE_MS)
+    assert problems(net, "a") == problems(net, "b") == ""
+    return a, b, late
+
+
+@pytest.mark.parametrize("how", ["as it was", "recovered", "after a restart of the other"])
+def test_a_shard_that_a_restored_cluster_has_never_known_deletes_nothing(
+    net: Net, how: str
+) -> None:
+    a, b, late = restored_without_c(net)
+    assert b("SET", LOW, "new") == OK  # shard a has no new writes, and yet keeps its slots
+    net.settle()
+    if how.startswith("after"):
+        b = net.world("b", machine=vanish(net, "b")).client()
+    c = bring_back(net, late, "c") if how == "recovered" else net.world("c", machine=late).client()
+    net.advance(3 * VOTE_MS)
+    stranger = shard(net, "c").shard_id.hex()
+    assert (b("GET", LOW), a("GET", HIGH), c("GET", LOW).code) == (b"new", b"old", "CLUSTERDOWN")
+    assert reasons_of(b.world) == ["unknown_shard"]
+    assert all(f"remove --force {stranger[:8]}" in problems(net, name) for name in "bc")
+    assert b("CLUSTER", "REMOVE", stranger[:8], "FORCE") == OK
+    net.advance(VOTE_MS)
+    assert (b("GET", LOW), a("GET", HIGH), stored(net, "c")) == (b"new", b"old", [LOW, HIGH])
+    assert (problems(net, "b"), reasons_of(c.world)) == ("", ["shard_ended"])
+
+
+@pytest.mark.parametrize("how", ["nothing was written", "the writer is recovered again"])
+def test_such_a_shard_rejoins_if_no_write_is_at_stake(net: Net, how: str) -> None:
+    _, b, late = restored_without_c(net)
+    if how != "nothing was written":
+        b("SET", LOW, "new")
+    c = net.world("c", machine=late).client()
+    net.advance(VOTE_MS)
+    if how != "nothing was written":
+        b = bring_back(net, vanish(net, "b"), "b", beside="a")
+    net.advance(2 * VOTE_MS)
+    assert (c("GET", LOW), b("GET", LOW).code, stored(net, "b")) == (b"of c", "MOVED", [])
+    assert [problems(net, name) for name in "abc"] == [""] * 3
+
+
+def test_a_write_between_the_vote_and_the_merge_stays(
+    net: Net, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Shard a accepts the stranger. Once that is given up, all slots get an owner again."""
+    a, b, late = restored_without_c(net)
+    c = net.world("c", machine=late).client()
+    b("SET", LOW, "new")
+    monkeypatch.setattr(shard(net, "b").vetting, "vote", lambda *_: "")
+    net.advance(2 * VOTE_MS)
+    stranger = shard(net, "c").shard_id
+    assert stranger in shard(net, "a").slot_map.present
+    assert (b("GET", LOW), c("GET", LOW).code) == (b"new", "CLUSTERDOWN")
+    assert b("CLUSTER", "REMOVE", stranger.hex(), "FORCE") == OK
+    net.advance(2 * VOTE_MS)
+    assert b("GET", LOW) == b"new"
+    assert len(shard(net, "a").own) + len(shard(net, "b").own) == len(ALL_SLOTS)
+    assert a.error("GET", LOW).endswith(" b:7379")
+
+
+def test_a_backup_from_before_the_second_shard_keeps_what_it_has_acknowledged(net: Net) -> None:
+    begin(net, "a")
+    backup = backup_of(net, "a")
+    b = net.world("b", cluster="new", beside="a").client()
+    net.advance(2000)
+    move(net, b, "0-8191")
+    vanish(net, "a")
+    a = bring_back(net, backup, "a")
+    assert a("SET", LOW, "new") == OK
+    net.advance(2 * VOTE_MS)
+    assert (a("GET", LOW), b("GET", LOW).code) == (b"new", "CLUSTERDOWN")
+    assert reasons_of(a.world) == ["unknown_shard"]
 
 
 # -- remove --force --------------------------------------------------------------------------------
@@ -398,7 +602,7 @@ def test_a_shard_that_was_removed_serves_nothing_and_deletes_nothing(
     net.advance(1000)
     assert a("SET", LOW, "new") == OK
     b = bring_back(net, disk, "b") if how == "recovered" else net.world("b", machine=disk).client()
-    net.advance(5000)
+    net.advance(VOTE_MS)
     assert (a("GET", LOW), b("GET", LOW).code, stored(net, "b")) == (b"new", "CLUSTERDOWN", [LOW])
     assert "keeps its data" in problems(net, "b")
     assert not shard(net, "a").slot_map.present
@@ -418,20 +622,43 @@ def test_one_shard_answers_for_a_key_while_shards_come_and_go(net: Net, seed: in
     check_lives(net, seed)
 
 
+OF_RETURNS = (
+    1012,  # a recovered copy waited for ever if its contact had its place already
+    1111,  # the story took a passing redirect for the reason of a stopped move
+)
+
+
+@pytest.mark.parametrize("seed", sorted({*OF_RETURNS, *range(1000 * SEED, 1000 * SEED + deep(10))}))
+def test_no_write_is_lost_when_shards_return(net: Net, seed: int) -> None:
+    check_lives(net, seed, RETURNS)
+
+
 PLANTS = {
-    "serves at once": (OwnSlots, "is_idle", property(lambda shard: bool(shard.moves.ended_by))),
-    "trusts any map": (SlotMap, "ids", property(lambda known: {b"any"})),
-    "asks no shard": (CatchUp, "advance", lambda catch_up: None),
+    "serves at once": (
+        "impostor",
+        OwnSlots,
+        "is_idle",
+        property(lambda shard: bool(shard.moves.ended_by)),
+    ),
+    "trusts any map": ("", SlotMap, "ids", property(lambda known: {b"any"})),
+    "asks no shard": ("", CatchUp, "advance", lambda catch_up: None),
+    "agrees to any heir": ("impostor", Vetting, "vote", lambda *_: ""),
+    "starts without asking": ("haunt", Vetting, "is_asking", False),
+    "leaves slots abandoned": ("blackout", OwnSlots, "abandoned", NO_SLOTS),
+    "yields to strangers": ("latecomer", Vetting, "finds_strangers", lambda *_: False),
+    "evicts for any import": ("overfill", SlotImporter, "_measure", lambda *_: None),
 }
+"""Each with the event that finds it soonest, if there is one."""
 
 
 @pytest.mark.parametrize("plant", PLANTS)
 def test_the_story_finds_a_planted_mistake(monkeypatch: pytest.MonkeyPatch, plant: str) -> None:
-    monkeypatch.setattr(*PLANTS[plant])
-    for seed in range(100):
+    event, *patch = PLANTS[plant]
+    monkeypatch.setattr(*patch)
+    for seed in range(1, 100):
         net = Net()
         try:
-            check_lives(net, seed)
+            check_lives(net, seed, {"take": 4, "grow": 2, event: 2} if event else EVENTS)
         except AssertionError:
             return
         finally:

@@ -12,7 +12,7 @@ from marram.foundation.protocol.replies import OK
 from marram.server.shard.recover import recover
 from tests.server.node.lives import vanish
 from tests.server.node.replicas import Net
-from tests.server.node.test_lost_shards import backup_of, bring_back, give_up
+from tests.server.node.test_lost_shards import VOTE_MS, backup_of, bring_back, give_up
 from tests.server.node.test_shards import begin, move, shard
 from tests.server.node.watching import Watcher
 from tests.simulated.disk import MemoryEnv
@@ -34,7 +34,7 @@ def recover_shard(net: Net, name: str, survivor: MemoryEnv | None = None) -> Non
     machine = survivor or net.worlds[name].machine
     recover(machine, "/data", is_sure=True)
     net.world(name, cluster="new", machine=machine)
-    net.advance(3000)
+    net.advance(VOTE_MS)
 
 
 def move_and_write(net: Net, to: str) -> None:

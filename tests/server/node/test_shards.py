@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 from collections.abc import Callable, Iterator
+from random import Random
 from typing import Any
 
 import pytest
@@ -171,6 +172,46 @@ def test_a_shard_with_room_for_only_part_of_a_move_keeps_reporting_it(net: Net) 
     for _ in range(40):
         assert len(json.loads(b("CLUSTER", "STATUS"))["problems"]) == 1
         net.advance(70)
+
+
+def full_cache(net: Net, moving: int) -> tuple[Client, Client]:
+    """Shard b is a full cache of 100 KB with the slot of {own}. Shard a has so many KB."""
+    a, b = begin(net, "ab").values()
+    move(net, b, str(slot_of(b"own")))
+    b("CONFIG", "SET", "maxmemory", "100000", "maxmemory-policy", "allkeys-lru")
+    for number in range(120):
+        b("SET", f"{{own}}{number}", Random(number).randbytes(1000))
+    for number in range(moving):
+        a("SET", f"{{moving}}{number}", Random(number).randbytes(1000))
+    return a, b
+
+
+@pytest.mark.parametrize("way_out", ["more room", "fewer keys"])
+def test_a_move_that_would_empty_a_cache_stops_before_it_evicts(net: Net, way_out: str) -> None:
+    a, b = full_cache(net, 300)
+    keys = b("DBSIZE")
+    b("CLUSTER", "TAKE", "0-16383")
+    net.advance(2000)
+    position = b.world.store.last
+    net.advance(2000)
+    (problem,) = json.loads(b("CLUSTER", "STATUS"))["problems"]
+    assert "a move may evict at most half. Raise max_bytes" in problem
+    assert (b("DBSIZE"), b.world.store.last) == (keys, position), "and it is not repeated"
+    if way_out == "more room":
+        b("CONFIG", "SET", "maxmemory", "1000000")
+    else:
+        a("DEL", *(f"{{moving}}{number}" for number in range(1, 300)))
+        b("CLUSTER", "TAKE", "0-16383")
+    net.advance(2000)
+    assert b("GET", "{moving}0") == Random(0).randbytes(1000)
+    assert json.loads(b("CLUSTER", "STATUS"))["problems"] == []
+
+
+def test_a_smaller_move_into_a_full_cache_evicts_what_it_needs(net: Net) -> None:
+    _, b = full_cache(net, 30)
+    move(net, b, "0-16383")
+    assert len(b("KEYS", "{moving}*")) == 30
+    assert 40 < len(b("KEYS", "{own}*")) < 70
 
 
 @pytest.mark.slow
@@ -648,6 +689,8 @@ class Story:
                 owned |= own
         shown: list[bytes] = []
         for name in self.leaders():
+            if shard(self.net, name).vetting.is_asking:  # it holds commands, and so shows no key
+                continue
             client = self.client(name)
             keys = client("KEYS", "*")
             number, _ = client("SNAPSHOT", "OPEN")

@@ -55,7 +55,7 @@ class Deletions(Story):
             what = self.rng.random() / (10 if shard(self.net, name).moves.leaving else 1)
             if what < 0.003:
                 client("FLUSHALL")
-            elif what < 0.01:
+            elif what < 0.01 and not shard(self.net, name).vetting.is_asking:
                 number, _ = client("SNAPSHOT", "OPEN")
                 client("COMMITAT", number, "WRITES", 1, "DELRANGE", tag + "b", tag + "z")
 

@@ -42,11 +42,11 @@ def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[
     roster = found.roster
     ids = {each.hex() for each in (roster.shard_id, *replaces)}
     nodes = _addresses(roster.addresses.values())
-    if not found.is_backup and not replaces:
-        _check_leaderless(login, roster.shard_id.hex(), [*peers, *nodes])
-        return True
     # The shard may have other nodes by now, which the other shards know.
     others = _addresses(at for info in found.known.present.values() for _, at in info.members)
+    if not found.is_backup and not replaces:
+        _check_leaderless(login, roster.shard_id.hex(), [*peers, *nodes, *others])
+        return True
     shards = []
     for _, report in _reports(login, [*peers, *others]):
         _check_has_place(report, ids)
@@ -138,8 +138,12 @@ def _leads(report: Json, shard_id: str) -> bool:
 
 
 def _check_leaderless(login: Target, shard_id: str, nodes: list[str]) -> None:
-    """Raise InvalidArgument if the shard has a leader or an heir. Other survivors may run."""
-    for address in nodes:
+    """Raise InvalidArgument if the shard has a leader or an heir. Other survivors may run.
+
+    nodes: where the search begins. The members that they name are asked too.
+    """
+    nodes = list(dict.fromkeys(nodes))
+    for address in nodes:  # it grows
         report = None
         with suppress(InvalidArgument):
             report = _report_at(login, address)
@@ -149,8 +153,11 @@ def _check_leaderless(login: Target, shard_id: str, nodes: list[str]) -> None:
         if _leads(report, shard_id):
             raise InvalidArgument(
                 f"shard {shard_id[:8]} is not lost: the node at {address} leads it. Start this "
-                "node as before"
+                "node as before, or with --cluster HOST:PORT of that node's frame port"
             )
+        for shard in (each for each in report["groups"] if each["id"] == shard_id):
+            named = _addresses(node["address"] for node in shard["members"])
+            nodes += [each for each in named if each not in nodes]
 
 
 def _check_down(login: Target, ids: set[str], nodes: list[str]) -> None:

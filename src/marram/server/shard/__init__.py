@@ -25,5 +25,6 @@ Several shards (docs/internals/sharding.md):
     shard.py                Shard: gossip, and giving slots away
     shard_connections.py    requests between shards
     slot_migration.py       importing slots, and deleting the keys left behind
+    vetting.py              whether a shard that starts, returns or was recovered has a place
     catch_up.py             which slots a recovered shard, or the heir of a lost one, has
 """

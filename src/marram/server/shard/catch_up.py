@@ -13,7 +13,8 @@ whose keys it still keeps for their target. Then one batch settles all slots:
 
 The last two rows also apply to a slot that has left and come back: its old keys are deleted first.
 A shard that is not stale does the same for the slots that it inherits, and for those that gossip
-gives it although it has not taken them. That ends an import whose giver has lost the keys.
+gives it although it has not taken them. That ends an import whose giver has lost the keys. Slots
+that all maps give to a removed shard go to the shard with the lowest id, empty.
 
 Why no slot gets two owners, and no key is given up while a shard has it:
 
@@ -23,8 +24,8 @@ Why no slot gets two owners, and no key is given up while a shard has it:
 * All shards must agree on the claims of the slots in question. A giver records the claim and the
   kept keys in one batch, and is asked for the second after the first.
 
-Not here: marking a shard as stale (recover.py); merging maps (shard.py); importing and deleting
-keys (slot_migration.py).
+Not here: marking a shard as stale (recover.py); whether it may return (vetting.py); merging maps
+(shard.py); importing and deleting keys (slot_migration.py).
 Threading: the thread that owns the node.
 """
 
@@ -79,7 +80,8 @@ class CatchUp:
     @property
     def is_due(self) -> bool:
         """Whether slots stay unserved until all other shards have answered."""
-        return self._shard.moves.is_stale or bool(self._shard.inherited)
+        shard = self._shard
+        return shard.moves.is_stale or bool(shard.inherited or shard.abandoned)
 
     @property
     def awaited(self) -> list[bytes]:
@@ -142,8 +144,9 @@ class CatchUp:
             for known, _ in answers.values()
         )
         has_one_giver = sum(map(len, held.values())) == len(union(held.values()))
-        if is_agreed and has_one_giver:
-            self._write(newest, kept, owed, held)
+        if is_agreed and has_one_giver and not shard.moves.is_tentative:
+            abandoned = shard.abandoned - owed
+            self._write(newest.given(abandoned, me), kept, owed | abandoned, held)
             self._noticed = NO_SLOTS
 
     def _write(

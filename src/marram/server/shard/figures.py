@@ -84,13 +84,10 @@ class Figures:
         """The position of this shard's change feed, and where its slots came from."""
         membership = self._membership
         roster, shard = membership.roster, membership.shard
-        removed = [
-            shard_id for shard_id, about in shard.slot_map.groups.items() if about.is_removed
-        ]
         sources = shard.sources
         store, ids = membership.replication.node.store, (roster.shard_id, *roster.before)
         position = store.position_at(store.last)
-        return Standing(ids, position, sources.origin, sources.newest, removed)
+        return Standing(ids, position, sources.origin, sources.newest, shard.slot_map.removed)
 
     def status(self) -> dict[str, Any]:
         """The values behind `marram cluster status`. lag: in batches; None if it is not known.

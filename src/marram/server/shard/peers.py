@@ -242,6 +242,8 @@ class Peer:
         self.node_id, self.shard_id = message.node_id, message.shard_id
         self.announced = message.address
         is_removed, leader = self._events.introduced(self, message)
+        if not self.is_open:
+            return
         member, proof = self._member, self._handshake.proof()
         self.send(Reception(proof, member.shard_id, member.node_id, is_removed, leader))
         self._events.greeted(self)

@@ -51,6 +51,7 @@ def find_problems(membership: Membership, own: Iterable[Problem]) -> Iterator[Pr
         yield from _of_leadership(membership)
         yield from _of_changes(membership)
         yield from _of_shard(membership)
+        yield from _of_strangers(membership)
 
 
 def _not_joined(membership: Membership) -> Problem:
@@ -154,11 +155,33 @@ def _of_changes(membership: Membership) -> Iterator[Problem]:
         )
 
 
+def _of_strangers(membership: Membership) -> Iterator[Problem]:
+    """The shards that this one refuses, by rule recovered-writes-stay."""
+    for stranger in membership.shard.vetting.strangers:
+        text = (
+            f"shard {stranger.hex()[:8]} has returned, and claims slots of shard "
+            f"{membership.shard_id.hex()[:8]}, which has served them since a recovery"
+        )
+        yield Problem("unknown_shard", text, _choice(stranger))
+
+
+def _choice(stranger: bytes) -> str:
+    return (
+        f"To keep the writes since then, run `marram cluster remove --force {stranger.hex()[:8]}` "
+        "at the restored cluster; `marram dump` exports that shard's keys. To keep those keys "
+        "instead, stop the restored shards, and run `marram cluster recover` on each again"
+    )
+
+
 def _of_shard(membership: Membership) -> Iterator[Problem]:
     """Why this shard has no place in its cluster, or none yet."""
     shard, name = membership.shard, f"shard {membership.shard_id.hex()[:8]}"
     heir = shard.moves.ended_by
-    if heir == membership.shard_id or heir in shard.slot_map.groups:
+    if shard.moves.is_tentative and heir in shard.whole_map().heirs:
+        text = f"{name} is a recovered copy, and serves nothing: shard {heir.hex()[:8]} is not lost"
+        advice = "Stop its nodes. If that shard is lost later, restore and recover it again"
+        yield Problem("shard_ended", text, advice)
+    elif heir == membership.shard_id or heir in shard.slot_map.groups:
         text = f"{name} was removed from its cluster. It keeps its data, and serves nothing"
         yield Problem("shard_ended", text, "Stop its nodes. `marram dump` exports its keys")
     elif heir:
@@ -178,8 +201,12 @@ def _of_shard(membership: Membership) -> Iterator[Problem]:
         text = f"{name} serves nothing until it has reached another shard of its cluster"
         advice = "Check that --cluster names one. If there is none, start it without --shard new"
         yield Problem("catching_up", text, advice)
+    elif (refuser := shard.vetting.refused_by) in shard.slot_map.present:
+        text = f"{name} serves nothing: shard {refuser.hex()[:8]} was restored without knowing it"
+        yield Problem("catching_up", text, _choice(membership.shard_id))
     elif shard.catch_up.is_due and membership.leads:
-        awaited = ", ".join(each.hex()[:8] for each in shard.catch_up.awaited) or "their gossip"
+        ids = shard.vetting.undecided if shard.moves.is_tentative else shard.catch_up.awaited
+        awaited = ", ".join(each.hex()[:8] for each in ids) or "their gossip"
         text = f"{name} must hear from all other shards to serve its slots, and waits for {awaited}"
         advice = (
             "Start or recover them, or give a lost one up with `marram cluster remove --force`. If "

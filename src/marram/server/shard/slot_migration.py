@@ -29,6 +29,10 @@ Why nothing is lost:
 * Slots are never taken from a source that is known to be replaced. Its heir relies on that when it
   asks which shard has each slot (catch_up.py).
 
+An import may evict this shard's own keys, but its keys cannot be evicted before they are served. So
+a copy that reaches max_bytes is first read to its end without being stored, to learn its size. It
+is repeated if it fits into the free room, or into half of max_bytes. Otherwise it waits for room.
+
 Imported keys are invisible, and don't expire, until the slots are taken. They keep their time to
 live even if one of the two wall clocks is wrong: the changes carry the source's times, so each
 request for changes is sent together with one for the source's time. Only a slot's owner deletes its
@@ -90,6 +94,9 @@ class SlotImporter:
         self._given: tuple[str, slot_map.SlotMap] | None = None  # the reply to CLUSTER GIVE
         self._ahead_ms = 0  # how far the store's clock is ahead of the source's wall clock
         self._throttle = Throttle(0, 0)
+        self._copied_bytes = 0  # the size of the present copy so far
+        self._is_measuring = False  # the present copy is no longer stored
+        self._measured: tuple[Slots, int] = (NO_SLOTS, 0)  # slots, and the size of their copy
         self._seen: tuple[object, object] = (None, None)  # what _has_all() last passed
         # The number of an import that this leader began, until it asks the source; otherwise 0.
         self._unasked = 0
@@ -116,6 +123,7 @@ class SlotImporter:
                 self.restart()  # the first copy was interrupted, and cannot be resumed
                 return
             self._arrival, self._after, self._given, self.rows = arrival, position, None, 0
+            self._copied_bytes, self._is_measuring = 0, False
             now_ns = shard.now_ns()
             self._throttle = Throttle(shard.sync_rate, now_ns)
             _logger.info("imports %d slots from shard %s", len(arrival.slots), arrival.source.hex())
@@ -152,6 +160,11 @@ class SlotImporter:
     def reset(self) -> None:
         """This node has begun or ceased to lead: drop the state that is not in the log."""
         self._arrival, self._unasked = None, 0
+        self.forget_size()
+
+    def forget_size(self) -> None:
+        """Measure the next copy again, if it reaches max_bytes: the source may have shrunk."""
+        self._measured = (NO_SLOTS, 0)
 
     # -- the steps ---------------------------------------------------------------------------------
 
@@ -167,6 +180,9 @@ class SlotImporter:
         slots = wanted & shard.slot_map.slots_of(source)
         if source not in shard.slot_map.present:
             return  # every slot has an owner, but it is not known yet which one this slot has
+        if slots == self._measured[0] and (why := _why_too_large(shard, self._measured[1])):
+            shard.trouble = why
+            return
         arrival = Arrival(slots, source, shard.store.last + 1, shard.store.now_ms())
         shard.write(moves=replace(moves, wanted=wanted - slots, arrival=arrival))
         self._unasked = 0 if slots & moves.promised else arrival.number
@@ -226,15 +242,28 @@ class SlotImporter:
             self.restart()  # a range deletion names no slot
             return
         position = b"" if onward.startswith(b"copy") else onward
-        if events:
+        size = sum(len(event.key) + len(event.value or b"") for event in events)
+        if not self._after or self._after.startswith(b"copy"):
+            self._measure(arrival, size + len(events) * shard.store.engine.key_bytes)
+        if self._is_measuring and position:
+            self._measured = arrival.slots, self._copied_bytes
+            self.restart()
+            return
+        if events and not self._is_measuring:
             changes = [change_of(event, 0, self._ahead_ms) for event in events]
             shard.write_moved(changes, b"%d %b" % (arrival.number, position))
         self.rows += len(events)
-        size = sum(len(event.key) + len(event.value or b"") for event in events)
         self._throttle.spend(size, shard.now_ns())
         self._after = onward
         if position or self.rows > self._failed_at:
             shard.trouble = ""
+
+    def _measure(self, arrival: Arrival, size_bytes: int) -> None:
+        """Count the next piece of the copy. Stop storing it, if that could evict too much."""
+        self._copied_bytes += size_bytes
+        limit_bytes, free_bytes = _evicting_room(self._shard)
+        may_evict = arrival.slots == self._measured[0] and self._copied_bytes <= limit_bytes // 2
+        self._is_measuring |= limit_bytes > 0 and size_bytes > free_bytes and not may_evict
 
     def _next(self, arrival: Arrival, *, is_caught_up: bool) -> None:
         """After each reply: fetch more, or, once caught up, ask for the slots or take them."""
@@ -291,6 +320,7 @@ class SlotImporter:
         except (Error, OSError) as error:
             self._retry_later(arrival, str(error))
             return
+        self.forget_size()
         _logger.info("imported %d slots, with %d changes", len(arrival.slots), self.rows)
         self._on_taken()
 
@@ -346,6 +376,25 @@ class OrphanSweeper:
             self._slots = NO_SLOTS
             return
         shard.later(_PAUSE_S, lambda: self._slice(keys[-1] + b"\0"))
+
+
+def _evicting_room(shard: OwnSlots) -> tuple[int, int]:
+    """(max_bytes, how much of it is free); (0, 0) if the shard's store evicts no keys."""
+    figures = shard.store.room.stats(shard.store.engine)
+    if figures["policy"] == "none":
+        return 0, 0
+    return figures["max_bytes"], max(0, figures["max_bytes"] - figures["bounded_bytes"])
+
+
+def _why_too_large(shard: OwnSlots, size_bytes: int) -> str:
+    """Why a copy of this size would evict too much; "" if it may be made."""
+    limit_bytes, free_bytes = _evicting_room(shard)
+    if not limit_bytes or size_bytes <= max(free_bytes, limit_bytes // 2):
+        return ""
+    return (
+        f"their keys have {size_bytes} bytes, of its max_bytes of {limit_bytes} only {free_bytes} "
+        "are free, and a move may evict at most half. Raise max_bytes, or move fewer slots"
+    )
 
 
 def _list_of(reply: Reply) -> list[Any]:

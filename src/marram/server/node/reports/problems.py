@@ -59,6 +59,7 @@ REASONS: Final = {
     "slots_stuck": "",
     "shard_ended": ALL,
     "catching_up": "",
+    "unknown_shard": "",
 }
 """The kinds of problem, each with the requests that fail at the server which has it. The names are
 public: they are the labels of the metric marram_problem."""

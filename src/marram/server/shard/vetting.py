@@ -1,0 +1,209 @@
+"""Vetting: whether a shard that starts, returns or was recovered has a place in its cluster.
+
+Gossip merges maps by their versions. That is right only while no shard goes back in time, so three
+rules stand before the merge.
+
+Rule replace-only-the-silent: a recovered shard's map is *tentative*, and the other shards answer it
+with a vote instead of merging it. Each agrees once the shards that the map replaces have been
+silent for a round of gossip and an election. The map stops being tentative when all have agreed. If
+one of them hears a replaced shard, the recovered one ends: waiting, it would take over at that
+shard's next restart. Shards that are recovered together would wait for each other, so a tentative
+shard merges a map to which it has agreed. Its own map is then put to the vote again.
+
+Rule ask-before-serving: when a process first leads, it holds commands back until all other shards
+have answered its gossip, or for ASK_NS. So a shard that was replaced while it was down learns that
+first, unless it can reach no shard that knows.
+
+Rule recovered-writes-stay: a restored cluster may not know a shard that joined after its backups,
+whose claims are newer. A shard that may have accepted writes merges no map in which such a
+*stranger* would take its slots, and reports it. A shard that finds itself unknown to a recovered
+one becomes tentative, so one such objection keeps it out of all shards. The operator decides.
+
+Not here: the gossip itself (shard.py); which slots an admitted shard has (catch_up.py).
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from marram.cluster.sharding.slot_map import SlotMap
+from marram.server.shard.member import MemberState
+from marram.server.shard.own_slots import OwnSlots
+
+_logger = logging.getLogger("marram.server.node")
+
+GOSSIP_NS: Final = 10**9
+"""How often a leader sends its map to one of the other shards."""
+ASK_NS: Final = 3 * 10**9
+
+# The objections to a tentative map. The third is the id of a shard that is alive, in hex.
+_NOT_YET: Final = "wait"
+_STRANGER: Final = "stranger"
+
+
+class Remarks(NamedTuple):
+    """What gossip says besides the map. Releases up to 0.5 send none, and ignore them.
+
+    objection: in a reply, why the map of the request was not agreed to; "" if it was.
+    """
+
+    is_tentative: bool = False
+    objection: str = ""
+
+    def added_to(self, text: bytes) -> bytes:
+        """An encoded map, with these remarks."""
+        if not any(self):
+            return text
+        remarks = {"tentative": self.is_tentative, "objection": self.objection}
+        return json.dumps(json.loads(text) | remarks).encode()
+
+
+def remarks_in(text: bytes) -> Remarks:
+    """The remarks in a text that slot_map.decode() has accepted."""
+    found = json.loads(text)
+    return Remarks(bool(found.get("tentative")), str(found.get("objection", "")))
+
+
+class Vetting:
+    """On a leader, applies the rules above."""
+
+    def __init__(self, state: MemberState, shard: OwnSlots) -> None:
+        self.refused_by: bytes = b""
+        """A shard to which this one is a stranger; b"" if none has said so."""
+        self._state = state
+        self._shard = shard
+        self._leads_since_ns = 0
+        self._has_asked = False
+        self._heard_ns: dict[bytes, int] = {}  # when each shard's gossip last arrived
+        self._doubted_ns: dict[bytes, int] = {}  # when each shard's tentative map first arrived
+        self._agreed: dict[bytes, set[bytes]] = {}  # by voter: the ids that may be replaced
+        self._strangers: set[bytes] = set()
+
+    def reset(self) -> None:
+        """This node has begun or ceased to lead. Silence counts from now on."""
+        self._leads_since_ns = self._shard.now_ns()
+        self._doubted_ns, self._agreed, self._strangers, self.refused_by = {}, {}, set(), b""
+
+    def advance(self) -> None:
+        """End the asking, and the vote, if they are over. Raises as OwnSlots.write()."""
+        shard = self._shard
+        if not self._has_asked:
+            is_late = shard.now_ns() - self._leads_since_ns >= ASK_NS
+            self._has_asked = is_late or not self.is_asking
+            if self._has_asked:
+                self._state.replication.node.clients.await_leader(False)
+        is_alone = shard.joins_others and not shard.slot_map.present
+        if shard.moves.is_tentative and not (shard.moves.ended_by or is_alone or self.undecided):
+            shard.write(moves=replace(shard.moves, is_tentative=False))
+
+    # -- which shards are heard --------------------------------------------------------------------
+
+    def heard(self, shard_id: bytes) -> None:
+        """A shard's gossip has arrived."""
+        self._heard_ns[shard_id] = self._shard.now_ns()
+
+    def is_heard(self, shard_id: bytes) -> bool:
+        """Whether a shard's gossip has arrived within the last round."""
+        heard_ns = self._heard_ns.get(shard_id)
+        return heard_ns is not None and self._shard.now_ns() - heard_ns < self._round_ns
+
+    def _is_silent(self, shard_id: bytes) -> bool:
+        """Whether this leader has not heard a shard for a round, and an election's time."""
+        settings = self._state.replication.node.settings.replication
+        since_ns = max(self._leads_since_ns, self._heard_ns.get(shard_id, 0))
+        election_ns = 2 * settings.election_timeout_ms * 10**6
+        return self._shard.now_ns() - since_ns >= self._round_ns + election_ns
+
+    @property
+    def _round_ns(self) -> int:
+        return (len(self._shard.slot_map.present) + 1) * GOSSIP_NS
+
+    def has_answered(self, shard_id: bytes) -> bool:
+        """Whether a shard's gossip has arrived since this node began to lead."""
+        return self._heard_ns.get(shard_id, -1) >= self._leads_since_ns
+
+    @property
+    def is_asking(self) -> bool:
+        """Whether commands are held back, by rule ask-before-serving."""
+        shard = self._shard
+        if self._has_asked or shard.is_idle or shard.slot_map.is_blank:
+            return False
+        if present := shard.slot_map.present:
+            return not all(map(self.has_answered, present))
+        return shard.joins_others  # its contact may be its heir
+
+    # -- the other shards' maps --------------------------------------------------------------------
+
+    def vote(self, sender: bytes, ours: SlotMap, theirs: SlotMap) -> str:
+        """The objection to a tentative map; "" if there is none. ours: with this shard's entry."""
+        replaced = sorted(ours.present.keys() & theirs.heirs.keys())
+        # Gossip that is in flight says nothing about its sender's life.
+        alive_ns = self._doubted_ns.setdefault(sender, self._shard.now_ns()) + GOSSIP_NS
+        for each in replaced:
+            if each == self._shard.shard_id or self._heard_ns.get(each, 0) > alive_ns:
+                return each.hex()
+        if self.finds_strangers(sender, ours, theirs):
+            return _STRANGER
+        return "" if all(map(self._is_silent, replaced)) else _NOT_YET
+
+    def finds_strangers(self, sender: bytes, ours: SlotMap, theirs: SlotMap) -> bool:
+        """Whether a map must not be merged, by rule recovered-writes-stay. Notes the strangers."""
+        shard, known = self._shard, ours.ids
+        if shard.is_untouched or not ours.heirs:
+            return False
+        unknown = {each for each in theirs.ids - known if known.isdisjoint(theirs.ids_of(each))}
+        if not unknown or not shard.own & (ours.newer_in(theirs) | theirs.slots_of(*unknown)):
+            return False
+        self._strangers |= (unknown & theirs.present.keys()) or {sender}
+        return True
+
+    @property
+    def strangers(self) -> list[bytes]:
+        """The strangers that this leader has refused, and that have not been removed."""
+        return sorted(self._strangers - self._shard.slot_map.groups.keys())
+
+    def keep_slots(self, theirs: SlotMap) -> None:
+        """Outbid the claims of a stranger that was removed, if another shard has accepted them."""
+        shard, known = self._shard, self._shard.slot_map
+        if void := shard.own & known.newer_in(theirs) & theirs.slots_of(*known.removed):
+            shard.write(known.taken(void, theirs).given(void, shard.shard_id))
+
+    # -- this shard's map --------------------------------------------------------------------------
+
+    def check_known(self, sender: bytes, theirs: SlotMap) -> None:
+        """Become tentative if a recovered shard answers with a map that lacks this shard."""
+        shard = self._shard
+        is_unknown = shard.shard_id not in theirs.ids and bool(theirs.ids_of(sender) - {sender})
+        if is_unknown and not (shard.slot_map.is_blank or shard.moves.is_tentative):
+            shard.write(moves=replace(shard.moves, is_stale=True, is_tentative=True))
+
+    def count(self, voter: bytes, sent: SlotMap, objection: str) -> None:
+        """Count a shard's reply to the tentative map `sent`. Raises ValueError, or as write()."""
+        self._agreed.pop(voter, None)
+        if voter == self.refused_by:
+            self.refused_by = b""
+        if not objection:
+            self._agreed[voter] = set(sent.heirs)
+        elif objection == _STRANGER:
+            self.refused_by = voter
+        elif objection != _NOT_YET:
+            self.yield_to(bytes.fromhex(objection))
+
+    @property
+    def undecided(self) -> list[bytes]:
+        """The shards that have not agreed to all replacements in this one's tentative map."""
+        known = self._shard.slot_map
+        replaced = {*known.heirs, *self._state.roster.replaced}
+        agreed = {voter for voter, ids in self._agreed.items() if replaced <= ids}
+        return [each for each in known.present if each not in agreed]
+
+    def yield_to(self, alive: bytes) -> None:
+        """End this shard, if its map is tentative: the shard whose place it would take is alive."""
+        moves = self._shard.moves
+        if moves.is_tentative and not moves.ended_by:
+            self._shard.write(moves=replace(moves, ended_by=alive))
+            _logger.error("shard %s is not lost, so this one serves nothing", alive.hex()[:8])
