@@ -18,7 +18,7 @@ from marram.cli.app import run as run_command
 from marram.lab.prove.machine import Machine
 from tests.stress.copies import Copies
 from tests.stress.lives import Lives
-from tests.stress.plan import LIVES
+from tests.stress.plan import LIVES, RETURNS
 from tests.stress.processes import check_alive, until
 from tests.stress.systems import Foreign, System
 from tests.stress.wires import Resp
@@ -57,7 +57,7 @@ class Events:
     def __init__(self, system: System, writers: list[Writer], copies: Copies) -> None:
         self._system, self._writers, self._copies = system, writers, copies
         self._random = system.plan.random("events")
-        if system.plan.events & LIVES.keys():
+        if system.plan.events & {*LIVES, *RETURNS}:
             self._lives = Lives(system, writers)
             self._lives.back_up()
 
@@ -271,3 +271,9 @@ class Events:
     give_up = _of_lives(Lives.give_up)
     stranger = _of_lives(Lives.stranger)
     misuse = _of_lives(Lives.misuse)
+    impostor = _of_lives(Lives.impostor)
+    absentee = _of_lives(Lives.absentee)
+    haunt = _of_lives(Lives.haunt)
+    blackout = _of_lives(Lives.blackout)
+    latecomer = _of_lives(Lives.latecomer)
+    overfill = _of_lives(Lives.overfill)

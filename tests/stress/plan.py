@@ -69,9 +69,17 @@ EVENTS = {
     "give up": {"shards"},
     "stranger": {"shards"},
     "misuse": {"shards"},
+    "impostor": {"shards"},
+    "absentee": {"shards"},
+    "haunt": {"shards"},
+    "blackout": {"shards"},
+    "latecomer": {"shards"},
+    "overfill": {"shards"},
 }
 LIVES = {"grow": 2, "retire": 2, "rewind": 4, "give up": 2, "stranger": 2, "misuse": 1}
 """The events that change which shards there are, with their weights."""
+RETURNS = ("impostor", "absentee", "haunt", "blackout", "latecomer", "overfill")
+"""The events in which marram has to refuse a shard or a move, or find slots an owner."""
 
 COPIES = {
     "backup": _OWN - {"shards"},
@@ -273,7 +281,7 @@ def draw(seed: int) -> Plan:
         and not (name == "handover" and "lone voter" in traits)
         and not (name in ("restore", "failover") and copies & {"bucket replica", "series"})
         and not (name == "restore" and ("replica" in copies or "resident" in traits))
-        and not (name in ("rewind", "give up") and "feed" in copies)  # which would go back too
+        and not (name in ("rewind", "give up", *RETURNS) and "feed" in copies)  # it would go back
         and not (name == "failover" and ("bucket" in copies or "acks" not in traits))
     ]
     return Plan(
@@ -286,10 +294,13 @@ def draw(seed: int) -> Plan:
         frozenset(faces),
         frozenset(operations),
         frozenset(copies),
-        _draw_rounds(Random(f"{seed} rounds"), [e for e in events if e not in ("script", *LIVES)])
+        _draw_rounds(
+            Random(f"{seed} rounds"), [e for e in events if e not in ("script", *LIVES, *RETURNS)]
+        )
         + _draw_moves(Random(f"{seed} moves"), events if "bucket" in copies else [])
         + _draw_script(Random(f"{seed} script"), events)
-        + _draw_lives(Random(f"{seed} lives"), [name for name in events if name in LIVES]),
+        + _draw_lives(Random(f"{seed} lives"), [name for name in events if name in LIVES])
+        + _draw_return(Random(f"{seed} return"), [name for name in events if name in RETURNS]),
         writers=one("writers", {1: 1, 2: 2, 3: 2, 4: 1}),
         steps=one("steps", {20: 2, 50: 2, 120: 1}),
         is_shrunk=one("shrunk", {True: 4, False: 1}),
@@ -330,6 +341,11 @@ def _draw_lives(random: Random, events: list[str]) -> tuple[tuple[str, ...], ...
     count = random.randint(1, 3) if events else 0
     chosen = [random.choices(events, [LIVES[name] for name in events])[0] for _ in range(count)]
     return tuple(("slots", name) if random.random() < 0.5 else (name,) for name in chosen)
+
+
+def _draw_return(random: Random, events: list[str]) -> tuple[tuple[str, ...], ...]:
+    """A very last round, in which a shard or a move may have to be refused."""
+    return ((random.choice(events),),) if events else ()
 
 
 def _weights(events: list[str]) -> list[int]:

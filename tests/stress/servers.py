@@ -54,7 +54,7 @@ class Servers:
         self._system, plan = system, system.plan
         # An address of this run alone, so that no other takes a port while a server is down.
         self._host = "127.{}.{}.{}".format(*(os.getpid() + (1 << 22)).to_bytes(3))
-        self._ports = free_ports(12, apart=len(PORTS))
+        self._ports = free_ports(20, apart=len(PORTS))
         self._common: dict[str, Any] = {
             "host": self._host,
             "announce": self._host,
@@ -253,7 +253,7 @@ class Shards(Cluster):
     """Shards with one node each; two at first."""
 
     def start(self) -> None:
-        self._names = iter("cdefghijklmn")
+        self._names = iter("cdefghijklmnopqrst")
         self._join("a")
         self._join("b", group="new")
         self.await_shards()
