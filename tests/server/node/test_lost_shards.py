@@ -386,6 +386,20 @@ def test_one_shard_that_hears_the_old_one_is_enough_to_refuse_a_copy(net: Net) -
     assert a.error("GET", LOW).endswith(" b:7379")
 
 
+@pytest.mark.parametrize("lost", ["bc", "bcd"])
+def test_shards_that_are_lost_together_find_each_other_at_new_addresses(
+    net: Net, lost: str
+) -> None:
+    halves(net, "a" + lost)
+    backups = {at: backup_of(net, name) for name, at in zip(lost, "nop", strict=False)}
+    for name in lost:
+        vanish(net, name)
+    heirs = [bring_back(net, backup, at, beside="a") for at, backup in backups.items()]
+    net.advance(3 * VOTE_MS)
+    assert heirs[0]("GET", LOW) == b"old"
+    assert not any(problems(net, name) for name in ("a", *backups))
+
+
 def test_a_recovered_node_does_not_remove_the_live_nodes_that_dial_it(net: Net) -> None:
     _, b = halves(net)
     for name in "cd":

@@ -8,7 +8,8 @@ with a vote instead of merging it. Each agrees once the shards that the map repl
 silent for a round of gossip and an election. The map stops being tentative when all have agreed. If
 one of them hears a replaced shard, the recovered one ends: waiting, it would take over at that
 shard's next restart. Shards that are recovered together would wait for each other, so a tentative
-shard merges a map to which it has agreed. Its own map is then put to the vote again.
+shard merges a map to which it has agreed. Its own map is then put to the vote again. They may
+all have new addresses, so a voter passes on where the shards are to whose maps it has agreed.
 
 Rule ask-before-serving: when a process first leads, it holds commands back until all other shards
 have answered its gossip, or for ASK_NS. So a shard that was replaced while it was down learns that
@@ -31,6 +32,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from marram.cluster.sharding.slot_map import SlotMap
+from marram.server.replication.address import read_addresses
 from marram.server.shard.member import MemberState
 from marram.server.shard.own_slots import OwnSlots
 
@@ -49,23 +51,29 @@ class Remarks(NamedTuple):
     """What gossip says besides the map. Releases up to 0.5 send none, and ignore them.
 
     objection: in a reply, why the map of the request was not agreed to; "" if it was.
+    candidates: (id in hex, frame address) of the tentative shards that the sender has agreed to.
     """
 
     is_tentative: bool = False
     objection: str = ""
+    candidates: tuple[tuple[str, str], ...] = ()
 
     def added_to(self, text: bytes) -> bytes:
         """An encoded map, with these remarks."""
         if not any(self):
             return text
         remarks = {"tentative": self.is_tentative, "objection": self.objection}
-        return json.dumps(json.loads(text) | remarks).encode()
+        return json.dumps(json.loads(text) | remarks | {"candidates": self.candidates}).encode()
 
 
 def remarks_in(text: bytes) -> Remarks:
-    """The remarks in a text that slot_map.decode() has accepted."""
+    """The remarks in a text that slot_map.decode() has accepted. Raises ValueError."""
     found = json.loads(text)
-    return Remarks(bool(found.get("tentative")), str(found.get("objection", "")))
+    try:
+        candidates = tuple((str(each), str(at)) for each, at in found.get("candidates", ()))
+    except TypeError as error:
+        raise ValueError(f"these are not candidates: {error}") from None
+    return Remarks(bool(found.get("tentative")), str(found.get("objection", "")), candidates)
 
 
 class Vetting:
@@ -81,6 +89,7 @@ class Vetting:
         self._heard_ns: dict[bytes, int] = {}  # when each shard's gossip last arrived
         self._doubted_ns: dict[bytes, int] = {}  # when each shard's tentative map first arrived
         self._agreed: dict[bytes, set[bytes]] = {}  # by voter: the ids that may be replaced
+        self._candidates: dict[bytes, str] = {}  # the frame address of each shard agreed to
         self._strangers: set[bytes] = set()
 
     def reset(self) -> None:
@@ -148,7 +157,21 @@ class Vetting:
                 return each.hex()
         if self.finds_strangers(sender, ours, theirs):
             return _STRANGER
-        return "" if all(map(self._is_silent, replaced)) else _NOT_YET
+        if not all(map(self._is_silent, replaced)):
+            return _NOT_YET
+        if sender in theirs.present:
+            _, leader = theirs.groups[sender].members[0]
+            self._candidates[sender] = read_addresses(leader).get("frame", "")
+        return ""
+
+    def remarks(self, objection: str) -> Remarks:
+        """What this shard's gossip says besides its map."""
+        candidates = tuple(
+            (each.hex(), address)
+            for each, address in self._candidates.items()
+            if address and self.is_heard(each) and each not in self._shard.slot_map.groups
+        )
+        return Remarks(self._shard.moves.is_tentative, objection, candidates)
 
     def finds_strangers(self, sender: bytes, ours: SlotMap, theirs: SlotMap) -> bool:
         """Whether a map must not be merged, by rule recovered-writes-stay. Notes the strangers."""
