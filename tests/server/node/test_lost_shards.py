@@ -457,6 +457,46 @@ def test_a_shard_that_starts_serves_once_the_others_have_answered_or_after_three
     assert b.result() == b"old"
 
 
+def three_nodes_of_b(net: Net) -> None:
+    halves(net)
+    for name in "cd":
+        net.world(name, cluster="b")
+    net.advance(8000)
+
+
+def leader_among(net: Net, names: str) -> Client:
+    """Return as soon as one of these nodes leads."""
+    for _ in range(1000):
+        for world in map(net.worlds.get, names):
+            if world.node.replication.membership.leads:
+                return world.client()
+        net.advance(10)
+    raise AssertionError("no node leads")
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_a_failover_does_not_wait_for_a_shard_that_is_down(net: Net, is_silent: bool) -> None:
+    three_nodes_of_b(net)
+    vanish(net, "a")
+    vanish(net, "b", is_silent=is_silent)
+    assert leader_among(net, "cd")("GET", LOW) == b"old"
+
+
+def test_a_node_that_kept_running_asks_if_its_shard_was_without_a_leader_for_long(net: Net) -> None:
+    three_nodes_of_b(net)
+    backup, behind = backup_of(net, "b"), vanish(net, "c")
+    net.worlds["b"].client()("SET", LOW, "old")  # so only node d can be elected
+    net.advance(100)
+    vanish(net, "b")
+    bring_back(net, backup, "n", beside="a")
+    for name in "an":
+        net.cut(net.worlds[name], net.worlds["d"])
+    net.advance(VOTE_MS)
+    net.world("c", machine=behind)
+    old = leader_among(net, "d")
+    assert old("GET", LOW) is PENDING
+
+
 # -- slots of a removed shard ----------------------------------------------------------------------
 
 

@@ -11,9 +11,10 @@ shard's next restart. Shards that are recovered together would wait for each oth
 shard merges a map to which it has agreed. Its own map is then put to the vote again. They may
 all have new addresses, so a voter passes on where the shards are to whose maps it has agreed.
 
-Rule ask-before-serving: when a process first leads, it holds commands back until all other shards
-have answered its gossip, or for ASK_NS. So a shard that was replaced while it was down learns that
-first, unless it can reach no shard that knows.
+Rule ask-before-serving: a new leader holds commands back until all other shards have answered its
+gossip, or for ASK_NS. So a shard that was replaced while it was down learns that first, unless it
+can reach no shard that knows. An ordinary failover is exempt: it is too short for the others to
+find the shard silent, and the leader before has asked.
 
 Rule recovered-writes-stay: a restored cluster may not know a shard that joined after its backups,
 whose claims are newer. A shard that may have accepted writes merges no map in which such a
@@ -77,7 +78,7 @@ def remarks_in(text: bytes) -> Remarks:
 
 
 class Vetting:
-    """On a leader, applies the rules above."""
+    """Applies the rules above. All but follow() is for a leader."""
 
     def __init__(self, state: MemberState, shard: OwnSlots) -> None:
         self.refused_by: bytes = b""
@@ -85,7 +86,9 @@ class Vetting:
         self._state = state
         self._shard = shard
         self._leads_since_ns = 0
+        self._follows_since_ns = 0
         self._has_asked = False
+        self._exempt_until_ns = 0  # a leadership that begins before then need not ask
         self._heard_ns: dict[bytes, int] = {}  # when each shard's gossip last arrived
         self._doubted_ns: dict[bytes, int] = {}  # when each shard's tentative map first arrived
         self._agreed: dict[bytes, set[bytes]] = {}  # by voter: the ids that may be replaced
@@ -94,8 +97,17 @@ class Vetting:
 
     def reset(self) -> None:
         """This node has begun or ceased to lead. Silence counts from now on."""
-        self._leads_since_ns = self._shard.now_ns()
+        self._leads_since_ns = self._follows_since_ns = self._shard.now_ns()
+        self._has_asked = self._leads_since_ns < self._exempt_until_ns
         self._doubted_ns, self._agreed, self._strangers, self.refused_by = {}, {}, set(), b""
+
+    def follow(self) -> None:
+        """On a node that does not lead: note when it last heard a leader that has asked."""
+        heard_ns = self._state.heard_ns.get(self._state.leader)
+        if heard_ns is None:
+            self._follows_since_ns = self._shard.now_ns()
+        elif heard_ns - self._follows_since_ns >= ASK_NS:
+            self._exempt_until_ns = heard_ns + GOSSIP_NS + self._election_ns
 
     def advance(self) -> None:
         """End the asking, and the vote, if they are over. Raises as OwnSlots.write()."""
@@ -105,6 +117,8 @@ class Vetting:
             self._has_asked = is_late or not self.is_asking
             if self._has_asked:
                 self._state.replication.node.clients.await_leader(False)
+        if self._has_asked:
+            self._exempt_until_ns = shard.now_ns() + GOSSIP_NS + self._election_ns
         is_alone = shard.joins_others and not shard.slot_map.present
         if shard.moves.is_tentative and not (shard.moves.ended_by or is_alone or self.undecided):
             shard.write(moves=replace(shard.moves, is_tentative=False))
@@ -122,10 +136,12 @@ class Vetting:
 
     def _is_silent(self, shard_id: bytes) -> bool:
         """Whether this leader has not heard a shard for a round, and an election's time."""
-        settings = self._state.replication.node.settings.replication
         since_ns = max(self._leads_since_ns, self._heard_ns.get(shard_id, 0))
-        election_ns = 2 * settings.election_timeout_ms * 10**6
-        return self._shard.now_ns() - since_ns >= self._round_ns + election_ns
+        return self._shard.now_ns() - since_ns >= self._round_ns + self._election_ns
+
+    @property
+    def _election_ns(self) -> int:
+        return 2 * self._state.replication.node.settings.replication.election_timeout_ms * 10**6
 
     @property
     def _round_ns(self) -> int:
