@@ -73,7 +73,8 @@ def heir_of(server: Target, found: Json, lost: Json) -> Json:
         if not any(_leads(report, shard["id"]) for _, report in _reports(server, leaders(shard))):
             raise InvalidArgument(
                 f"shard {shard['id'][:8]} has no leader that answers, and it may have some of the "
-                "lost shard's slots: start or recover it first"
+                "lost shard's slots: start or recover it first. If it is recovered already, give "
+                "--connect its new node"
             )
     return min(others, key=lambda shard: len(slots_of(shard)))
 
