@@ -819,7 +819,7 @@ def takes_without_the_tail(monkeypatch: pytest.MonkeyPatch) -> None:
         if isinstance(reply, list):
             arriving._take(arrival, reply[0].decode(), decode(reply[1]))
         else:
-            arriving._again(arrival, "no answer")
+            arriving._retry_later(arrival, "no answer")
 
     monkeypatch.setattr(SlotImporter, "_was_given", take_at_once)
 
