@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import math
 import pickle
@@ -15,6 +16,8 @@ import pydantic
 import pytest
 
 import marram
+from marram.api.embedded.watch import LocalFeed
+from marram.api.queues import endings
 from marram.api.queues.outages import Outage
 from marram.api.recipes.stepping import Stepper
 from marram.commands.queue_steps import BURY, LOOK_UP, SUCCEED, SUCCEED_AND_TAKE
@@ -418,6 +421,91 @@ def test_other_jobs_do_not_prolong_the_timeout_of_get(db, jobs, monkeypatch):
     with pytest.raises(marram.NotFound):
         result.get(DEADLINE_S)
     assert waits_s[0] > waits_s[1] > waits_s[2]
+
+
+def listeners(db):
+    """How many feeds are open on the store."""
+    return len(db.store.group_commit.wait_queue.listeners)
+
+
+def waiting():
+    """For how many jobs a get() is waiting."""
+    return sum(len(feed._waiters) for feed in list(endings._feeds.values()))
+
+
+@pytest.mark.parametrize("order", [list, reversed])
+def test_waiting_gets_share_one_feed_and_look_only_at_the_end_of_their_job(
+    tmp_path, monkeypatch, order
+):
+    count, looks, events = 50, [], []
+
+    def look_up(*args, real=LOOK_UP.run):
+        looks.append(args)
+        return real(*args)
+
+    def read(self, limit, real=LocalFeed._read):
+        real(self, limit)
+        events.extend(self._ready)
+
+    async def double(number):
+        await asyncio.sleep(0)
+        return 2 * number
+
+    async def main(db):
+        task = (jobs := db.queue("x", lease=3600)).task(double)
+        results = [await task.enqueue(number) for number in range(count)]
+        gets = asyncio.gather(*(result.get() for result in order(results)))
+        while waiting() < count:
+            await asyncio.sleep(0)
+        assert listeners(db.blocking) == 1
+        await marram.AsyncWorker(jobs).run(until_empty=True)
+        assert await gets == list(order(range(0, 2 * count, 2)))
+
+    monkeypatch.setattr(LOOK_UP, "run", look_up)
+    monkeypatch.setattr(LocalFeed, "_read", read)
+    on_a_loop(tmp_path, main)
+    assert len(looks) <= 4 * count
+    assert len(events) <= 10 * count
+    assert not waiting()
+
+
+def test_another_get_reads_the_feed_when_its_reader_is_cancelled(tmp_path):
+    async def main(db):
+        task = (jobs := db.queue("x", lease=3600)).task(asyncio.sleep)
+        results = [await task.enqueue(0) for _ in range(3)]
+        gets = [asyncio.create_task(result.get()) for result in results]
+        while waiting() < 3:
+            await asyncio.sleep(0)
+        gets[0].cancel()
+        await jobs.drop(results[1].id)  # while no feed is open
+        with pytest.raises(marram.NotFound):
+            await gets[1]
+        await db.close()
+        with pytest.raises(marram.Closed):
+            await gets[2]
+
+    on_a_loop(tmp_path, main)
+
+
+@pytest.mark.parametrize("end", ["success", "close", "no feed"])
+def test_threads_that_wait_for_the_same_jobs_are_all_woken(db, monkeypatch, end):
+    def refuse(*_, **__):
+        raise marram.Unsupported("no feed")
+
+    task = (jobs := db.queue("x", lease=3600)).task(echo)
+    ids = [task.enqueue(number).id for number in range(4)]
+    if end == "no feed":
+        monkeypatch.setattr(marram.DB, "_watch_source", refuse)
+    with ThreadPoolExecutor(8) as threads:
+        gets = [threads.submit(task.get_result(id_).get) for id_ in ids * 2]
+        try:
+            until(lambda: waiting() == 4, "them to wait")
+            assert listeners(db) <= 1
+            db.close() if end == "close" else work(jobs)
+            found = [type(get.exception(DEADLINE_S) or get.result()) for get in gets]
+        finally:
+            db.close()
+    assert found == [marram.Closed if end == "close" else int] * 8
 
 
 def test_get_outlasts_an_outage_until_its_timeout(jobs, monkeypatch):

@@ -12,6 +12,7 @@
     calls.py       how their arguments and results are stored
     registry.py    the tasks of a queue, and the handler that runs them
     results.py     TaskResult and AsyncTaskResult
+    endings.py     how their callers wait, on one feed for all
     hosting.py     what an adapter needs for the tasks of another library
     workers/       Worker and AsyncWorker, which call a handler for each job
 

@@ -11,7 +11,8 @@ job's own keys, so no failure, crash or drop can leave a status behind that is w
 A job that was lost on its last attempt becomes dead when a worker notices that. There may be no
 worker left, so a reader of its status buries it, too.
 
-Not here: the form of the record (calls.py), and the steps (commands/queue_steps.py).
+Not here: the form of the record (calls.py), the waiting (endings.py), and the steps
+(commands/queue_steps.py).
 Threading: one thread or task at a time for each object.
 """
 
@@ -23,6 +24,7 @@ from typing import TYPE_CHECKING, Final, Generic, Literal, NamedTuple, TypeVar
 
 from marram.api.codecs.values import REFUSALS
 from marram.api.queues.deliveries import Terms, log_lost
+from marram.api.queues.endings import wait_for_end
 from marram.api.queues.ids import checked_id
 from marram.api.queues.outages import Outage, is_away
 from marram.api.recipes.coroutines import countdown, finished, pause
@@ -64,7 +66,7 @@ async def look_up(terms: Terms, job_id: str, wait_s: float = 0) -> Found | None:
     id_ = checked_id(job_id)
     if not id_:
         return None
-    reply = await terms.steps.run(LOOK_UP, (id_, 1), wait_s) if wait_s else []
+    reply = await wait_for_end(terms, id_, wait_s) if wait_s else []
     name, state, data = reply or await terms.steps.run(LOOK_UP, (id_, 0))
     if name not in _STATUSES:
         return None

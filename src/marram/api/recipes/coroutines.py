@@ -38,7 +38,7 @@ else:  # only annotations use them, and a program for threads does not load the 
 
 T = TypeVar("T")
 
-_POLL_S: Final = 0.02
+POLL_S: Final = 0.02
 """The polling interval where there is no change feed."""
 _TRIES: Final = 5
 
@@ -98,7 +98,7 @@ async def changed(
     after: Position | None,
     wait_s: float,
     matters: Callable[[Event], bool] = lambda _: True,
-    poll_s: float = _POLL_S,
+    poll_s: float = POLL_S,
 ) -> None:
     """Wait until a key with `prefix` changes after position `after`, for `wait_s` at most.
 

@@ -21,7 +21,7 @@ from marram.api.handles.scans import Scan
 from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, changed, done, rows
 from marram.api.recipes.retry import run
 from marram.commands.fetching import fetched, run_fetching
-from marram.commands.steps import FOR_EVER_MS, Argument, Keys, Row, Step, Wait, end_of
+from marram.commands.steps import FOR_EVER_MS, Argument, Keys, Result, Row, Step, Wait, end_of
 from marram.errors import CrossSlot, ServerError
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
@@ -61,17 +61,22 @@ class Stepper:
         self, step: Step, args: Sequence[Argument], wait_s: float
     ) -> list[bytes] | None:
         """As run(), but None if the step has found nothing to do."""
-        wait_ms = int(wait_s * 1000) + 1 if wait_s > 0 else 0
-        found = await done(self.db._step(step, self.root, args, self.db._wall_ms(), wait_ms))
-        if found is None:
-            found = await self.in_transaction(lambda t: self._noting(step, t, args))
+        found = await self.run_once(step, args, wait_s)
         if not isinstance(found, Wait):
             return found
-        if wait_ms and found.ms:
+        if wait_s > 0 and found.ms:
             wait_s = min(wait_s, found.ms / 1000)
             prefix = self.root if found.key.startswith(QUEUES) else found.key
             await changed(self.db, prefix, found.after, wait_s, partial(_ends, found))
         return None
+
+    async def run_once(self, step: Step, args: Sequence[Argument], wait_s: float) -> Result:
+        """Return a step's result. A server may park it for `wait_s`; else the caller waits."""
+        wait_ms = int(wait_s * 1000) + 1 if wait_s > 0 else 0
+        found = await done(self.db._step(step, self.root, args, self.db._wall_ms(), wait_ms))
+        if found is None:
+            return await self.in_transaction(lambda t: self._noting(step, t, args))
+        return found
 
     async def run_pages(self, step: Step, *args: Argument) -> None:
         """Run a step whose last argument is where to start, until it has reached the end."""

@@ -1,0 +1,170 @@
+"""Waiting for the ends of jobs: all callers of a handle that wait on one queue share one feed.
+
+A server parks each caller by itself. Elsewhere a feed for each caller would cost callers times
+changes. So one of them, the leader, reads the queue's feed, and wakes those whose jobs have ended.
+When it leaves, another one continues at its position.
+
+No ending is missed: a caller joins before it looks at its job, so a change is either seen by that
+look, or read from the feed afterwards. A feed that starts without a position to continue at may
+skip changes, and so makes all others look again.
+
+Not here: what has become of the job (results.py).
+Threading: any thread or task.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+from weakref import WeakValueDictionary
+
+from marram.api.queues.deliveries import Terms
+from marram.api.recipes.coroutines import POLL_S, countdown, done, pause
+from marram.commands.queue_steps import LOOK_UP
+from marram.commands.steps import Wait
+from marram.errors import LogGone, Unsupported
+from marram.foundation.coding.event import Event
+from marram.foundation.coding.position import Position
+from marram.foundation.coding.queue_keys import key_to_wake
+from marram.foundation.env.forks import fork_count
+
+if TYPE_CHECKING:
+    import asyncio
+
+_feeds: Final[WeakValueDictionary[tuple[object, ...], _SharedFeed]] = WeakValueDictionary()
+"""By process, event loop, handle and queue. A feed lasts for as long as a caller waits on it."""
+
+
+async def wait_for_end(terms: Terms, id_: bytes, wait_s: float) -> list[bytes]:
+    """Return the reply of look_up() if the job has ended. Else wait up to so long, and return [].
+
+    It can return sooner, so look again.
+    """
+    waiter, left_s = _Waiter(terms.keys.job + id_, terms.db._is_async), countdown(wait_s)
+    name = fork_count(), waiter.loop, id(terms.db), terms.name
+    feed = _feeds.setdefault(name, _SharedFeed(terms))
+    try:
+        feed.join(waiter)
+        found = await terms.steps.run_once(LOOK_UP, (id_, 1), wait_s)
+        if not isinstance(found, Wait):
+            return found
+        if found.ms:
+            await feed.wait(waiter, found.after, countdown(min(left_s(), found.ms / 1000)))
+        return []
+    finally:
+        feed.leave(waiter)
+
+
+class _Waiter:
+    """One caller. key: that of its job's value. is_due: it has to look at its job again."""
+
+    def __init__(self, key: bytes, is_async: bool) -> None:
+        self.key = key
+        self.is_due = False
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self._woken: threading.Event | asyncio.Event
+        if is_async:
+            from asyncio import Event, get_running_loop
+
+            self.loop, self._woken = get_running_loop(), Event()
+        else:
+            self._woken = threading.Event()
+
+    def wake(self) -> None:
+        """End its sleep, or else its next one."""
+        self._woken.set()
+
+    async def sleep(self, seconds: float) -> None:
+        """Sleep until wake(), for so long at most."""
+        if isinstance(self._woken, threading.Event):
+            self._woken.wait(seconds)
+        else:
+            from asyncio import timeout
+
+            with suppress(TimeoutError):
+                async with timeout(seconds):
+                    await self._woken.wait()
+        self._woken.clear()
+
+
+class _SharedFeed:
+    """See the module's header."""
+
+    def __init__(self, terms: Terms) -> None:
+        self._db = terms.db
+        self._root = terms.keys.root
+        self._waiters: dict[bytes, set[_Waiter]] = {}  # by key
+        self._changing = threading.RLock()  # guards them; a finalizer may leave() meanwhile
+        self._has_leader = threading.Lock()  # never waited for
+        self._after: str | Position | None = None  # where the next leader continues
+
+    def join(self, waiter: _Waiter) -> None:
+        """Add a waiter, before it looks at its job."""
+        with self._changing:
+            self._waiters.setdefault(waiter.key, set()).add(waiter)
+
+    async def wait(
+        self, waiter: _Waiter, seen: Position | None, left_s: Callable[[], float]
+    ) -> None:
+        """Lead or sleep, until the waiter is due or the time is up. seen: where it has looked."""
+        while not waiter.is_due and left_s() > 0:
+            if self._has_leader.acquire(blocking=False):
+                try:
+                    return await self._lead(waiter, seen, left_s)
+                finally:
+                    self._has_leader.release()
+            await waiter.sleep(left_s())
+        return None
+
+    def leave(self, waiter: _Waiter) -> None:
+        """Remove a waiter. If there is no leader, wake the newest, which tends to stay longest."""
+        with self._changing:
+            same = self._waiters.get(waiter.key, set())
+            same.discard(waiter)
+            if not same:
+                self._waiters.pop(waiter.key, None)
+            if self._waiters and not self._has_leader.locked():
+                newest = next(reversed(self._waiters.values()))
+                next(iter(newest)).wake()
+
+    async def _lead(
+        self, leader: _Waiter, seen: Position | None, left_s: Callable[[], float]
+    ) -> None:
+        if self._after is None:
+            self._after = seen
+            self._make_due(None, but=leader)
+        try:
+            source = self._db._watch_source(self._root, self._after, copies=False)
+            try:
+                while True:
+                    events = await done(source.more(max(0, left_s())))
+                    for event in events:
+                        self._take(event)
+                    self._after = source.position or self._after
+                    if leader.is_due or not events or left_s() <= 0:
+                        return
+            finally:
+                source.close()
+        except (LogGone, Unsupported):  # so all waiters poll
+            self._after = None
+            await pause(self._db, max(0, min(left_s(), POLL_S)))
+
+    def _take(self, event: Event) -> None:
+        """Wake the waiters that a change concerns. A lost worker is rare, and concerns all."""
+        if event.kind == "delete_range" or (event.is_expired and b"}/held/" in event.key):
+            self._make_due(None)
+        elif event.kind == "delete":
+            self._make_due(event.key)
+        elif event.kind == "put" and (key := key_to_wake(event.key)):
+            self._make_due(key)
+
+    def _make_due(self, key: bytes | None, but: _Waiter | None = None) -> None:
+        """Make the waiters for a key look again; for None, all of them."""
+        with self._changing:
+            for each in list(self._waiters) if key is None else [key]:
+                for waiter in list(self._waiters.get(each, ())):
+                    if waiter is not but:
+                        waiter.is_due = True
+                        waiter.wake()
