@@ -17,7 +17,7 @@ Threading: each handle documents its own rules. Embedded handles may be shared b
 The parts of the package, from top to bottom. A part imports only parts below it:
 
     adapters/     marram behind the interfaces of other libraries; uses only the public API
-    testing/      Redis inside the process of a test, for redis-py and pytest
+    testing/      for a program's tests: a clock for stores, and Redis inside the process
     __main__.py   `python -m marram`
     lab/          `marram bench` and `marram prove`, which try marram from outside
     cli/          the `marram` command

@@ -64,6 +64,7 @@ MADE_BY_PROGRAMS = {
     "FanoutCache",
     "JSONDisk",
     "RLock",
+    "FakeClock",
     "FakeServer",
 }
 """Classes whose arguments are public; all others are made by functions and methods."""

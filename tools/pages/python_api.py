@@ -52,6 +52,7 @@ SECTIONS = {
     "Collections": COLLECTIONS,
     "Values": ["Acks", "Event", "Outcome", "Position"],
     "Redis without a server": ["redis", "redis_async", "redis_url"],
+    "Time in tests": ["testing.FakeClock"],
     "Redis in tests": [
         f"testing.{name}" for name in ("FakeServer", "FakeRedis", "FakeAsyncRedis", "redirected")
     ],

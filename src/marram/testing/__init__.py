@@ -1,14 +1,19 @@
-"""Redis inside the process of a test: no socket, no thread, no file.
+"""For a program's tests: a clock for marram's stores, and Redis inside the process.
 
-    from marram.testing import FakeRedis
+    from marram.testing import FakeClock, FakeRedis
 
+    clock = FakeClock()
+    db = marram.open("data", env=clock.env)
     redis = FakeRedis(decode_responses=True)
 
-The commands are run by the code of marram's server. The names are those of fakeredis, so a suite
-changes only its import. With `pytest_plugins = ["marram.testing"]` in conftest.py, pytest gets the
-fixtures. It needs redis-py, lupa for scripts, and nothing that macOS or Windows lack.
+With `pytest_plugins = ["marram.testing"]` in conftest.py, pytest gets the fixtures.
+
+That Redis has no socket, no thread and no file. Its commands are run by the code of marram's
+server. The names are those of fakeredis, so a suite changes only its import. It needs redis-py,
+lupa for scripts, and nothing that macOS or Windows lack. The clock needs no other package.
 
     fixtures.py   the fixtures for pytest
+    clock.py      FakeClock
     clients.py    redis-py's clients and connections on a FakeServer
     aioredis.py   the asyncio classes under fakeredis's older names
     redirect.py   connects every redis-py client to a FakeServer
@@ -17,7 +22,7 @@ fixtures. It needs redis-py, lupa for scripts, and nothing that macOS or Windows
     instance.py   a store and a node, run by the threads of their clients
     env.py        their files and clocks
 
-Threading: any thread or event loop may use a FakeServer. Its clients are as redis-py's.
+Threading: any thread or event loop may use a FakeClock or a FakeServer. Clients are as redis-py's.
 
 PYTEST_DONT_REWRITE: so that conftest.py may import this package before it names it as a plugin.
 """
@@ -25,20 +30,32 @@ PYTEST_DONT_REWRITE: so that conftest.py may import this package before it names
 from __future__ import annotations
 
 from importlib.util import find_spec
+from typing import TYPE_CHECKING
 
 from marram.foundation.env.installation import install_command
+from marram.testing.clock import FakeClock
 
-if find_spec("redis") is None:
-    raise ModuleNotFoundError(f"marram.testing needs redis-py: {install_command('redis')}")
+if TYPE_CHECKING or find_spec("redis") is not None:
+    from marram.testing import aioredis
+    from marram.testing.clients import (
+        FakeAsyncConnection,
+        FakeAsyncRedis,
+        FakeConnection,
+        FakeRedis,
+    )
+    from marram.testing.redirect import redirected
+    from marram.testing.server import FakeServer
 
-from marram.testing import aioredis
-from marram.testing.clients import FakeAsyncConnection, FakeAsyncRedis, FakeConnection, FakeRedis
-from marram.testing.redirect import redirected
-from marram.testing.server import FakeServer
+    FakeStrictRedis = FakeRedis
+    FakeRedisConnection = FakeConnection
+    FakeAsyncRedisConnection = FakeAsyncConnection
+else:
 
-FakeStrictRedis = FakeRedis
-FakeRedisConnection = FakeConnection
-FakeAsyncRedisConnection = FakeAsyncConnection
+    def __getattr__(name: str) -> object:
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        raise ModuleNotFoundError(f"{__name__}.{name} needs redis-py: {install_command('redis')}")
+
 
 pytest_plugins = ["marram.testing.fixtures"]
 
@@ -46,6 +63,7 @@ __all__ = [
     "FakeAsyncConnection",
     "FakeAsyncRedis",
     "FakeAsyncRedisConnection",
+    "FakeClock",
     "FakeConnection",
     "FakeRedis",
     "FakeRedisConnection",

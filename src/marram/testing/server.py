@@ -11,15 +11,14 @@ import threading
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 from itertools import cycle
-from typing import Any, Final, Self
+from typing import Any, Self
 from weakref import finalize
 
 from marram.commands.spec import CommandError
 from marram.errors import InvalidArgument
+from marram.testing.clock import checked_advance_ns
 from marram.testing.instance import Instance
 from marram.testing.link import Link
-
-_AHEAD_MAX_S: Final = 200 * 365 * 86400  # the monotonic clock has 63 bits of nanoseconds
 
 
 class FakeServer:
@@ -63,13 +62,8 @@ class FakeServer:
 
         Raises InvalidArgument if the time is negative, or all advances exceed 200 years.
         """
-        if isinstance(seconds, timedelta):
-            seconds = seconds.total_seconds()
         instance = self._started()
-        left_s = _AHEAD_MAX_S - instance.env.ahead_ns / 1e9
-        if not isinstance(seconds, int | float) or not 0 <= seconds <= left_s:
-            raise InvalidArgument(f"advance() takes from 0 seconds to 200 years, not {seconds!r}")
-        instance.advance(round(seconds * 1e9))
+        instance.advance(checked_advance_ns(seconds, instance.env.ahead_ns))
 
     def reset(self) -> None:
         """Make the server as it was new. Its clients lose their connections, as at a restart.

@@ -10,6 +10,7 @@ from itertools import count
 import pytest
 
 import marram
+from marram.api.locks import aio_lock
 from marram.api.recipes import coroutines
 from tests.api.client.faces import opened
 from tests.e2e.cluster import until
@@ -31,7 +32,10 @@ class Hurried:
 def test_true_and_minus_one_wait_without_a_limit_and_other_numbers_do_not(
     face, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(coroutines, "posix_env", lambda env=Hurried(): env)  # noqa: B008
+    hurried = Hurried()
+    monkeypatch.setattr(
+        aio_lock, "countdown", lambda timeout, _=None: coroutines.countdown(timeout, hurried)
+    )
     with opened(face, tmp_path, durability="none") as db, ThreadPoolExecutor() as threads:
         holder, waiters = db.lock("x"), [db.lock("x"), db.lock("x"), db.lock("x", timeout=-1)]
         assert holder.acquire()

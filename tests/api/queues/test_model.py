@@ -11,9 +11,9 @@ from hypothesis.stateful import RuleBasedStateMachine, precondition, rule, run_s
 
 import marram
 from marram.api.embedded.db import open_db
-from marram.api.handles import operations
-from marram.api.queues import claims, deliveries, ids
+from marram.api.queues import ids
 from marram.api.recipes import coroutines, leases, stepping
+from marram.foundation.env import skipping
 from tests.depth import deep
 from tests.simulated.disk import MemoryEnv
 
@@ -53,7 +53,7 @@ class Workers(RuleBasedStateMachine):
         self.clock = Clocked(self.env)
         self.patches = [
             mock.patch.object(module, "posix_env", lambda: self.clock)
-            for module in (coroutines, stepping, deliveries, ids, claims, operations)
+            for module in (coroutines, stepping, ids, skipping)
         ]
         # A worker's lease is renewed when the test says so.
         self.patches.append(mock.patch.object(leases.Lease, "keep"))

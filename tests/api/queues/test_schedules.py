@@ -10,8 +10,8 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import marram
-from marram.api.handles import operations
 from marram.api.recipes.coroutines import finished
+from marram.foundation.env import skipping
 from tests.simulated.disk import MemoryEnv
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -23,7 +23,7 @@ class Site:
 
     def __init__(self, monkeypatch, start, **when):
         self.env = MemoryEnv(wall_ms=int(start.timestamp() * 1000))
-        monkeypatch.setattr(operations, "posix_env", lambda: self.env)
+        monkeypatch.setattr(skipping, "posix_env", lambda: self.env)
         self.db = marram.open("/data", env=self.env, durability="none")
         self.jobs, self.when = self.db.queue("x", "str", attempts=1), when
         self.workers = [self.new_worker() for _ in range(3)]

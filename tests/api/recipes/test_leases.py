@@ -15,6 +15,7 @@ import pytest
 import marram
 from marram.api.recipes import leases
 from marram.api.recipes.leases import Lease
+from marram.foundation.env import posix_env
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S
 
@@ -24,6 +25,7 @@ TTL_S = 0.06
 class Handle:
     """Records the calls that renew leases. It has every key but b"lost"."""
 
+    _clock = posix_env()
     _is_async = False
     _resource = None
 

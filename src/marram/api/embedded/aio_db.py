@@ -331,6 +331,10 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
     def _limits(self) -> Limits:
         return self._db._limits
 
+    @property
+    def _clock(self) -> Env:
+        return self._db._clock
+
     async def _position(self) -> Position:
         return self._db.position
 

@@ -15,6 +15,7 @@ from marram.api.embedded.watch import AT_ONCE, LocalFeed
 from marram.api.embedded.worker import Worker
 from marram.api.handles.watch import OnQuiet, ignore_quiet
 from marram.foundation.coding.event import Event, FeedPosition, Scope
+from marram.foundation.env.skipping import clock_of
 from marram.storage.store.store import Store
 
 
@@ -58,13 +59,14 @@ class AsyncLocalSource(LocalFeed[LoopListener]):
 
     async def more(self, wait_s: float | None, on_quiet: OnQuiet = ignore_quiet) -> list[Event]:
         """See Source in handles/watch.py."""
-        self._listener.loop = loop = asyncio.get_running_loop()
-        until_s = None if wait_s is None else loop.time() + wait_s
+        self._listener.loop = asyncio.get_running_loop()
+        now_ns = clock_of(self._store.env).monotonic_ns
+        until_ns = None if wait_s is None else now_ns() + int(wait_s * 1e9)
         due = None  # what was committed when the time was up
         await asyncio.sleep(0)
         while self._is_open:
             self._listener.event.clear()
-            left_s = None if until_s is None else max(0, until_s - loop.time())
+            left_s = None if until_ns is None else max(0, until_ns - now_ns()) / 1e9
             if left_s == 0 and due is None:
                 due = self._store.committed
             if not self._ready:

@@ -24,6 +24,7 @@ from marram.api.handles.watch import Closable, OnQuiet, ignore_quiet
 from marram.errors import Error, LogGone, Moved, OutcomeUnknown, StoreFull
 from marram.foundation.coding.event import Event, FeedPosition, Scope
 from marram.foundation.env.forks import freed_lock, notice_fork
+from marram.foundation.env.skipping import sleep_limit_s
 from marram.foundation.knobs import knob
 from marram.storage.store.commit.wait_queue import CommitListener, ThreadListener
 from marram.storage.store.read.feed import Feed
@@ -152,6 +153,8 @@ class LocalFeed(Closable, Generic[B]):
 
     def _sleep_limit_s(self, left_s: float | None) -> float | None:
         """Return how long to sleep, of the time that is left. An expiry notifies no listener."""
+        if left_s is not None:
+            left_s = sleep_limit_s(self._store.env, left_s)
         if not self._has_deadlines:
             return left_s
         return _EXPIRY_CHECK_S if left_s is None else min(left_s, _EXPIRY_CHECK_S)

@@ -64,7 +64,7 @@ from marram.foundation.arguments import (
 )
 from marram.foundation.coding.batch import DELETE_RANGE
 from marram.foundation.coding.position import Position
-from marram.foundation.env import posix_env
+from marram.foundation.env import Env, posix_env
 from marram.foundation.env.resource import Resource
 from marram.foundation.native.stack import check_stack
 from marram.storage.engines.contract import Progress
@@ -643,9 +643,14 @@ class AsyncOperations(AsyncHandleOperators):
         """Return a hashable that is the same for all keys of a shard; None without a server."""
         return None
 
+    @property
+    def _clock(self) -> Env:
+        """The clocks of this handle's queues, locks and timeouts (env/skipping.py)."""
+        return posix_env()
+
     def _wall_ms(self) -> int:
         """Return the time of day for this handle's delays, retries and schedules."""
-        return posix_env().wall_ms()
+        return self._clock.wall_ms()
 
     async def _step(
         self, step: Step, root: bytes, args: Sequence[Argument], now_ms: int, wait_ms: int

@@ -174,7 +174,7 @@ class AsyncLock:
         caller = self._caller()
         if caller in self._held:
             raise InvalidArgument(f"lock {self.name!r} is already held by this object")
-        time_left = countdown(None if timeout == -1 else timeout)
+        time_left = countdown(None if timeout == -1 else timeout, self._db._clock)
         entry = _Entry(Lease(self._db, self._ttl_s))
         try:
             if await self._wait_for_turn(entry, time_left):

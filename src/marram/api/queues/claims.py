@@ -31,7 +31,6 @@ from marram.commands.steps import AGAIN, Argument, Step
 from marram.errors import Error, OutcomeUnknown
 from marram.foundation.arguments import Duration, check_seconds
 from marram.foundation.coding.queue_keys import id_of
-from marram.foundation.env import posix_env
 from marram.foundation.native.stack import check_stack
 
 V = TypeVar("V")
@@ -49,6 +48,7 @@ class Claims:
     def __init__(self, terms: Terms) -> None:
         self.terms = terms
         self._steps = terms.steps
+        self._clock = terms.db._clock
         self._lease_ms = check_seconds(terms.lease_s, "lease")
         self._requeue_at_ns = 0  # when to check for due jobs, even if others are ready
         self._in_doubt: set[bytes] = set()  # the holders of the claims that are yet to be undone
@@ -70,7 +70,7 @@ class Claims:
 
     async def complete_and_claim(self, job: Delivery[V]) -> Claimed:
         """Complete a job. If it can be done in the same step, also claim one. Raises JobLost."""
-        if self.terms.sql is not None or posix_env().monotonic_ns() >= self._requeue_at_ns:
+        if self.terms.sql is not None or self._clock.monotonic_ns() >= self._requeue_at_ns:
             await job.done()
             return []
         step = steps.SUCCEED_AND_TAKE if job.keep_ms else steps.DONE_AND_TAKE
@@ -147,10 +147,10 @@ class Claims:
         is_patient: whether to log an outage and wait for its end, instead of raising it.
         """
         check_stack(2)
-        time_left, wait_s, outage = countdown(timeout), 0.0, None
+        time_left, wait_s, outage = countdown(timeout, self._clock), 0.0, None
         while True:
             try:
-                if posix_env().monotonic_ns() >= self._requeue_at_ns:
+                if self._clock.monotonic_ns() >= self._requeue_at_ns:
                     await self._requeue()
                 found = await attempt(wait_s)
             except Error as error:
@@ -171,7 +171,7 @@ class Claims:
     async def _requeue(self) -> None:
         """Make the jobs ready whose lease has expired, and some whose delay is over."""
         await self.undo()
-        terms, started_ns, start = self.terms, posix_env().monotonic_ns(), b""
+        terms, started_ns, start = self.terms, self._clock.monotonic_ns(), b""
         while True:
             args = terms.attempts or ATTEMPTS, start
             start, is_more_due, *lost = await self._steps.run(steps.REQUEUE, args)

@@ -38,7 +38,6 @@ from marram.foundation.coding.queue_keys import (
     attempts_of,
     read_deliveries,
 )
-from marram.foundation.env import posix_env
 
 V = TypeVar("V")
 T = TypeVar("T")
@@ -75,7 +74,7 @@ class Terms(NamedTuple):
 class Delivery(Generic[V]):
     """A taken job. The methods that end it raise JobLost if it is no longer this worker's.
 
-    deadline_ns: its time limit, by the monotonic clock.
+    deadline_ns: its time limit, by the handle's monotonic clock.
     ending: how this object has ended it, as a log line says that; "" if it has not.
     may_retry: False makes a failure final, whatever attempts are left.
     task, keep_ms, record: of a task, its name, how long its result is kept, and that result.
@@ -92,7 +91,7 @@ class Delivery(Generic[V]):
         self.releases = deliveries.releases
         self.lease = Lease(terms.db, terms.lease_s)
         self._lease_key = terms.keys.lease(id_, deliveries.times)
-        self.taken_ns = posix_env().monotonic_ns()
+        self.taken_ns = terms.db._clock.monotonic_ns()
         self.deadline_ns: int | None = None
         if terms.time_limit_s is not None:
             self.deadline_ns = self.taken_ns + int(terms.time_limit_s * 1e9)
@@ -119,7 +118,8 @@ class Delivery(Generic[V]):
     @property
     def is_overdue(self) -> bool:
         """Whether it is past its time limit."""
-        return self.deadline_ns is not None and posix_env().monotonic_ns() >= self.deadline_ns
+        deadline_ns = self.deadline_ns
+        return deadline_ns is not None and self.terms.db._clock.monotonic_ns() >= deadline_ns
 
     @property
     def should_stop(self) -> bool:

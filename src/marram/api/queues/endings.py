@@ -29,6 +29,7 @@ from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.queue_keys import key_to_wake
 from marram.foundation.env.forks import fork_count
+from marram.foundation.env.skipping import sleep_limit_s
 
 if TYPE_CHECKING:
     import asyncio
@@ -42,8 +43,9 @@ async def wait_for_end(terms: Terms, id_: bytes, wait_s: float) -> list[bytes]:
 
     It can return sooner, so look again.
     """
-    waiter, left_s = _Waiter(terms.keys.job + id_, terms.db._is_async), countdown(wait_s)
-    name = fork_count(), waiter.loop, id(terms.db), terms.name
+    db = terms.db
+    waiter, left_s = _Waiter(terms.keys.job + id_, db._is_async), countdown(wait_s, db._clock)
+    name = fork_count(), waiter.loop, id(db), terms.name
     feed = _feeds.setdefault(name, _SharedFeed(terms))
     try:
         feed.join(waiter)
@@ -51,7 +53,8 @@ async def wait_for_end(terms: Terms, id_: bytes, wait_s: float) -> list[bytes]:
         if not isinstance(found, Wait):
             return found
         if found.ms:
-            await feed.wait(waiter, found.after, countdown(min(left_s(), found.ms / 1000)))
+            lease_left_s = countdown(found.ms / 1000, db._clock)
+            await feed.wait(waiter, found.after, lambda: min(left_s(), lease_left_s()))
         return []
     finally:
         feed.leave(waiter)
@@ -115,7 +118,7 @@ class _SharedFeed:
                     return await self._lead(waiter, seen, left_s)
                 finally:
                     self._has_leader.release()
-            await waiter.sleep(left_s())
+            await waiter.sleep(sleep_limit_s(self._db._clock, left_s()))
         return None
 
     def leave(self, waiter: _Waiter) -> None:
@@ -139,7 +142,8 @@ class _SharedFeed:
             source = self._db._watch_source(self._root, self._after, copies=False)
             try:
                 while True:
-                    events = await done(source.more(max(0, left_s())))
+                    wait_s = sleep_limit_s(self._db._clock, max(0, left_s()))
+                    events = await done(source.more(wait_s))
                     for event in events:
                         self._take(event)
                     self._after = source.position or self._after

@@ -127,7 +127,8 @@ class _Result(Generic[R_co]):
 
     async def _wait(self, timeout: Duration | None) -> None:
         """Refresh until the job has ended, or the time is up. Outlast a server that is away."""
-        time_left, wait_s, outage = countdown(timeout), 0.0, Outage(self._terms.name)
+        time_left = countdown(timeout, self._terms.db._clock)
+        wait_s, outage = 0.0, Outage(self._terms.name)
         while True:
             try:
                 await self._refresh(wait_s)

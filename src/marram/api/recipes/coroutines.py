@@ -25,7 +25,8 @@ from marram.errors import (
 from marram.foundation.arguments import FOR_EVER_S, Duration, to_seconds
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
-from marram.foundation.env import posix_env
+from marram.foundation.env import Env, posix_env
+from marram.foundation.env.skipping import sleep_limit_s
 
 if TYPE_CHECKING:
     from marram.api.handles import aio_operations, aio_readers, operations, readers
@@ -106,7 +107,7 @@ async def changed(
     poll_s: how long to sleep instead if the change feed is not available. So the caller must check
         its condition after every return.
     """
-    left_s = countdown(wait_s)
+    left_s = countdown(sleep_limit_s(db._clock, wait_s))
     try:
         source = db._watch_source(prefix, after, copies=False)
         try:
@@ -134,15 +135,16 @@ def finished(coroutine: Awaitable[T]) -> T:
     raise InvalidArgument("this handle is for threads: the function must not wait for a loop")
 
 
-def countdown(timeout: Duration | None) -> Callable[[], float]:
+def countdown(timeout: Duration | None, clock: Env | None = None) -> Callable[[], float]:
     """Return a function that gives the seconds left of `timeout`. Raises InvalidType.
 
     None has no end. A bool says whether to wait, as in threading's acquire(True).
+    clock: a handle's, if the timeout is its caller's. The default is real time.
     """
     if isinstance(timeout, bool):
         timeout = None if timeout else 0
     seconds = FOR_EVER_S if timeout is None else to_seconds(timeout, "timeout")
-    now_ns = posix_env().monotonic_ns
+    now_ns = (clock or posix_env()).monotonic_ns
     until_ns = now_ns() + int(max(min(seconds, FOR_EVER_S), 0) * 1e9)
     return lambda: (until_ns - now_ns()) / 1e9
 

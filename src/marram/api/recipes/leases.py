@@ -70,22 +70,22 @@ class Lease:
     def keep(self, key: bytes, until_ns: int | None = None) -> None:
         """Start renewing `key`, which the caller has written with this TTL.
 
-        until_ns: a time limit, by the monotonic clock, after which it is not renewed.
+        until_ns: a time limit, by the handle's monotonic clock, after which it is not renewed.
         """
         loop = None
         if self._db._is_async:
             import asyncio
 
             loop = asyncio.get_running_loop()
-        now_ns = posix_env().monotonic_ns()
-        self._kept = _Kept(self._db, loop, self.ttl, key, now_ns, now_ns, until_ns)
+        now_ns, alive_ns = posix_env().monotonic_ns(), self._db._clock.monotonic_ns()
+        self._kept = _Kept(self._db, loop, self.ttl, key, now_ns, alive_ns, until_ns)
         _renewer.add(self._kept)
 
     @property
     def is_lost(self) -> bool:
         """Whether a renewal has found the key gone, or none has succeeded for a whole TTL."""
-        kept = self._kept
-        return kept is not None and posix_env().monotonic_ns() - kept.alive_ns > kept.ttl * 1e9
+        kept, clock = self._kept, self._db._clock
+        return kept is not None and clock.monotonic_ns() - kept.alive_ns > kept.ttl * 1e9
 
     def lift_limit(self) -> None:
         """Renew the key beyond the time limit that keep() was given."""
@@ -98,7 +98,11 @@ class Lease:
 
     async def renew(self, key: bytes) -> bool:
         """Extend `key` to a full TTL from now; return False if it no longer exists."""
-        return bool(await done(self._db.expire(key, self.ttl)))
+        began_ns = self._db._clock.monotonic_ns()
+        is_alive = bool(await done(self._db.expire(key, self.ttl)))
+        if is_alive and self._kept is not None:
+            self._kept.alive_ns = began_ns
+        return is_alive
 
     def end(self) -> None:
         """Stop renewing. Idempotent."""
@@ -129,6 +133,8 @@ class _Kept:
 
     alive_ns: when the last renewal began that has succeeded; -inf once the key is gone.
     asked_ns: when its loop was asked to renew it; None once the loop has begun, or that is logged.
+
+    alive_ns and until_ns go by the handle's clock. The renewals themselves go by real time.
     """
 
     db: AnyHandle
@@ -217,7 +223,7 @@ class _Renewer:
         due: dict[tuple[object, ...], list[_Kept]] = {}
         for kept in leases:
             renewed_ns = kept.renewed_ns
-            if kept.until_ns is not None and kept.until_ns <= now_ns:
+            if kept.until_ns is not None and kept.until_ns <= kept.db._clock.monotonic_ns():
                 _logger.warning("%r is past its time limit, and is no longer renewed", kept.key)
                 self.leases.pop(kept, None)
             elif renewed_ns is not None and soon_ns - renewed_ns > kept.interval_ns:
@@ -247,6 +253,7 @@ class _Renewer:
     async def _renew(self, group: list[_Kept]) -> None:
         """Renew the leases, and forget those whose key or handle is gone."""
         db, ttl, began_ns = group[0].db, group[0].ttl, posix_env().monotonic_ns()
+        alive_ns = db._clock.monotonic_ns()
         try:
             for at in range(0, len(group), _KEYS_AT_ONCE):
                 part = [kept for kept in group[at : at + _KEYS_AT_ONCE] if kept in self.leases]
@@ -257,7 +264,7 @@ class _Renewer:
                 except Error:
                     continue  # the store may be unreachable; try again in the next round
                 for kept, is_alive in zip(part, alive, strict=True):
-                    kept.alive_ns = began_ns if is_alive else -inf
+                    kept.alive_ns = alive_ns if is_alive else -inf
                     if not is_alive:
                         self.leases.pop(kept, None)
         finally:

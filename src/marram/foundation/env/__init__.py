@@ -9,6 +9,7 @@
     current.py        `system`: one of these three
     file.py           an open file of the real Env
     wrappers.py       base classes for a File or an Env that changes a few methods of another
+    skipping.py       the real Env with clocks that a test sets forward
     children.py       its child processes
     supervised.py     child processes that run a program's code, and end with their parent
     stop_signals.py   when a second signal is a second request to stop

@@ -94,12 +94,13 @@ class Run:
         now_ns, stop_at_ns = posix_env().monotonic_ns(), self._plan.stop_at_ns
         for slot, job in self._slots.running():
             job.is_asked_to_stop = stop_at_ns is not None
-            if job.deadline_ns is None or now_ns < job.deadline_ns:
+            if not job.is_overdue:
                 continue
             if self._slots.mark_late(slot, job):
+                slot.stuck_at_ns = now_ns + self._plan.grace_ns
                 logger.warning("%s is past its time limit", job)
                 self._shell.interrupt(slot)
-            elif slot.job is job and now_ns >= job.deadline_ns + self._plan.grace_ns:
+            elif slot.job is job and now_ns >= slot.stuck_at_ns:
                 logger.error("%s is stuck at:\n%s", job, self._shell.stack_of(slot))
                 raise WorkerStuck(f"{job} is stuck; end this process to end its handler")
         if stop_at_ns is not None and now_ns >= stop_at_ns:
@@ -295,5 +296,5 @@ class Run:
 
 def _log_end(job: Delivery[object]) -> None:
     if logger.isEnabledFor(INFO) and job.has_ended:
-        seconds = (posix_env().monotonic_ns() - job.taken_ns) / 1e9
+        seconds = (job.terms.db._clock.monotonic_ns() - job.taken_ns) / 1e9
         logger.info("%s %s, after %.3f s", job, job.ending or DONE_TEXT, seconds)

@@ -26,6 +26,7 @@ from marram.errors import Error, InvalidArgument, InvalidType, Unsupported
 from marram.foundation.arguments import Duration, check_seconds
 from marram.foundation.env import posix_env
 from marram.foundation.env.installation import install_command
+from marram.foundation.env.skipping import sleep_limit_s
 
 Times = Callable[[int], int]
 """Returns the first time of a schedule after a time. Both are milliseconds since 1970."""
@@ -77,7 +78,7 @@ class Schedule:
             text = "the %s has fired %d minutes from now, so a clock is wrong; going by this one"
             logger.warning(text, self, (self._after_ms - now_ms) // 60_000)
             self._count_from(now_ms)
-        return max(0, self._next_ms - now_ms) / 1000
+        return sleep_limit_s(self.terms.db._clock, max(0, self._next_ms - now_ms) / 1000)
 
     async def _fire(self) -> None:
         now_ms = self.terms.db._wall_ms()

@@ -43,14 +43,16 @@ class Slot:
     """A place for one job.
 
     job: while its handler runs. runner: the Shell's, to interrupt that handler or show its stack.
+    stuck_at_ns: while it is LATE, when its grace period ends. That goes by real time.
     """
 
-    __slots__ = ("job", "runner", "state")
+    __slots__ = ("job", "runner", "state", "stuck_at_ns")
 
     def __init__(self) -> None:
         self.state = State.FREE
         self.job: Delivery[object] | None = None
         self.runner: object = None
+        self.stuck_at_ns = 0
 
 
 class Slots:
