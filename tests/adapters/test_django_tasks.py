@@ -190,6 +190,21 @@ def test_a_task_that_raises_has_failed_and_says_why(app: Any) -> None:
     assert not app.fail.get_backend().work("default", 0.0)
 
 
+def test_a_receiver_of_task_started_that_raises_fails_the_task_with_its_error(app: Any) -> None:
+    def refuse(**_: Any) -> None:
+        raise PermissionError
+
+    started, result = import_module(f"{TASKS}.signals").task_started, app.add.enqueue(1)
+    started.connect(refuse)
+    try:
+        app.add.get_backend().worker().run(until_empty=True)
+    finally:
+        started.disconnect(refuse)
+    result.refresh()
+    assert result.status == "FAILED"
+    assert [error.exception_class for error in result.errors] == [PermissionError]
+
+
 def test_a_task_that_cannot_be_imported_waits_for_a_newer_worker(
     app: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -191,6 +191,7 @@ class MarramBackend(BaseTaskBackend):
         try:
             if deaths >= self._attempts:
                 raise RuntimeError("its workers died")
+            _signals.task_started.send(type(self), task_result=result)
             _set(result, _return_value=_call(result))
         except BaseException as error:
             if isinstance(error, KeyboardInterrupt) or _pid() != pid:  # or a forked child's
@@ -211,7 +212,6 @@ class MarramBackend(BaseTaskBackend):
             self._location.view[job.id] = _written(result, "function")
         else:
             hosting.update(job, _written(result))
-        _signals.task_started.send(type(self), task_result=result)
 
     def _finish(self, job: marram.Job[bytes], result: Any, status: Any) -> None:
         def end_former(transaction: marram.Transaction) -> None:
