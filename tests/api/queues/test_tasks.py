@@ -70,6 +70,9 @@ def test_a_task_is_still_its_function(jobs):
 def test_a_task_is_pickled_by_its_name_in_its_module(jobs, monkeypatch):
     monkeypatch.setitem(globals(), "echo", jobs.task(echo))
     assert pickle.loads(pickle.dumps(echo)) is echo
+    later = pickle.loads(pickle.dumps(echo.using(delay=3600).using(unique="key")))
+    assert later.enqueue(1).id == later.enqueue(2).id
+    assert jobs.counts().delayed == 1
 
 
 def test_arguments_and_results_come_back_as_their_annotations_say(jobs):
@@ -190,6 +193,10 @@ def test_mistakes_are_refused_at_once(db, jobs):
     for mistake, text in (
         (lambda: jobs.task("name"), "name it with name="),
         (lambda: jobs.task(lambda: 1), "needs a name="),
+        (lambda: jobs.task(echo, name=""), "needs a name="),
+        (lambda: jobs.task(dict), "no signature"),
+        (lambda: task.enqueue(1).get(math.nan), "not nan"),
+        (lambda: jobs.take(math.nan), "not nan"),
         (lambda: jobs.task(coroutine), "open_async"),
         (lambda: jobs.task(generator), "yields"),
         (lambda: jobs.task(lambda: 1, name="f", takes_job=True), "first parameter"),

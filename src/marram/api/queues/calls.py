@@ -45,7 +45,10 @@ class Function:
         self.name = name
         self.takes_job = takes_job
         self.keep_ms = keep_ms
-        signature = signature_of(call)
+        try:
+            signature = signature_of(call)
+        except ValueError:  # as for dict, and some other things that are written in C
+            raise InvalidType(f"the task {name} has no signature: wrap it in a function") from None
         parameters = list(signature.parameters.values())
         if takes_job and not (parameters and parameters.pop(0).kind in _BY_PLACE):
             raise InvalidType(f"with takes_job=True, {name}() needs a first parameter for the job")

@@ -43,7 +43,7 @@ class Registry:
         if not callable(call):
             raise InvalidType(f"a task must be a function, not {call!r:.60}; name it with name=")
         name = getattr(call, "__qualname__", "<lambda>") if name is None else name
-        if not (isinstance(name, str) and name.isprintable()) or name.endswith("<lambda>"):
+        if not (isinstance(name, str) and name and name.isprintable()) or name.endswith("<lambda>"):
             raise InvalidArgument(f"the task {call!r:.60} needs a name=, in printable text")
         layers = call, inspect.unwrap(call)
         if inspect.isgeneratorfunction(call) or inspect.isasyncgenfunction(call):

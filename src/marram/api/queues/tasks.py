@@ -9,7 +9,7 @@ Threading: any thread or task; the objects don't change.
 from __future__ import annotations
 
 from collections.abc import Coroutine, Mapping, Sequence
-from functools import update_wrapper
+from functools import partial, update_wrapper
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -85,6 +85,7 @@ class AnyTask:
         self._queue = queue
         self._function = function
         self._options = options
+        self._original: AnyTask | None = None  # if using() has made this one
         update_wrapper(self, function.call, updated=())
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
@@ -110,14 +111,18 @@ class AnyTask:
         """
         given = zip((delay, on, attempts, unique, ahead), self._options, strict=True)
         options = Options._make(former if new is None else new for new, former in given)
-        return type(self)(self._queue, self._function, options)
+        copy = type(self)(self._queue, self._function, options)
+        copy._original = self._original or self
+        return copy
 
     def __repr__(self) -> str:
         queue = self._queue._terms.name
         return f"<marram.{type(self).__name__} {self.name} of the queue {queue!r}>"
 
-    def __reduce__(self) -> str:
-        """Pickle it by its name in its module, as the function would be."""
+    def __reduce__(self) -> str | tuple[object, ...]:
+        """Pickle it by its name in its module, as the function would be, and its options."""
+        if self._original is not None:
+            return partial(self._original.using, **self._options._asdict()), ()
         return getattr(self, "__qualname__", self.name)
 
     def _scheduled(self, kwargs: object) -> tuple[Terms, bytes]:

@@ -11,6 +11,7 @@ Threading: pure functions; a coroutine runs where its handle may be used.
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
+from math import isnan
 from typing import TYPE_CHECKING, Final, Protocol, TypeGuard, TypeVar
 
 from marram.api.handles.awaitables import Opening
@@ -136,7 +137,7 @@ def finished(coroutine: Awaitable[T]) -> T:
 
 
 def countdown(timeout: Duration | None, clock: Env | None = None) -> Callable[[], float]:
-    """Return a function that gives the seconds left of `timeout`. Raises InvalidType.
+    """Return a function that gives the seconds left of `timeout`. Raises InvalidArgument.
 
     None has no end. A bool says whether to wait, as in threading's acquire(True).
     clock: a handle's, if the timeout is its caller's. The default is real time.
@@ -144,8 +145,11 @@ def countdown(timeout: Duration | None, clock: Env | None = None) -> Callable[[]
     if isinstance(timeout, bool):
         timeout = None if timeout else 0
     seconds = FOR_EVER_S if timeout is None else to_seconds(timeout, "timeout")
+    seconds = max(min(seconds, FOR_EVER_S), 0)
+    if isnan(seconds):
+        raise InvalidArgument("timeout must be a number of seconds, or None for no limit; not nan")
     now_ns = (clock or posix_env()).monotonic_ns
-    until_ns = now_ns() + int(max(min(seconds, FOR_EVER_S), 0) * 1e9)
+    until_ns = now_ns() + int(seconds * 1e9)
     return lambda: (until_ns - now_ns()) / 1e9
 
 
