@@ -17,8 +17,8 @@ import pytest
 import marram
 from marram.api.queues.workers.run import Run
 from marram.testing import FakeClock
-from tests.api.queues.test_tasks import listeners, waiting
-from tests.api.queues.test_worker import working
+from tests.api.queues.test_tasks import listeners, waiting, work
+from tests.api.queues.test_worker import on_a_loop, working
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S
 
@@ -42,21 +42,6 @@ def db(tmp_path, clock, threads):
     """It is closed before the threads are joined, which ends their waits."""
     with marram.open(tmp_path, durability="none", env=clock.env) as found:
         yield found
-
-
-def on_a_loop(tmp_path, clock, main):
-    async def run():
-        async with (
-            marram.open_async(tmp_path, durability="none", env=clock.env) as db,
-            asyncio.timeout(DEADLINE_S),
-        ):
-            await main(db)
-
-    asyncio.run(run())
-
-
-def work(jobs):
-    marram.Worker(jobs).run(until_empty=True)
 
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
@@ -242,7 +227,7 @@ def test_waiting_tasks_notice_an_advance(tmp_path, clock):
         job, *others = await calls
         assert (job.value, others, await db.get(b"key")) == ("later", [None, True, []], None)
 
-    on_a_loop(tmp_path, clock, main)
+    on_a_loop(tmp_path, main, clock.env)
 
 
 def test_an_async_worker_cancels_at_the_time_limit_and_retries_after_the_backoff(tmp_path, clock):
@@ -267,7 +252,7 @@ def test_an_async_worker_cancels_at_the_time_limit_and_retries_after_the_backoff
         worker.stop()
         await running
 
-    on_a_loop(tmp_path, clock, main)
+    on_a_loop(tmp_path, main, clock.env)
 
 
 WITHOUT_REDIS = """

@@ -22,6 +22,7 @@ from marram.api.queues.workers.slots import Slots
 from marram.api.recipes.stepping import Stepper
 from marram.commands.queue_steps import DONE, DONE_AND_TAKE, READY, TAKE, UNTAKE
 from marram.foundation.env import stop_signals
+from marram.testing import FakeClock
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S
 from tests.system import IS_WINDOWS, not_on_windows
@@ -708,10 +709,10 @@ def test_wrong_arguments_are_refused_at_the_start(db):
 # -- asyncio ---------------------------------------------------------------------------------------
 
 
-def on_a_loop(tmp_path, main):
+def on_a_loop(tmp_path, main, env=None):
     async def run():
         async with (
-            marram.open_async(tmp_path, durability="none") as db,
+            marram.open_async(tmp_path, durability="none", env=env) as db,
             asyncio.timeout(DEADLINE_S),
         ):
             await main(db)
@@ -722,22 +723,24 @@ def on_a_loop(tmp_path, main):
 
 def test_a_coroutine_is_cancelled_at_its_time_limit_and_the_worker_goes_on(tmp_path):
     async def main(db):
-        jobs = db.queue("x", "str", time_limit=0.01, attempts=1)
+        jobs = db.queue("x", "str", lease=3600, time_limit=600, attempts=1)
         await jobs.put_many(["hangs", "exits", "fine"])
 
         async def handle(job):
             if job.value == "hangs":
+                clock.advance(600)
                 await asyncio.Event().wait()
             if job.value == "exits":
                 sys.exit(1)
 
         await marram.AsyncWorker({jobs: handle}).run(until_empty=True)
         assert [(entry.value, entry.reason) for entry in await jobs.entries()] == [
-            ("hangs", "it exceeded its time limit of 0.01 seconds"),
+            ("hangs", "it exceeded its time limit of 600 seconds"),
             ("exits", "SystemExit: 1"),
         ]
 
-    on_a_loop(tmp_path, main)
+    clock = FakeClock()
+    on_a_loop(tmp_path, main, clock.env)
 
 
 def test_a_time_limit_uses_an_attempt_also_inside_async_with(tmp_path):
