@@ -9,9 +9,7 @@ import pytest
 
 import marram
 from marram.api.locks import aio_lock as locks
-from marram.api.locks import keys as lock_keys
 from marram.api.locks.keys import FLOOR, KEPT_NAMES, LOCKS, counter_of, sweep
-from marram.api.recipes import stepping
 from marram.api.recipes.coroutines import finished
 from marram.foundation.env import posix_env
 from tests.api.client.faces import APART, FACES, FOREIGN, opened
@@ -26,17 +24,13 @@ class Clock:
 
     def __init__(self) -> None:
         self.now_ms = posix_env().wall_ms()
-        self.random_bytes = posix_env().random_bytes
-
-    def wall_ms(self) -> int:
-        return self.now_ms
 
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    for module in (stepping, lock_keys):
-        monkeypatch.setattr(module, "posix_env", lambda: clock)
+    for kind in (marram.Handle, marram.AsyncHandle):
+        monkeypatch.setattr(kind, "_wall_ms", lambda _: clock.now_ms)
     monkeypatch.setattr(locks, "is_sweep_due", lambda: True)
     return clock
 

@@ -70,7 +70,7 @@ def is_sweep_due() -> bool:
 async def sweep(db: AnyHandle, kept_names: int = KEPT_NAMES) -> None:
     """Delete some counters of locks that are free, the oldest first. Raises as commit_if() does."""
     stored, counters = await done(db.get(FLOOR)), await _free_counters(db)
-    floor, now_ms = int(stored or 0), posix_env().wall_ms()
+    floor, now_ms = int(stored or 0), db._wall_ms()
     if floor >= now_ms:  # the clock has stepped back, and new tokens follow the floor
         now_ms = floor + _KEPT_MS
     surplus = len(counters) - kept_names
