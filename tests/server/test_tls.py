@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import logging
+import os
 import socket
 import ssl
 import urllib.error
@@ -21,6 +22,7 @@ from marram.errors import InvalidArgument  # noqa: E402
 from marram.foundation.protocol.frames import FrameReplyParser, Op, encode_request  # noqa: E402
 from marram.server.app import Server  # noqa: E402
 from marram.server.config import ServerConfig  # noqa: E402
+from marram.server.tls import Files, Tls  # noqa: E402
 from tests.e2e.cluster import until  # noqa: E402
 from tests.server.serving import Running, serving  # noqa: E402
 
@@ -184,15 +186,38 @@ def test_a_session_ends_with_the_authority_that_it_was_trusted_by(
         ping(session)
 
 
-def test_a_client_takes_the_authority_that_its_file_names_by_now(
+def test_server_and_client_notice_new_files_that_have_the_old_time_and_size(
     office: Office, tmp_path: Path
 ) -> None:
     own = office.issue("server")
+
+    def disguise_files() -> None:
+        for path in (office.ca, *own.values()):
+            Path(path).write_bytes(Path(path).read_bytes().ljust(4096, b"\n"))
+            os.utime(path, (1, 1))
+
+    def renew(server: Server) -> None:  # on the server's thread, so between two of its checks
+        Office(tmp_path).issue("server")  # in the same files
+        disguise_files()
+        server.tls.check_files()
+
+    disguise_files()
     with serving(tmp_path, tls_cert=own["cert"], tls_key=own["key"]) as running:
         marram.connect(url(running, ca=office.ca)).close()
-        Office(tmp_path).issue("server")  # in the same files
-        running.call(lambda server: server.reload())
+        running.call(renew)
+        context = ssl.create_default_context(cafile=office.ca)
+        plain = socket.create_connection(running.address(), timeout=20)
+        context.wrap_socket(plain, server_hostname="127.0.0.1").close()
         marram.connect(url(running, ca=office.ca)).close()
+
+
+def test_an_unusable_file_is_logged_once(office: Office, caplog: pytest.LogCaptureFixture) -> None:
+    own = office.issue("server")
+    tls = Tls(Files(**own))
+    os.remove(own["key"])
+    tls.check_files()
+    tls.check_files()
+    assert caplog.text.count("could not be reloaded") == 1
 
 
 def test_a_replica_follows_over_tls(office: Office, tmp_path: Path) -> None:

@@ -19,11 +19,9 @@ Threading: the event loop's thread; gRPC calls pairs() from its own threads.
 from __future__ import annotations
 
 import logging
-import os
 import re
 import ssl
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from marram.errors import InvalidArgument
@@ -134,7 +132,7 @@ class Tls:
         """Load the files. Raises InvalidArgument if one is missing or invalid."""
         self._files = files
         self._content: tuple[bytes, ...] = ()
-        self._seen: tuple[object, ...] = ()
+        self._seen: tuple[bytes, ...] | str = ()
         self._current: ssl.SSLContext
         self.link: ssl.SSLContext
         """The current context for connections to other servers."""
@@ -148,7 +146,7 @@ class Tls:
     def load(self) -> None:
         """Read the files. Raises InvalidArgument, and then the contexts are unchanged."""
         files = self._files
-        self._seen = self._stamps()
+        self._seen = self._look()
         try:
             content = files.read()
             current = _context(files, ssl.PROTOCOL_TLS_SERVER)
@@ -179,7 +177,7 @@ class Tls:
 
     def check_files(self) -> None:
         """Reload if a file has changed. Called once a second."""
-        if self._stamps() != self._seen:
+        if self._look() != self._seen:
             self.reload()
 
     def pairs(self) -> tuple[Sequence[tuple[bytes, bytes]], bytes | None]:
@@ -187,13 +185,12 @@ class Tls:
         cert, key, client_ca, _ = self._content
         return ((key, cert),), client_ca or None
 
-    def _stamps(self) -> tuple[object, ...]:
-        found: list[object] = []
-        for path in self._files:
-            with suppress(OSError):
-                about = os.stat(path) if path else None
-                found.append(about and (about.st_mtime_ns, about.st_ino, about.st_size))
-        return tuple(found)
+    def _look(self) -> tuple[bytes, ...] | str:
+        """Return the files' contents, or why one is unusable. A renewal may keep time and size."""
+        try:
+            return self._files.read()
+        except (OSError, InvalidArgument) as error:
+            return str(error)
 
 
 def _context(files: Files, protocol: int) -> ssl.SSLContext:

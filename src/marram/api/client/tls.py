@@ -15,6 +15,7 @@ import socket
 import ssl
 from dataclasses import dataclass
 from functools import lru_cache
+from hashlib import file_digest
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -68,21 +69,23 @@ class Tls:
 
 def context_of(tls: Tls) -> ssl.SSLContext:
     """Return the SSL context for these settings. Raises InvalidArgument if a file is unusable."""
-    return _context(tls, *map(_stamp, (tls.ca, tls.cert, tls.key)))
+    return _context(tls, *map(_digest, (tls.ca, tls.cert, tls.key)))
 
 
-def _stamp(path: str | None) -> tuple[int, ...]:
-    """Return a value that changes when the file does."""
+def _digest(path: str | None) -> bytes:
+    """Return a digest of the file's content. A renewal may keep its time and size."""
+    if not path or not os.path.isfile(path):  # a pipe can be read only once
+        return b""
     try:
-        about = os.stat(path or "")
+        with open(path, "rb") as file:
+            return file_digest(file, "sha256").digest()
     except OSError:  # loading the file will report the error
-        return ()
-    return about.st_mtime_ns, about.st_ino, about.st_size
+        return b""
 
 
 @lru_cache(maxsize=64)
-def _context(tls: Tls, *stamps: tuple[int, ...]) -> ssl.SSLContext:
-    """Build an SSL context. The stamps serve only as a part of the cache key."""
+def _context(tls: Tls, *digests: bytes) -> ssl.SSLContext:
+    """Build an SSL context. The digests serve only as a part of the cache key."""
     try:
         context = ssl.create_default_context(cafile=tls.ca)
         if tls.cert is not None:
