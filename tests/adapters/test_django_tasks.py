@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import gc
 import json
 import os
 import signal
@@ -10,7 +12,10 @@ import sys
 import threading
 import time
 import uuid
+import weakref
 from collections.abc import Iterator
+from contextlib import closing
+from contextvars import Context
 from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
@@ -24,8 +29,12 @@ from importlib import import_module
 from importlib.util import find_spec
 
 import django
+from asgiref.testing import ApplicationCommunicator
 from django.conf import settings
+from django.core.handlers.asgi import ASGIHandler
+from django.http import HttpResponse
 from django.test import override_settings
+from django.urls import path
 
 import marram
 from marram.api.recipes.stepping import Stepper
@@ -311,6 +320,41 @@ def test_schedules_and_the_time_limit_are_passed_on(app: Any, tmp_path: Path) ->
         is_over.set()
     assert ("time limit" in entry.reason, result.status, result.attempts) == (True, "READY", 1)
     assert timedelta(0) <= result.started_at - result.enqueued_at < timedelta(minutes=1)
+
+
+def test_requests_under_asgi_open_the_store_once(
+    app: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backends, opened, real_open = [], [], marram.open
+
+    async def view(request: Any) -> HttpResponse:
+        backends.append(weakref.ref(app.add.get_backend()))
+        await app.add.aenqueue(1)
+        return HttpResponse()
+
+    async def get() -> int:
+        scope = {"type": "http", "method": "GET", "path": "/", "headers": []}
+        client = ApplicationCommunicator(ASGIHandler(), scope)
+        await client.send_input({"type": "http.request"})
+        status = (await client.receive_output(60))["status"]
+        await client.wait(60)
+        return status
+
+    def counted_open(*arguments: Any, **options: Any) -> Any:
+        opened.append(arguments)
+        return real_open(*arguments, **options)
+
+    monkeypatch.setattr(marram, "open", counted_open)
+    urls = type("Urls", (), {"urlpatterns": [path("", view)]})
+    tasks = {"default": {**settings.TASKS["default"], "OPTIONS": {"location": tmp_path}}}
+    with override_settings(TASKS=tasks, ROOT_URLCONF=urls, ALLOWED_HOSTS=["*"]):
+        for _ in range(3):
+            assert Context().run(asyncio.run, get()) == 200
+            gc.collect()
+        assert backends[0]() is None  # Django makes one for each request
+        assert len(opened) == 1
+        with closing(app.add.get_backend()._location):
+            assert len(list(app.add.get_backend().queue("default").entries())) == 3
 
 
 def test_a_task_waits_until_it_is_due(app: Any) -> None:

@@ -1,6 +1,7 @@
 """marram as a storage backend for other libraries, one module for each.
 
     location.py         what they share: a directory or a server, opened on first use
+    _shares.py          the handles of a process's locations, and when they are closed
     django.py           Django's cache
     django_tasks.py     Django's tasks
     docket.py           Docket's backend for marram:///directory

@@ -34,8 +34,6 @@ from marram.adapters.location import Location
 
 PREFIX = "django-cache/"
 
-_locations: dict[str, Location] = {}
-
 
 class MarramCache(BaseCache):
     """A cache in a directory that all processes of the site share, or on a server."""
@@ -53,7 +51,7 @@ class MarramCache(BaseCache):
         if isinstance(serializer, str):
             serializer = import_string(serializer)
         self._serializer = serializer() if callable(serializer) else serializer
-        self._location = _location(location, options)
+        self._location = Location.lasting(location, PREFIX, **options)
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         found = self._location.view.get(self.make_and_validate_key(key, version=version))
@@ -159,19 +157,9 @@ class MarramCache(BaseCache):
             self._location.delete_many(keys[:: self._cull_frequency or 1])
 
 
-def _location(place: str, options: dict[str, Any]) -> Location:
-    """Return this process's one Location for these settings."""
-    name = repr((place, sorted(options.items())))
-    found = _locations.get(name)
-    if found is None:
-        found = _locations.setdefault(name, Location(place, PREFIX, **options))
-    return found
-
-
 def close_all() -> None:
-    """Close the handles of all caches of this process. The next use opens a new one."""
-    for location in list(_locations.values()):
-        location.close()
+    """End the caches' shares of their handles. The next use takes a new one."""
+    Location.close_lasting(PREFIX)
 
 
 atexit.register(close_all)

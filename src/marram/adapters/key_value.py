@@ -50,8 +50,8 @@ class MarramStore(
     async def _get_managed_entries(
         self, *, collection: str, keys: Sequence[str]
     ) -> list[ManagedEntry | None]:
-        view = await self._location.view()
-        found = await view.get_many([_folder(collection) + key for key in keys])
+        async with self._location.use() as view:
+            found = await view.get_many([_folder(collection) + key for key in keys])
         return [None if data is None else self._read(data) for data in found]
 
     async def _put_managed_entry(
@@ -60,19 +60,22 @@ class MarramStore(
         text = self._serialization_adapter.dump_json(
             entry=managed_entry, key=key, collection=collection
         )
-        view, name, ttl = await self._location.view(), _folder(collection) + key, managed_entry.ttl
-        if ttl is not None and ttl <= 0:
-            await view.delete(name)
-        else:
-            await view.put(name, text.encode(), ttl)
+        name, ttl = _folder(collection) + key, managed_entry.ttl
+        async with self._location.use() as view:
+            if ttl is not None and ttl <= 0:
+                await view.delete(name)
+            else:
+                await view.put(name, text.encode(), ttl)
 
     async def _delete_managed_entry(self, *, key: str, collection: str) -> bool:
-        return await (await self._location.view()).delete(_folder(collection) + key)
+        async with self._location.use() as view:
+            return await view.delete(_folder(collection) + key)
 
     async def _get_collection_keys(self, *, collection: str, limit: int | None = None) -> list[str]:
         folder = _folder(collection)
-        keys = (await self._location.view()).scan(folder, limit=limit, keys_only=True)
-        return [key[len(folder) :] async for key in keys]
+        async with self._location.use() as view:
+            keys = view.scan(folder, limit=limit, keys_only=True)
+            return [key[len(folder) :] async for key in keys]
 
     async def _get_collection_names(self, *, limit: int | None = None) -> list[str]:
         return [unquote(name) async for name in self._location.children("", limit)]

@@ -24,34 +24,40 @@ class MarramStore(BaseStore[str, bytes]):
         self._async = AsyncLocation(place, prefix, **options)
 
     def mget(self, keys: Sequence[str]) -> list[bytes | None]:
-        return self._location.view.get_many(keys)
+        with self._location.use() as view:
+            return view.get_many(keys)
 
     def mset(self, key_value_pairs: Sequence[tuple[str, bytes]]) -> None:
-        self._location.view.put_many(key_value_pairs)
+        with self._location.use() as view:
+            view.put_many(key_value_pairs)
 
     def mdelete(self, keys: Sequence[str]) -> None:
         self._location.delete_many(keys)
 
     def yield_keys(self, *, prefix: str | None = None) -> Iterator[str]:
-        yield from self._location.view.scan(prefix or "", keys_only=True)
+        with self._location.use() as view:
+            yield from view.scan(prefix or "", keys_only=True)
 
     async def amget(self, keys: Sequence[str]) -> list[bytes | None]:
-        return await (await self._async.view()).get_many(keys)
+        async with self._async.use() as view:
+            return await view.get_many(keys)
 
     async def amset(self, key_value_pairs: Sequence[tuple[str, bytes]]) -> None:
-        await (await self._async.view()).put_many(key_value_pairs)
+        async with self._async.use() as view:
+            await view.put_many(key_value_pairs)
 
     async def amdelete(self, keys: Sequence[str]) -> None:
         await self._async.delete_many(keys)
 
     async def ayield_keys(self, *, prefix: str | None = None) -> AsyncIterator[str]:
-        async for key in (await self._async.view()).scan(prefix or "", keys_only=True):
-            yield key
+        async with self._async.use() as view:
+            async for key in view.scan(prefix or "", keys_only=True):
+                yield key
 
     def close(self) -> None:
-        """Close the handle of the blocking methods."""
+        """End the share of the handle that the blocking methods use."""
         self._location.close()
 
     async def aclose(self) -> None:
-        """Close the running event loop's handle."""
+        """End the share of the running event loop's handle."""
         await self._async.close()

@@ -1,6 +1,6 @@
 """Where an adapter's data is: a directory that processes share, or a server's URL.
 
-It opens and closes the adapters' handles. The host is the library that uses an adapter.
+The host is the library that uses an adapter.
 
     Location        for hosts with threads
     AsyncLocation   for hosts with event loops
@@ -8,108 +8,170 @@ It opens and closes the adapters' handles. The host is the library that uses an 
 * The store is opened on first use, because hosts create their adapters while they read settings.
 * Each adapter sees only the keys below its own prefix, so all of them can share a directory. A
   prefix ends with "/".
-* A location may be used on both sides of fork(). So there is no lock here, which a child could
-  inherit locked.
+* close() ends only the location's own share of a handle (rule one-counted-handle). A call inside
+  `use()` is not disturbed by it.
+* A location may be used on both sides of fork().
 
-Threading: any thread may use a Location. Any event loop may use an AsyncLocation, and gets a handle
-of its own.
+Not here: opening and closing the handles (_shares.py).
+Threading: any thread may use a Location, and any event loop an AsyncLocation.
 """
 
 from __future__ import annotations
 
+import asyncio
 import os
-from asyncio import AbstractEventLoop, get_running_loop, run_coroutine_threadsafe
-from collections.abc import AsyncIterator, Iterable
-from typing import Any
-from weakref import WeakKeyDictionary
+import warnings
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Final, Generic, TypeVar
 
 import marram
+from marram.adapters._shares import Counted, LoopHandles, Share, counted_handle, name_of
+
+T = TypeVar("T")
 
 Place = str | os.PathLike[str]
 """A directory; or marram://host[:port][/keyspace], or any other URL for marram.connect()."""
+
+_AFTER_SLASH: Final = chr(ord("/") + 1)
+_OF_SHARING: Final = ("shared", "linger", "linger_s", "near_bytes")
+_LASTING_MAX: Final = 32  # more than a site has; its tests may make a directory for each test
+
+_lasting: dict[str, Location] = {}
 
 
 class Location:
     """A store's keys below a prefix, as a mapping of str to bytes."""
 
     def __init__(self, place: Place, prefix: str, **options: Any) -> None:
-        """options: for marram.open(), where shared defaults to True; or for marram.connect()."""
-        self._place = os.fspath(place)
-        self._prefix = prefix
-        self._options = options
-        self._opened: dict[str, marram.Handle] = {}
+        """options: for marram.open(), where shared defaults to True; or for marram.connect().
+
+        Those of _Settings that begin with "_" describe the adapter.
+        """
+        self._settings = _Settings(place, prefix, **options)
+        self._share = Share()
+
+    @staticmethod
+    def lasting(place: Place, prefix: str, **options: Any) -> Location:
+        """Return this process's one Location with these arguments.
+
+        It is for hosts that make an adapter for each thread or request, and drop it afterwards.
+        """
+        name = prefix + name_of(os.fspath(place), options)
+        found = _lasting.get(name)
+        if found is None:
+            found = _lasting.setdefault(name, Location(place, prefix, **options))
+            for oldest in list(_lasting)[:-_LASTING_MAX]:
+                _lasting.pop(oldest, None)
+        return found
+
+    @staticmethod
+    def close_lasting(prefix: str) -> None:
+        """Close the locations of lasting() that have this prefix."""
+        for location in list(_lasting.values()):
+            if location._settings.prefix == prefix:
+                location.close()
 
     @property
     def db(self) -> marram.Handle:
-        """The handle. Raises what marram.open() does."""
-        db = self._opened.get(self._place)
-        if db is None:
-            made = self._open()
-            db = self._opened.setdefault(self._place, made)
-            if db is not made:  # another thread was first
-                made.close()
-        return db
+        """The handle, until close(). Raises what marram.open() does."""
+        return self._counted().db
 
     @property
     def view(self) -> marram.TypedDB[str, bytes]:
-        """The keys below the prefix."""
-        return self.db.typed(str, bytes, self._prefix)
+        """The keys below the prefix, until close()."""
+        return self._view_of(self.db)
+
+    @contextmanager
+    def use_db(self) -> Iterator[marram.Handle]:
+        """Give the handle, and keep it open until the block ends."""
+        share = Share()
+        try:
+            yield share.take(self._counted())
+        finally:
+            with suppress(marram.BackupFailed):  # it is logged, and this call has not failed
+                share.end()
+
+    @contextmanager
+    def use(self) -> Iterator[marram.TypedDB[str, bytes]]:
+        """As use_db(), but give the keys below the prefix."""
+        with self.use_db() as db:
+            yield self._view_of(db)
 
     def delete_many(self, keys: Iterable[str]) -> None:
         """Delete keys below the prefix atomically; missing ones are ignored."""
-        view = self.view
-        with self.db.batch() as batch:
+        with self.use_db() as db, db.batch() as batch:
+            view = self._view_of(db).on(batch)
             for key in keys:
-                view.on(batch).delete(key)
+                view.delete(key)
 
     def delete_below(self, *folders: str) -> None:
         """Delete all keys in these folders atomically. A folder is "", or ends with "/"."""
-        with self.db.batch() as batch:
+        with self.use_db() as db, db.batch() as batch:
             for folder in folders:
-                batch.delete_range(*_range(self._prefix + folder))
+                batch.delete_range(*self._settings.range_of(folder))
 
     def close(self) -> None:
-        """Close the handle. The next use opens a new one."""
-        while self._opened:
-            self._opened.popitem()[1].close()
+        """End this location's share of the handle. The next use takes a new one."""
+        self._share.end()
 
-    def _open(self) -> marram.Handle:
-        return marram.open(self._place, **{"shared": True, **self._options})
+    def _view_of(self, db: marram.Handle) -> marram.TypedDB[str, bytes]:
+        return db.typed(str, bytes, self._settings.prefix)
+
+    def _counted(self) -> Counted[marram.Handle]:
+        counted, settings = self._share.counted, self._settings
+        if counted is None:
+            counted = counted_handle(settings.place, settings.open_options())
+            self._share.take(counted)
+            if settings.holds and counted.eviction is None:
+                with suppress(marram.Error):  # a user may lack the permission
+                    counted.eviction = counted.db.stats().get("eviction", {})
+            settings.warn_of(counted.eviction)
+        return counted
 
 
 class AsyncLocation:
-    """A Location for event loops. It can be pickled; the copy opens its own handles."""
+    """A Location for event loops. It can be pickled; the copy takes its own shares."""
 
     def __init__(self, place: Place, prefix: str, **options: Any) -> None:
         """As Location."""
         self._made = os.fspath(place), prefix, options
-        self._opened: WeakKeyDictionary[AbstractEventLoop, marram.AsyncHandle] = WeakKeyDictionary()
+        self._settings = _Settings(place, prefix, **options)
+        # Where each call has a new loop, each would otherwise read the store from disk again.
+        self._between_loops = Share()
 
     @property
     def place(self) -> str:
         """The directory or URL, as it was given."""
-        return self._made[0]
+        return self._settings.place
+
+    def with_options(self, **changed: Any) -> AsyncLocation:
+        """Return another location of the same keys."""
+        place, prefix, options = self._made
+        return AsyncLocation(place, prefix, **{**options, **changed})
 
     async def db(self) -> marram.AsyncHandle:
-        """The running loop's handle. Raises what marram.open() does."""
-        loop = get_running_loop()
-        db = self._opened.get(loop)
-        if db is None:
-            made = await self._open()
-            db = self._opened.setdefault(loop, made)
-            if db is not made:  # another task was first
-                await made.close()
-        return db
+        """Return the running loop's handle, until close(). Raises what marram.open() does."""
+        return (await self._counted()).db
 
     async def view(self) -> marram.AsyncTypedDB[str, bytes]:
-        """Return the keys below the prefix."""
-        return (await self.db()).typed(str, bytes, self._made[1])
+        """Return the keys below the prefix, until close()."""
+        return self._view_of(await self.db())
+
+    def use_db(self) -> _Use[marram.AsyncHandle]:
+        """For `async with`: give the running loop's handle, and keep it open during the block."""
+        return _Use(self, lambda db: db)
+
+    def use(self) -> _Use[marram.AsyncTypedDB[str, bytes]]:
+        """As use_db(), but give the keys below the prefix."""
+        return _Use(self, self._view_of)
 
     async def children(self, folder: str = "", limit: int | None = None) -> AsyncIterator[str]:
         """Yield the distinct names in `folder`: what follows it in a key, up to the next "/"."""
-        view, start, count = await self.view(), folder, 0
+        start, count = folder, 0
         while limit is None or count < limit:  # one lookup for each name, not for each key
-            found = [key async for key in view.scan(folder, start=start, limit=1, keys_only=True)]
+            async with self.use() as view:
+                found = [key async for key in view.scan(folder, start, limit=1, keys_only=True)]
             if not found:
                 return
             name, slash, _ = found[0][len(folder) :].partition("/")
@@ -119,34 +181,49 @@ class AsyncLocation:
 
     async def delete_many(self, keys: Iterable[str]) -> None:
         """Delete keys below the prefix atomically; missing ones are ignored."""
-        db, view = await self.db(), await self.view()
-        async with db.batch() as batch:
+        async with self.use_db() as db, db.batch() as batch:
+            view = self._view_of(db).on(batch)
             for key in keys:
-                view.on(batch).delete(key)
+                view.delete(key)
 
     async def delete_below(self, *folders: str) -> None:
         """Delete all keys in these folders atomically. A folder is "", or ends with "/"."""
-        db = await self.db()
-        async with db.batch() as batch:
+        async with self.use_db() as db, db.batch() as batch:
             for folder in folders:
-                batch.delete_range(*_range(self._made[1] + folder))
+                batch.delete_range(*self._settings.range_of(folder))
 
     async def close(self) -> None:
-        """Close the running loop's handle. The next use opens a new one."""
-        db = self._opened.pop(get_running_loop(), None)
-        if db is not None:
-            await db.close()
+        """End this location's share of the running loop's handle. The next use takes a new one."""
+        handles = await LoopHandles.of_running_loop()
+        handles.shares.pop(self, None)
+        try:
+            await handles.close_unused()
+        finally:
+            if self._between_loops.counted is not None:
+                await asyncio.to_thread(self._between_loops.end)
 
     def close_soon(self) -> None:
-        """Have every loop close its handle; for hosts whose close() is not a coroutine."""
-        while self._opened:
-            loop, db = self._opened.popitem()
-            if loop.is_running():
-                run_coroutine_threadsafe(db.close(), loop)
+        """End the shares on all loops; for hosts whose close() is not a coroutine."""
+        for handles in LoopHandles.of_all_loops():
+            handles.shares.pop(self, None)
+        self._between_loops.end()
 
-    async def _open(self) -> marram.AsyncHandle:
-        place, _, options = self._made
-        return await marram.open_async(place, **{"shared": True, **options})
+    def _view_of(self, db: marram.AsyncHandle) -> marram.AsyncTypedDB[str, bytes]:
+        return db.typed(str, bytes, self._settings.prefix)
+
+    async def _counted(self) -> Counted[marram.AsyncHandle]:
+        handles, settings = await LoopHandles.of_running_loop(), self._settings
+        counted = handles.shares.get(self)
+        if counted is None:
+            place, options = settings.place, settings.open_options()
+            counted = handles.shares[self] = await handles.counted_handle(place, options)
+            if "://" not in place and options["shared"] and self._between_loops.counted is None:
+                self._between_loops.take(await asyncio.to_thread(counted_handle, place, options))
+            if settings.holds and counted.eviction is None:
+                with suppress(marram.Error):  # a user may lack the permission
+                    counted.eviction = (await counted.db.stats()).get("eviction", {})
+            settings.warn_of(counted.eviction)
+        return counted
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, AsyncLocation) and self._made == other._made
@@ -162,9 +239,70 @@ class AsyncLocation:
         self.__init__(place, prefix, **options)  # type: ignore[misc]  # as pickle does without it
 
 
-_AFTER_SLASH = chr(ord("/") + 1)
+class _Use(Generic[T]):
+    """A call's share. Not a generator, which a loop's shutdown could end before the call."""
+
+    def __init__(self, location: AsyncLocation, part: Callable[[marram.AsyncHandle], T]) -> None:
+        self._location = location
+        self._part = part
+
+    async def __aenter__(self) -> T:
+        self._share = await self._location._counted()
+        return self._part(self._share.db)
+
+    async def __aexit__(self, *exc: object) -> None:
+        del self._share
 
 
-def _range(folder: str) -> tuple[bytes, bytes]:
-    """Return the range [start, stop) of the keys that begin with `folder`."""
-    return folder.encode(), (folder[:-1] + _AFTER_SLASH).encode()
+class _Settings:
+    """The arguments of a location."""
+
+    def __init__(
+        self,
+        place: Place,
+        prefix: str,
+        *,
+        _holds: str = "",
+        _has_ttl: bool = False,
+        _only_reads: bool = False,
+        **options: Any,
+    ) -> None:
+        """_holds: what the adapter's data is called, unless it is a cache.
+        _has_ttl: that data has a time to live.
+        _only_reads: the adapter refuses writes, so no store is created, and it may be read-only.
+        """
+        self.place = os.fspath(place)
+        self.prefix = prefix
+        self.holds = _holds
+        self._has_ttl = _has_ttl
+        self._only_reads = _only_reads
+        self._options = {"shared": True, **options}
+
+    def open_options(self) -> dict[str, Any]:
+        """Return the options for marram.open()."""
+        options = self._options
+        if not self._only_reads or "://" in self.place or options.get("restore_from"):
+            return options
+        if os.access(os.path.expanduser(self.place), os.W_OK):
+            return {**options, "create": False}  # beside the processes that write
+        of_store = {name: value for name, value in options.items() if name not in _OF_SHARING}
+        return {**of_store, "shared": False, "read_only": True}
+
+    def range_of(self, folder: str) -> tuple[bytes, bytes]:
+        """Return the range [start, stop) of the keys in a folder below the prefix."""
+        start = self.prefix + folder
+        return start.encode(), (start[:-1] + _AFTER_SLASH).encode()
+
+    def warn_of(self, eviction: dict[str, Any] | None) -> None:
+        """Warn if the data is no cache, and a store with this section of stats() may evict it."""
+        if not self.holds or not eviction or not eviction["max_bytes"]:
+            return
+        policy = eviction["policy"]
+        needs_ttl = policy == "ttl" or policy.startswith("volatile-")
+        if policy != "none" and (self._has_ttl or not needs_ttl):
+            warnings.warn(
+                f"{self.holds} can be lost, because their store evicts keys when it is full "
+                f"(eviction={policy!r}): keep them apart from caches",
+                RuntimeWarning,
+                stacklevel=1,  # a place in the host's code would not help
+            )

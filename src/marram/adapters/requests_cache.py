@@ -6,7 +6,7 @@ directory allows running code in the processes that read it. serializer="json" a
 A response is kept until it is deleted or replaced, because an expired one is still used for
 stale-if-error and for conditional requests. `cache.delete(expired=True)` deletes those.
 
-Threading: any thread.
+Threading: any thread. Closing one session does not disturb the others that have the same cache.
 """
 
 from __future__ import annotations
@@ -51,26 +51,34 @@ class MarramDict(BaseStorage[str, Any]):
         self._location = Location(cache_name, f"requests-cache/{table_name}/", **(options or {}))
 
     def __getitem__(self, key: str) -> Any:
-        return self._read(key, self._location.view[key])
+        with self._location.use() as view:
+            data = view[key]
+        return self._read(key, data)
 
     def __setitem__(self, key: str, value: Any) -> None:
         data = self.serialize(value)
-        self._location.view[key] = data if isinstance(data, bytes) else str(data).encode()
+        with self._location.use() as view:
+            view[key] = data if isinstance(data, bytes) else str(data).encode()
 
     def __delitem__(self, key: str) -> None:
-        del self._location.view[key]
+        with self._location.use() as view:
+            del view[key]
 
     def __contains__(self, key: object) -> bool:
-        return key in self._location.view
+        with self._location.use() as view:
+            return key in view
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._location.view)
+        with self._location.use() as view:
+            return iter(list(view))
 
     def __len__(self) -> int:
-        return len(self._location.view)
+        with self._location.use() as view:
+            return len(view)
 
     def items(self) -> Any:
-        return [(key, self._read(key, data)) for key, data in self._location.view.scan()]
+        with self._location.use() as view:
+            return [(key, self._read(key, data)) for key, data in view.scan()]
 
     def values(self) -> Any:
         return [value for _, value in self.items()]
@@ -79,7 +87,8 @@ class MarramDict(BaseStorage[str, Any]):
         self._location.delete_many(keys)
 
     def clear(self) -> None:
-        self._location.view.clear()
+        with self._location.use() as view:
+            view.clear()
 
     def close(self) -> None:
         self._location.close()
