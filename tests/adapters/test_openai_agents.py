@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 pytest.importorskip("agents")
 pytest.importorskip("aiosqlite")
 
+from agents import SQLiteSession
 from upstream import UpstreamTests
 
 from marram.adapters.openai_agents import MarramSession
@@ -68,4 +70,22 @@ async def test_a_conversation_leaves_some_time_after_its_last_item(db: Any) -> N
     db.expire(b"openai-agents/short", 10)
     await session.add_items([{"role": "user", "content": "Again"}])
     assert 99 < db.ttl(b"openai-agents/short") <= 100
+    await session.close()
+
+
+async def test_items_come_back_as_from_the_sdks_own_session() -> None:
+    texts = ["é 😀", b"caf\xe9.txt".decode(errors="surrogateescape"), "\\\ud800", "\0\\udc80"]
+    items: Any = [{"role": "user", "content": text, text: 2**70} for text in texts]
+    ours, theirs = AsyncSQLiteSession("texts"), SQLiteSession("texts")
+    for session in (ours, theirs):
+        await session.add_items(items)
+    assert await ours.get_items() == await theirs.get_items() == items
+    await ours.close()
+    theirs.close()
+
+
+async def test_a_store_that_evicts_conversations_is_warned_of(tmp_path: Path) -> None:
+    session = MarramSession("ada", tmp_path, ttl=100, max_bytes=10**8, eviction="ttl")
+    with pytest.warns(RuntimeWarning, match="conversations can be lost"):
+        await session.get_items()
     await session.close()

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import os
+from pathlib import Path
+
 import pytest
 
 pytest.importorskip("zarr")
 
+import zarr
 from zarr.core.buffer import Buffer, cpu
 from zarr.testing.store import StoreTests
 
+import marram
 from marram.adapters.zarr import MarramStore
 
 
@@ -35,3 +40,58 @@ class TestMarramStore(StoreTests[MarramStore, cpu.Buffer]):
 
     def test_store_supports_listing(self, store: MarramStore) -> None:
         assert store.supports_listing
+
+
+def test_reading_a_missing_directory_creates_nothing(tmp_path: Path) -> None:
+    (tmp_path / "empty").mkdir()
+    for store in (
+        MarramStore(tmp_path / "typo", read_only=True),
+        MarramStore(tmp_path / "typo"),
+        MarramStore(tmp_path / "empty", read_only=True),
+    ):
+        with pytest.raises(FileNotFoundError):
+            zarr.open_group(store=store, mode="r")
+    assert [path.name for path in tmp_path.rglob("*")] == ["empty"]
+
+
+def test_a_directory_that_cannot_be_written_is_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def files() -> dict[Path, int]:
+        return {path: path.stat().st_mtime_ns for path in tmp_path.rglob("*")}
+
+    written: dict[str, Buffer] = {}
+    zarr.create_array(written, shape=(4,), dtype="i4")[:] = 7
+    with marram.open(tmp_path) as db:
+        db.typed(str, bytes, "zarr/").put_many({k: v.to_bytes() for k, v in written.items()})
+    before = files()
+    monkeypatch.setattr(os, "access", lambda path, mode: False)  # root ignores permissions
+    with MarramStore(tmp_path, read_only=True, linger=1) as store:
+        assert list(zarr.open_array(store, mode="r")[:]) == [7] * 4
+    assert files() == before
+
+
+def test_a_reader_sees_what_is_written_beside_it(place: str) -> None:
+    with MarramStore(place) as writer, MarramStore(place, read_only=True) as reader:
+        written = zarr.create_array(writer, shape=(4,), dtype="i4")
+        read = zarr.open_array(reader, mode="r")
+        written[:] = 7
+        assert list(read[:]) == [7] * 4
+
+
+def test_a_store_that_evicts_arrays_is_warned_of(tmp_path: Path) -> None:
+    with (
+        MarramStore(tmp_path, max_bytes=10**8, eviction="lru") as store,
+        pytest.warns(RuntimeWarning, match="arrays can be lost"),
+    ):
+        zarr.open_group(store)
+
+
+def test_a_store_of_one_process_can_be_used_again_after_its_close(tmp_path: Path) -> None:
+    store = MarramStore(tmp_path, shared=False)
+    array = zarr.create_array(store, shape=(1,), dtype="i4")
+    for number in range(5):
+        array[0] = number
+        store.close()
+    assert zarr.open_array(store, mode="r")[0] == 4
+    store.close()

@@ -9,6 +9,7 @@ The parts of a key are quoted as in URLs. The saver's serde encodes the values. 
 serde knows its message types, and uses pickle only if configured to.
 
 * A checkpoint and its new values are written in one batch, so neither exists without the other.
+  It is deleted in one batch too, with its writes and the values that no other checkpoint has.
 * A version identifies one value: two branches of a thread never produce the same version.
 * Each operation is written once, as a coroutine (a "step"). Over a blocking handle it never
   suspends, so _finished() can run it to its end without an event loop.
@@ -18,7 +19,8 @@ Threading: any thread, and any event loop.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from itertools import groupby
 from typing import Any, Protocol
 from urllib.parse import quote, unquote
 
@@ -34,7 +36,6 @@ from langgraph.checkpoint.base import (
     SerializerProtocol,
     get_checkpoint_id,
     get_checkpoint_metadata,
-    writes_sort_key,
 )
 from langgraph.checkpoint.base.id import uuid6
 
@@ -65,8 +66,8 @@ class MarramSaver(BaseCheckpointSaver[str]):
     ) -> None:
         """place: a directory, or marram://host:port. options: those of marram.open()."""
         super().__init__(serde=serde)
-        self._now = _Blocking(Location(place, PREFIX, **options))
-        self._later = _Awaited(AsyncLocation(place, PREFIX, **options))
+        self._now = _Blocking(Location(place, PREFIX, _holds="checkpoints", **options))
+        self._later = _Awaited(AsyncLocation(place, PREFIX, _holds="checkpoints", **options))
 
     def get_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         return _finished(self._get(self._now, config))
@@ -104,7 +105,7 @@ class MarramSaver(BaseCheckpointSaver[str]):
         _finished(self._delete_runs(self._now, run_ids))
 
     def close(self) -> None:
-        """Close the handle of the blocking methods."""
+        """End the share of the handle that the blocking methods use."""
         self._now.location.close()
 
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
@@ -145,7 +146,7 @@ class MarramSaver(BaseCheckpointSaver[str]):
         await self._delete_runs(self._later, run_ids)
 
     async def aclose(self) -> None:
-        """Close the running event loop's handle."""
+        """End the share of the running event loop's handle."""
         await self._later.location.close()
 
     def get_next_version(self, current: str | None, channel: None) -> str:
@@ -253,31 +254,41 @@ class MarramSaver(BaseCheckpointSaver[str]):
         )
 
     async def _delete_runs(self, store: _Store, run_ids: Sequence[str]) -> None:
-        for key, data in await store.rows("c/"):
-            if self._metadata(data).get("run_id") in run_ids:
-                await store.delete_below(f"w{key[1:]}/")
-                await store.delete_many([key])
+        for _, namespace in groupby(await store.rows("c/"), lambda row: row[0].rpartition("/")[0]):
+            rows = dict(namespace)
+            deleted = {key for key in rows if self._metadata(rows[key]).get("run_id") in run_ids}
+            if not deleted:
+                continue
+            values = {name for key in deleted for name in self._value_keys(key, rows[key])}
+            for key in rows.keys() - deleted:
+                values.difference_update(self._value_keys(key, rows[key]))
+            writes = [name for key in deleted for name, _ in await store.rows(f"w{key[1:]}/")]
+            await store.delete_many([*deleted, *values, *writes])
 
     # -- records ---------------------------------------------------------------------------------
 
     def _metadata(self, data: bytes) -> Any:
         return self.serde.loads_typed(tuple(ormsgpack.unpackb(data)[1]))
 
+    def _value_keys(self, key: str, data: bytes) -> Iterable[str]:
+        """Return the keys of the values that a checkpoint's row names."""
+        checkpoint = self.serde.loads_typed(tuple(ormsgpack.unpackb(data)[0]))
+        return _value_keys(key, checkpoint["channel_versions"])
+
     async def _read(self, store: _Store, key: str, data: bytes) -> CheckpointTuple:
         thread, namespace, name = map(unquote, key.split("/")[1:])
         kept, metadata, parent = ormsgpack.unpackb(data)
         checkpoint = self.serde.loads_typed(tuple(kept))
         versions = checkpoint["channel_versions"]
-        values = await store.get_many(
-            [_name("v", thread, namespace, channel, versions[channel]) for channel in versions]
-        )
+        values = await store.get_many(_value_keys(key, versions))
         checkpoint["channel_values"] = {
             channel: self.serde.loads_typed(tuple(ormsgpack.unpackb(value)))
             for channel, value in zip(versions, values, strict=True)
             if value is not None
         }
         writes = [ormsgpack.unpackb(row) for _, row in await store.rows(f"w{key[1:]}/")]
-        writes.sort(key=lambda write: writes_sort_key(write[4], write[0], write[1]))
+        # In the order in which LangGraph applies them: by the task's path, its id, and the index.
+        writes.sort(key=lambda write: (write[4], write[0], write[1]))
         return CheckpointTuple(
             _config(thread, namespace, name),
             checkpoint,
@@ -302,6 +313,11 @@ def _name(*parts: Any) -> str:
 def _path(*parts: Any) -> str:
     """Return the prefix of the keys that begin with these parts."""
     return _name(*parts) + "/"
+
+
+def _value_keys(checkpoint_key: str, versions: ChannelVersions) -> list[str]:
+    folder = "v" + checkpoint_key[1:].rpartition("/")[0]
+    return [f"{folder}/{_name(channel, version)}" for channel, version in versions.items()]
 
 
 def _folders(thread: str) -> list[str]:
@@ -333,13 +349,16 @@ class _Blocking:
         self.location = location
 
     async def get_many(self, keys: list[str]) -> list[bytes | None]:
-        return self.location.view.get_many(keys)
+        with self.location.use() as view:
+            return view.get_many(keys)
 
     async def put_many(self, rows: list[Row]) -> None:
-        self.location.view.put_many(rows)
+        with self.location.use() as view:
+            view.put_many(rows)
 
     async def rows(self, prefix: str, **how: Any) -> list[Row]:
-        return list(self.location.view.scan(prefix, **how))
+        with self.location.use() as view:
+            return list(view.scan(prefix, **how))
 
     async def delete_many(self, keys: list[str]) -> None:
         self.location.delete_many(keys)
@@ -353,13 +372,16 @@ class _Awaited:
         self.location = location
 
     async def get_many(self, keys: list[str]) -> list[bytes | None]:
-        return await (await self.location.view()).get_many(keys)
+        async with self.location.use() as view:
+            return await view.get_many(keys)
 
     async def put_many(self, rows: list[Row]) -> None:
-        await (await self.location.view()).put_many(rows)
+        async with self.location.use() as view:
+            await view.put_many(rows)
 
     async def rows(self, prefix: str, **how: Any) -> list[Row]:
-        return [row async for row in (await self.location.view()).scan(prefix, **how)]
+        async with self.location.use() as view:
+            return [row async for row in view.scan(prefix, **how)]
 
     async def delete_many(self, keys: list[str]) -> None:
         await self.location.delete_many(keys)

@@ -46,50 +46,54 @@ class MarramSession(SessionABC):
         )
         self._key = f"{PREFIX}{quote(session_id, safe='')}".encode()
         self._ttl = ttl
-        self._location: AsyncLocation | None = AsyncLocation(place, PREFIX, **options)
+        self._location: AsyncLocation | None = AsyncLocation(
+            place, PREFIX, _holds="conversations", _has_ttl=ttl is not None, **options
+        )
 
     async def get_items(self, limit: int | None = None) -> list[TResponseInputItem]:
         """Return the newest `limit` items, in order. The default is the settings' limit, or all."""
         limit = resolve_session_limit(limit, self.session_settings)
-        history = await self._history()
-        if limit is None:
-            return _readable(await history.copy())
-        found: list[TResponseInputItem] = []
-        stop = await history.count() if limit > 0 else 0
-        while len(found) < limit and stop > 0:  # more than once only if some were damaged
-            start = max(0, stop - (limit - len(found)))
-            found = _readable(await history.range(start, stop)) + found
-            stop = start
-        return found
+        async with self._at().use_db() as db:
+            history = db.list(self._key)
+            if limit is None:
+                return _readable(await history.copy())
+            found: list[TResponseInputItem] = []
+            stop = await history.count() if limit > 0 else 0
+            while len(found) < limit and stop > 0:  # more than once only if some were damaged
+                start = max(0, stop - (limit - len(found)))
+                found = _readable(await history.range(start, stop)) + found
+                stop = start
+            return found
 
     async def add_items(self, items: list[TResponseInputItem]) -> None:
         """Append items atomically."""
-        history, db = await self._history(), await self._at().db()
-        if not items:
-            return
-        # Extend the deadline first, or the conversation could expire with the new items in it.
-        ttl = self._ttl
-        was_there = ttl is not None and await db.expire(self._key, ttl)
-        try:
-            await history.extend([json.dumps(item, ensure_ascii=False).encode() for item in items])
-        finally:
-            if ttl is not None and not was_there:
-                await db.expire(self._key, ttl)
+        rows, ttl = [_written(item) for item in items], self._ttl
+        async with self._at().use_db() as db:
+            if not rows:
+                return
+            # Extend the deadline first, or the conversation could expire with the new items in it.
+            was_there = ttl is not None and await db.expire(self._key, ttl)
+            try:
+                await db.list(self._key).extend(rows)
+            finally:
+                if ttl is not None and not was_there:
+                    await db.expire(self._key, ttl)
 
     async def pop_item(self) -> TResponseInputItem | None:
         """Remove the newest item and return it; None if there is none."""
-        history = await self._history()
-        while (data := await history.pop(default=None)) is not None:
-            if found := _readable([data]):
-                return found[0]
+        async with self._at().use_db() as db:
+            while (data := await db.list(self._key).pop(default=None)) is not None:
+                if found := _readable([data]):
+                    return found[0]
         return None
 
     async def clear_session(self) -> None:
         """Delete the conversation."""
-        await (await self._at().db()).delete(self._key)
+        async with self._at().use_db() as db:
+            await db.delete(self._key)
 
     async def close(self) -> None:
-        """Close the handle. The session cannot be used afterwards."""
+        """End this session, which cannot be used afterwards. Other sessions are not affected."""
         location, self._location = self._location, None
         if location is not None:
             await location.close()
@@ -99,8 +103,10 @@ class MarramSession(SessionABC):
             raise RuntimeError(f"{type(self).__name__} is closed")
         return self._location
 
-    async def _history(self) -> Any:
-        return (await self._at().db()).list(self._key)
+
+def _written(item: TResponseInputItem) -> bytes:
+    # A lone surrogate, as in a file name that is not UTF-8, becomes JSON's escape for it.
+    return json.dumps(item, ensure_ascii=False).encode(errors="backslashreplace")
 
 
 def _readable(rows: list[bytes]) -> list[TResponseInputItem]:

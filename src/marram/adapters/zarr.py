@@ -20,6 +20,7 @@ from zarr.abc.store import (
 )
 from zarr.core.buffer import Buffer, BufferPrototype, default_buffer_prototype
 
+import marram
 from marram.adapters.location import AsyncLocation, Place
 
 
@@ -31,14 +32,19 @@ class MarramStore(Store):
     supports_listing = True
 
     def __init__(self, place: Place, *, read_only: bool = False, **options: Any) -> None:
-        """place: a directory, or marram://host:port. options: those of marram.open()."""
+        """place: a directory, or marram://host:port. options: those of marram.open().
+
+        read_only: refuse writes, and create no store. The directory may be on a read-only mount.
+        """
         super().__init__(read_only=read_only)
-        self._location = AsyncLocation(place, "zarr/", **options)
+        self._location = AsyncLocation(
+            place, "zarr/", _holds="arrays", _only_reads=read_only, **options
+        )
 
     def with_read_only(self, read_only: bool = False) -> MarramStore:
         found = type(self).__new__(type(self))
         Store.__init__(found, read_only=read_only)
-        found._location = self._location
+        found._location = self._location.with_options(_only_reads=read_only)
         return found
 
     def __eq__(self, other: object) -> bool:
@@ -57,6 +63,15 @@ class MarramStore(Store):
     def __repr__(self) -> str:
         return f"MarramStore({self._location.place!r})"
 
+    async def _open(self) -> None:
+        await super()._open()
+        if self.read_only:
+            try:
+                await self._location.db()
+            except marram.NotAStore as error:  # zarr's own stores raise this for a missing path
+                self._is_open = False
+                raise FileNotFoundError(str(error)) from error
+
     def close(self) -> None:
         self._location.close_soon()
         super().close()
@@ -68,7 +83,8 @@ class MarramStore(Store):
         byte_range: ByteRequest | None = None,
     ) -> Buffer | None:
         await self._ensure_open()
-        return _part(await (await self._location.view()).get(key), prototype, byte_range)
+        async with self._location.use() as view:
+            return _part(await view.get(key), prototype, byte_range)
 
     async def get_partial_values(
         self,
@@ -77,33 +93,39 @@ class MarramStore(Store):
     ) -> list[Buffer | None]:
         await self._ensure_open()
         wanted = list(key_ranges)
-        found = await (await self._location.view()).get_many([key for key, _ in wanted])
+        async with self._location.use() as view:
+            found = await view.get_many([key for key, _ in wanted])
         return [_part(data, prototype, part) for data, (_, part) in zip(found, wanted, strict=True)]
 
     async def exists(self, key: str) -> bool:
         await self._ensure_open()
-        return await (await self._location.view()).contains(key)
+        async with self._location.use() as view:
+            return await view.contains(key)
 
     async def set(self, key: str, value: Buffer) -> None:
         self._check_writable()
         await self._ensure_open()
-        await (await self._location.view()).put(key, _bytes(value))
+        async with self._location.use() as view:
+            await view.put(key, _bytes(value))
 
     async def set_if_not_exists(self, key: str, value: Buffer) -> None:
         self._check_writable()
         await self._ensure_open()
-        await (await self._location.view()).setdefault(key, _bytes(value))
+        async with self._location.use() as view:
+            await view.setdefault(key, _bytes(value))
 
     async def _set_many(self, values: Iterable[tuple[str, Buffer]]) -> None:
         self._check_writable()
         await self._ensure_open()
         pairs = [(key, _bytes(value)) for key, value in values]
-        await (await self._location.view()).put_many(pairs)
+        async with self._location.use() as view:
+            await view.put_many(pairs)
 
     async def delete(self, key: str) -> None:
         self._check_writable()
         await self._ensure_open()
-        await (await self._location.view()).delete(key)
+        async with self._location.use() as view:
+            await view.delete(key)
 
     async def delete_dir(self, prefix: str) -> None:
         self._check_writable()
@@ -119,8 +141,9 @@ class MarramStore(Store):
 
     async def list_prefix(self, prefix: str) -> AsyncIterator[str]:
         await self._ensure_open()
-        async for key in (await self._location.view()).scan(prefix, keys_only=True):
-            yield key
+        async with self._location.use() as view:
+            async for key in view.scan(prefix, keys_only=True):
+                yield key
 
     async def list_dir(self, prefix: str) -> AsyncIterator[str]:
         await self._ensure_open()
