@@ -126,18 +126,28 @@ coverage: $(VENV)/.has-dev
 	$(BIN)/coverage report && exit $$failed
 
 # What other projects ask of what plugs into them, asked of marram.adapters. These projects and their
-# tests are in an environment of their own.
-ADAPTERS := .venv-adapters
+# tests are in an environment of their own. VERSIONS=oldest takes those that pyproject.toml names.
+# TEST_DEPTH=0.2 is the short form, without LangGraph's own tests.
+IS_OLDEST   := $(filter oldest,$(VERSIONS))
+IS_LONG     := $(filter-out 0%,$(or $(TEST_DEPTH),1))
+ADAPTERS    := .venv-adapters$(if $(IS_OLDEST),-oldest)
+ADAPTERS_PIP = MARRAM_PURE=1 $(ADAPTERS)/bin/python -m pip install --quiet --disable-pip-version-check \
+	--no-compile $(if $(IS_OLDEST),--constraint $(ADAPTERS)/oldest.txt) --editable
 
 $(ADAPTERS)/.made: pyproject.toml
 	$(PYTHON) -m venv $(ADAPTERS)
-	MARRAM_PURE=1 $(ADAPTERS)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile \
-	    --editable '.[dev-adapters]'
+	sed -n '/^dev-.* = \[$$/,/^]/p' $< | tr '"' '\n' | sed -n 's/>=/==/p' >$(ADAPTERS)/oldest.txt
+	$(ADAPTERS_PIP) '.[dev-adapters]'
 	$(ADAPTERS)/bin/python tests/adapters/upstream.py
 	@touch $@
 
-test-adapters: $(ADAPTERS)/.made
-	MARRAM_PURE=1 $(ADAPTERS)/bin/python $(PYTEST) -c tests/adapters/pytest.ini -n 2 --dist loadfile $(or $(ARGS),tests/adapters)
+$(ADAPTERS)/.has-langgraph: $(ADAPTERS)/.made
+	$(ADAPTERS_PIP) '.[dev-adapters,dev-langgraph]'
+	@touch $@
+
+test-adapters: $(ADAPTERS)/.made $(if $(IS_LONG),$(ADAPTERS)/.has-langgraph)
+	MARRAM_PURE=1 TEST_DEPTH=$${TEST_DEPTH-1} $(ADAPTERS)/bin/python $(PYTEST) -c tests/adapters/pytest.ini \
+	    -n 2 --dist loadfile $(or $(ARGS),tests/adapters)
 
 # One application under uWSGI, gunicorn, uvicorn, Celery and multiprocessing; gevent and eventlet.
 test-hosts: install $(VENV)/.has-test-hosts
@@ -245,6 +255,6 @@ docs: $(VENV)/.has-docs
 	@echo build/site/index.html
 
 clean:
-	rm -rf $(VENV) $(ADAPTERS) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) .venv-adapters .venv-adapters-oldest build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find src -name '*.so' -delete
 	find src tests examples -name __pycache__ -prune -exec rm -rf {} +

@@ -1,17 +1,26 @@
-"""LangGraph's conformance suite for checkpointers, for event loops and for threads."""
+"""LangGraph's conformance suite for checkpointers; in the long form, its own tests too."""
 
 from __future__ import annotations
 
+import os
+import re
+import shutil
+import subprocess
+import sys
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 pytest.importorskip("langgraph.checkpoint.conformance")
 
+from langgraph.checkpoint.base import empty_checkpoint
 from langgraph.checkpoint.conformance import checkpointer_test, validate
+from upstream import sources
 
 from marram.adapters.langgraph import MarramSaver
+from tests.depth import DEPTH
 
 
 class Threads(MarramSaver):
@@ -54,3 +63,64 @@ async def test_conformance(kind: type[MarramSaver], place: str) -> None:
     results = report.results.values()
     assert not [failure for result in results for failure in result.failures or ()]
     assert sum(result.tests_passed for result in results) >= 60
+
+
+@pytest.mark.skipif(DEPTH < 1, reason="only the long form has them")
+@pytest.mark.timeout(3600)
+def test_langgraphs_own_tests_that_take_a_checkpointer(tmp_path: Path) -> None:
+    folder = sources("langgraph")
+    files = [
+        path for path in folder.glob("tests/test_*.py") if "sync_checkpointer" in path.read_text()
+    ]
+    shutil.copy(Path(__file__).with_name("langgraph_plugin.py"), tmp_path)
+    flags = ["-q", "--tb=short", "-o", "addopts=", "--allow-hosts=127.0.0.1", "--allow-unix-socket"]
+    plugins = ["-p", "langgraph_plugin", "-p", "no:asyncio", "-p", "no:cacheprovider"]
+    run = subprocess.run(
+        [sys.executable, "-m", "pytest", *flags, *plugins, *sorted(files)],
+        cwd=folder,
+        env={**os.environ, "NO_DOCKER": "true", "PYTHONPATH": str(tmp_path)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    print(run.stdout, run.stderr)
+    assert run.returncode == 0
+    assert int(re.findall(r"(\d+) passed", run.stdout)[-1]) > 200
+
+
+def test_a_deleted_run_leaves_only_the_values_that_other_checkpoints_have(
+    place: str, db: Any
+) -> None:
+    saver = MarramSaver(place)
+
+    def save(thread: str, run: str, values: dict[str, str], new: list[str]) -> Any:
+        config: Any = {"configurable": {"thread_id": thread, "checkpoint_ns": "a/b"}}
+        checkpoint = empty_checkpoint()
+        checkpoint["channel_values"] = checkpoint["channel_versions"] = values  # as versions too
+        saved = saver.put(config, checkpoint, {"run_id": run}, {name: values[name] for name in new})
+        saver.put_writes(saved, [("output", f"written in {run}")], "task")
+        return saved
+
+    save("t", "first", {"input": "secret", "name": "ada"}, ["input", "name"])
+    kept = save("t", "second", {"input": "public", "name": "ada"}, ["input"])
+    save("u", "first", {"name": "ada"}, ["name"])
+
+    saver.delete_for_runs(["first"])
+
+    assert not [key for key, value in db.items() if b"secret" in value or b"first" in value]
+    assert not [key for key in db if b"/u/" in key]
+    assert saver.get_tuple(kept).checkpoint["channel_values"] == {"input": "public", "name": "ada"}
+    saver.delete_for_runs(["second"])
+    assert not list(db)
+    saver.close()
+
+
+async def test_a_store_that_evicts_checkpoints_is_warned_of(tmp_path: Path) -> None:
+    saver = MarramSaver(tmp_path, max_bytes=10**8, eviction="lru")
+    config: Any = {"configurable": {"thread_id": "t"}}
+    with pytest.warns(RuntimeWarning, match="checkpoints can be lost"):
+        saver.get_tuple(config)
+    with pytest.warns(RuntimeWarning, match="checkpoints can be lost"):
+        await saver.aget_tuple(config)
+    saver.close()
+    await saver.aclose()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import tomllib
 from pathlib import Path
 
 from tests.repo.reader import Block, reading
@@ -23,3 +25,18 @@ def test_the_page_about_adapters_does_what_it_shows(tmp_path: Path) -> None:
     with reading(tmp_path) as reader:
         reader.follow("docs/adapters.md")
         reader.do(Block("python", "", "", USES_THE_SETTINGS))
+
+
+def test_the_page_names_the_oldest_versions_that_are_tested() -> None:
+    root = Path(__file__).parents[2]
+    rows = re.findall(
+        r"^\| `(.+)` \| ([\d.]+) \|$",
+        (root / "docs/adapters.md").read_text().partition("## Versions")[2],
+        re.M,
+    )
+    extras = tomllib.loads((root / "pyproject.toml").read_text())["project"][
+        "optional-dependencies"
+    ]
+    tested = {line.partition(";")[0] for line in extras["dev-adapters"]}
+    assert rows
+    assert {">=".join(row) for row in rows} <= tested

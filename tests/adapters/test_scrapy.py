@@ -9,15 +9,17 @@ import pytest
 pytest.importorskip("scrapy")
 
 from scrapy import Request, Spider
+from scrapy.crawler import Crawler
 from scrapy.extensions.httpcache import DbmCacheStorage
 from scrapy.http import HtmlResponse
-from scrapy.utils.test import get_crawler
+from scrapy.utils.request import RequestFingerprinter
 
 
 def test_a_response_is_there_for_the_next_run(tmp_path: Path) -> None:
     settings = {"HTTPCACHE_DIR": str(tmp_path), "HTTPCACHE_DBM_MODULE": "marram.adapters.dbm"}
     request = Request("http://site.example/page")
-    crawler = get_crawler(Spider, settings)
+    crawler = Crawler(Spider, settings)
+    crawler.request_fingerprinter = RequestFingerprinter(crawler)
     spider = crawler.spider = Spider.from_crawler(crawler, "site")
     for is_first in (True, False):
         storage = DbmCacheStorage(crawler.settings)
