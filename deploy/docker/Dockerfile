@@ -9,12 +9,14 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 COPY . /source
 RUN python -m venv /opt/marram \
-    && MARRAM_REQUIRE_COMPILED=1 /opt/marram/bin/pip install --no-cache-dir --no-compile \
+    && MARRAM_REQUIRE_COMPILED=1 /opt/marram/bin/pip install --no-cache-dir \
         "/source[server,grpc,scripts,cli,fast,s3]"
 
 FROM python:3.13-slim
 COPY --from=build /opt/marram /opt/marram
-RUN useradd --uid 10001 --no-create-home marram \
+# Each health check starts Python, and this image comes without the standard library's bytecode.
+RUN python -c "import compileall, sysconfig; compileall.compile_dir(sysconfig.get_path('stdlib'), quiet=2)" \
+    && useradd --uid 10001 --no-create-home marram \
     && install --directory --owner marram --mode 0700 /data
 ENV PATH=/opt/marram/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
@@ -26,8 +28,9 @@ WORKDIR /data
 VOLUME /data
 EXPOSE 7379 7380 7381 7382
 STOPSIGNAL SIGTERM
-HEALTHCHECK --start-period=60s --interval=10s --timeout=5s \
-    CMD ["python", "-c", "import urllib.request as r; r.urlopen('http://127.0.0.1:7380/livez', timeout=4)"]
+# The check gets the server's flags, which follow the word "serve" in the container's command.
+HEALTHCHECK --start-period=60s --interval=10s --timeout=10s \
+    CMD sed -z '1,/^serve$/d' /proc/1/cmdline | xargs -0 marram serve --probe /livez || exit 1
 # As the first process it gets the signals itself. Without a password it refuses to start.
 ENTRYPOINT ["marram"]
 CMD ["serve"]

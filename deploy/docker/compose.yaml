@@ -3,8 +3,8 @@
 #   MARRAM_PASSWORD=... docker compose -f deploy/docker/compose.yaml up -d
 #   docker compose -f deploy/docker/compose.yaml exec node2 marram cluster status --connect node2:7379
 #
-# Clients inside the network `marram` name all three: marram://:PASSWORD@node1,node2,node3. From
-# outside they cannot follow the leader, whose name is known inside alone.
+# Clients inside the network `marram_default` name all three: marram://:PASSWORD@node1,node2,node3.
+# From outside they cannot follow the leader, whose name is known inside alone.
 
 name: marram
 

@@ -4,8 +4,24 @@
 #   kubectl apply -f marram.yaml
 #   kubectl apply -f podmonitor.yaml    # if the Prometheus Operator is installed
 #
-# Programs in the cluster name all three, and follow the leader by themselves:
-# marram://:PASSWORD@marram-0.marram,marram-1.marram,marram-2.marram, or any client of Redis Cluster.
+# Programs in any namespace name all three, and follow the leader by themselves. Any client of Redis
+# Cluster does too. With this file in the namespace NS:
+#
+#   marram://:PASSWORD@marram-0.marram.NS.svc,marram-1.marram.NS.svc,marram-2.marram.NS.svc
+#
+# Give options as variables, which the start script and the probes follow too. For TLS, mount a
+# certificate for *.marram.NS.svc, and set MARRAM_TLS_CERT, MARRAM_TLS_KEY and MARRAM_TLS_CA. For other
+# ports, also change the two lists of ports.
+#
+# To scale down, first remove each surplus node, the last one first. A node that was only stopped still
+# counts as a voter, so the next restart could cost the majority. From five to three:
+#
+#   kubectl exec marram-0 -- marram cluster remove --connect localhost marram-4.marram.NS.svc:7379
+#   kubectl exec marram-0 -- marram cluster remove --connect localhost marram-3.marram.NS.svc:7379
+#   kubectl scale statefulset marram --replicas 3
+#   kubectl delete pvc data-marram-3 data-marram-4    # a removed node's volume cannot join again
+#
+# With TLS or another port, give --connect the URL that clients use.
 
 apiVersion: v1
 kind: Service
@@ -13,7 +29,7 @@ metadata:
   name: marram
   labels: {app: marram}
 spec:
-  clusterIP: None  # each member has a name, marram-0.marram; clients and members need to tell them apart
+  clusterIP: None  # each node has a name of its own, because clients and nodes must tell them apart
   publishNotReadyAddresses: true  # nodes must find each other before they serve clients
   selector: {app: marram}
   ports:
@@ -76,22 +92,26 @@ spec:
             - -c
             - |
               trap 'exit 0' TERM
-              cluster=marram-0.marram:7381
-              if [ "$HOSTNAME" = marram-0 ]; then
-                cluster=marram-1.marram:7381
+              domain=marram.$NAMESPACE.svc
+              resp=${MARRAM_RESP_PORT:-7379} frame=${MARRAM_FRAME_PORT:-7381}
+              ca=${MARRAM_TLS_CA:-$MARRAM_TLS_CLIENT_CA}
+              tls=${MARRAM_TLS_CERT:+?cert=$MARRAM_TLS_CERT&key=$MARRAM_TLS_KEY${ca:+&ca=$ca}}
+              cluster=marram-0.$domain:$frame
+              if [ "$POD" = marram-0 ]; then
+                cluster=marram-1.$domain:$frame
                 until [ -e "$MARRAM_DIR/member" ]; do
                   waiting=
-                  for other in marram-1.marram marram-2.marram; do
-                    case `marram cluster status --json --connect $other:7379` in
+                  for other in marram-1.$domain marram-2.$domain; do
+                    case `marram cluster status --json --connect "marram${tls:+s}://$other:$resp$tls"` in
                       *'"members": []'*) waiting=x$waiting ;;
-                      *'"members"'*) cluster=$other:7381; break 2 ;;
+                      *'"members"'*) cluster=$other:$frame; break 2 ;;
                     esac
                   done
                   if [ "$waiting" = xx ]; then cluster=new; break; fi
                   sleep 1
                 done
               fi
-              exec marram serve --cluster $cluster --announce "$HOSTNAME.marram"
+              exec marram serve --cluster "$cluster" --announce "$POD.$domain"
           env:
             - name: MARRAM_PASSWORD
               valueFrom:
@@ -106,26 +126,27 @@ spec:
             - name: MARRAM_ALLOWED_HOSTS  # for HTTP; the announced name and addresses always pass
               value: >-
                 marram, marram.$(NAMESPACE), marram.$(NAMESPACE).svc, marram.$(NAMESPACE).svc.cluster.local,
-                $(POD).marram.$(NAMESPACE), $(POD).marram.$(NAMESPACE).svc,
-                $(POD).marram.$(NAMESPACE).svc.cluster.local
+                $(POD).marram, $(POD).marram.$(NAMESPACE), $(POD).marram.$(NAMESPACE).svc.cluster.local
           ports:
             - {name: resp, containerPort: 7379}
             - {name: http, containerPort: 7380}
             - {name: frame, containerPort: 7381}
             - {name: grpc, containerPort: 7382}
+          # Each probe starts Python. If you never use TLS, httpGet on these routes is cheaper.
           startupProbe:  # recovery reads the log, and a new member a copy of everything
-            httpGet: {path: /livez, port: http}
+            exec: {command: [marram, serve, --probe, /livez]}
             periodSeconds: 5
+            timeoutSeconds: 10
             failureThreshold: 720
           livenessProbe:
-            httpGet: {path: /livez, port: http}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
+            exec: {command: [marram, serve, --probe, /livez]}
+            periodSeconds: 20
+            timeoutSeconds: 10
+            failureThreshold: 3
           readinessProbe:  # a full store stays ready, or it would block the rollout that gives it room
-            httpGet: {path: "/readyz?reads=true", port: http}
-            periodSeconds: 5
-            timeoutSeconds: 5
+            exec: {command: [marram, serve, --probe, "/readyz?reads=true"]}
+            periodSeconds: 10
+            timeoutSeconds: 10
           resources:
             requests: {cpu: 500m, memory: 1Gi}
             limits: {memory: 2Gi}

@@ -1,5 +1,6 @@
 # Makes the Prometheus Operator scrape each node. /metrics needs a login, which annotations can't give.
 # Instead of the server's password, basicAuth can name a user who may only run INFO (docs/access.md).
+# If the nodes use TLS, add `scheme: https` and a tlsConfig, whose serverName is a name in their certificate.
 
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor

@@ -1,5 +1,6 @@
 # Scrapes the nodes of deploy/docker/compose.yaml: prometheus --config.file prometheus.yml
 # The alerts expect one job for each shard, with marram in its name.
+# If the nodes use TLS, add `scheme: https` and a tls_config.
 
 rule_files: [alerts.yml]
 

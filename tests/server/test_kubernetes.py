@@ -12,46 +12,71 @@ import pytest
 
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S, serving
+from tests.server.test_tls import Office
 
 MANIFEST = (Path(__file__).parents[2] / "deploy/kubernetes/marram.yaml").read_text()
+DOMAIN = "marram.storage.svc"
 
-# The script asks real servers. It prints the command that would start its own, or that it waits.
-STAND_INS = """
-marram() { "$PYTHON" -m marram "$@"; }
+# The script asks real servers. It prints the flags that would start its own, or that it waits.
+STAND_INS = r"""
+marram() {
+    "$PYTHON" -m marram $(echo "$@" | sed -E "
+        s,//marram-1[^?]*,//127.0.0.1:$FIRST,
+        s,//marram-2[^?]*,//127.0.0.1:$SECOND,")
+}
 sleep() { echo waits; exit; }
 """
 
 
-def started_with(pod: str, directory: Path, first: int, second: int) -> str:
-    """What a pod gives to --cluster, if marram-1 and marram-2 have these RESP ports."""
+def flags_of(pod: str, directory: Path, first: int, second: int, **options: str) -> str:
+    """What a pod gives to `marram serve`, if marram-1 and marram-2 have these RESP ports."""
     script = textwrap.dedent(MANIFEST.partition("- |\n")[2].partition("          env:\n")[0])
-    script = script.replace("marram-1.marram marram-2.marram", f"{first} {second}")
-    script = script.replace("$other:7379", "127.0.0.1:$other").replace("exec marram serve", "echo")
-    environ = {**os.environ, "PYTHON": sys.executable, "HOSTNAME": pod}
-    done = subprocess.run(
-        ["sh", "-c", STAND_INS + script],
-        env={**environ, "MARRAM_DIR": str(directory)},
-        capture_output=True,
+    environ = {
+        **os.environ,
+        **{f"MARRAM_{name.upper()}": value for name, value in options.items()},
+        "PYTHON": sys.executable,
+        "FIRST": str(first),
+        "SECOND": str(second),
+        "POD": pod,
+        "NAMESPACE": "storage",
+        "MARRAM_DIR": str(directory),
+    }
+    return subprocess.check_output(
+        ["sh", "-c", STAND_INS + script.replace("exec marram serve", "echo")],
+        env=environ,
         text=True,
-        check=True,
         timeout=4 * DEADLINE_S,
-    )
-    return done.stdout.removeprefix("--cluster ").split()[0]
+    ).strip()
 
 
 @pytest.mark.slow
-def test_the_first_pod_founds_a_cluster_only_if_both_others_are_in_none(tmp_path: Path) -> None:
-    down = free_port()
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_the_first_pod_founds_a_cluster_only_if_both_others_are_in_none(
+    tmp_path: Path, has_tls: bool
+) -> None:
+    office, down = Office(tmp_path), free_port()
+    own = office.issue("server")
+    tls = {"tls_cert": own["cert"], "tls_key": own["key"], "tls_client_ca": office.ca}
+    tls = tls if has_tls else {}
+
+    def cluster_of(first: int, second: int, directory: Path = tmp_path) -> str:
+        flags = flags_of("marram-0", directory, first, second, **tls)
+        return flags.removeprefix("--cluster ").split()[0]
+
     with (
-        serving(tmp_path / "a", frame_port=0, cluster=f"127.0.0.1:{down}") as joining,
-        serving(tmp_path / "b", frame_port=0, cluster="new") as founder,
+        serving(tmp_path / "a", frame_port=0, cluster=f"127.0.0.1:{down}", **tls) as joining,
+        serving(tmp_path / "b", frame_port=0, cluster="new", **tls) as founder,
     ):
         waiting, member = joining.address()[1], founder.address()[1]
-        assert started_with("marram-0", tmp_path, waiting, waiting) == "new"
-        assert started_with("marram-0", tmp_path, waiting, down) == "waits"
-        assert started_with("marram-0", tmp_path, member, down) == f"{member}:7381"
-    assert started_with("marram-0", tmp_path / "b" / "data", down, down) == "marram-1.marram:7381"
-    assert started_with("marram-2", tmp_path, down, down) == "marram-0.marram:7381"
+        assert cluster_of(waiting, waiting) == "new"
+        assert cluster_of(waiting, down) == "waits"
+        assert cluster_of(down, member) == f"marram-2.{DOMAIN}:7381"
+    assert cluster_of(down, down, tmp_path / "b" / "data") == f"marram-1.{DOMAIN}:7381"
+
+
+def test_a_pod_uses_its_ports_and_names_that_every_namespace_resolves(tmp_path: Path) -> None:
+    flags = flags_of("marram-2", tmp_path, 0, 0, frame_port="9001")
+    assert flags == f"--cluster marram-0.{DOMAIN}:9001 --announce marram-2.{DOMAIN}"
 
 
 def test_the_pods_start_together_because_none_is_ready_alone() -> None:

@@ -86,6 +86,7 @@ def test_alerts_fire_when_they_should() -> None:
 
 def test_options_in_the_files_to_deploy_exist() -> None:
     known = {option.flag for option in OPTIONS} | {option.variable for option in OPTIONS}
+    known.add("--probe")  # a flag of the command, but no option of the server
     named: set[str] = set()
     for path in DEPLOY.rglob("*"):
         text = path.read_text() if path.is_file() else ""

@@ -20,6 +20,7 @@ library. Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted. The com
     sink.py       bulk writes to a directory or a server, for load, import and migrate
     postgres.py   rows from and to PostgreSQL
     serve.py      serve
+    probe.py      serve --probe: the health check of a container
     run.py        run: a program with a directory as its Redis
     render.py     replies and values as text that is safe to print
     levels.py     the lsm engine's statistics as a text chart

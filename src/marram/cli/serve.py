@@ -16,6 +16,7 @@ import sys
 from argparse import SUPPRESS, ArgumentParser, BooleanOptionalAction, RawDescriptionHelpFormatter
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from marram.errors import InvalidArgument
@@ -123,6 +124,8 @@ def serve(arguments: Sequence[str]) -> int:
         if unknown:
             values |= _unknown_flag(unknown[0], arguments)
         config = load(values, os.environ, flags.config)
+        if flags.probe:
+            return _probe(config, flags.probe, flags.processes)
     except InvalidArgument as error:
         return _refused(" ".join(str(error).split()))
     if flags.processes < 1:
@@ -143,6 +146,17 @@ def serve(arguments: Sequence[str]) -> int:
     return serve_directory(
         config, lambda defaults: load(values, os.environ, flags.config, defaults=defaults)
     )
+
+
+def _probe(config: ServerConfig, route: str, processes: int) -> int:
+    """Check the running server, or the first of several; return the exit code."""
+    from marram.cli.probe import probe
+
+    if processes > 1 and config.http_port != OFF and isinstance(config.resp_port, int):
+        config = replace(config, http_port=config.resp_port + 1)
+    if why_not := probe(config, route):
+        print(f"Error: {why_not.strip()}", file=sys.stderr)
+    return 1 if why_not else 0
 
 
 def _refuse_huge_pages() -> None:
@@ -241,6 +255,13 @@ def _parser(*, shows_all: bool = True) -> ArgumentParser:
         type=int,
         default=1,
         help="Run N servers that share the keys, to use N cores; RESP ports are 10 apart. [1]",
+    )
+    parser.add_argument(
+        "--probe",
+        metavar="ROUTE",
+        choices=("/livez", "/readyz", "/readyz?reads=true"),
+        help="Start nothing, but ask the server that has these options for /livez, /readyz or "
+        "/readyz?reads=true. The exit code is 1 if that fails.",
     )
     for title, options in grouped_options().items():
         group = parser.add_argument_group(title)
