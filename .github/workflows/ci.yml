@@ -5,34 +5,60 @@ on:
   push:
     branches: [main]
   pull_request:
-  workflow_call:
 
 permissions:
   contents: read
 
 jobs:
   linux:
-    name: ${{ matrix.runner }}, Python ${{ matrix.python }}
-    runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    name: Linux, Python ${{ matrix.python }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
     strategy:
       fail-fast: false
       matrix:
-        include:
-          - {runner: ubuntu-24.04, python: "3.11"}
-          - {runner: ubuntu-24.04, python: "3.14"}
-          - {runner: ubuntu-24.04-arm, python: "3.13"}
+        python: ["3.11", "3.14"]
+    env:
+      WINDOWS_PYTHON: ${{ matrix.python }} # pip chooses its packages by the markers of this Python
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           fetch-depth: 0 # some tests run earlier releases
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: ${{ matrix.python }}
-      - name: Install the servers and the browser that tests need
-        run: sudo apt-get update && sudo apt-get install -y redis-server redis-tools etcd-server postgresql pgbouncer chromium-browser
+      # .ci/run installs these only as root. The runner has PostgreSQL, Chromium and conda.
+      - name: Install the programs that tests need
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes --no-install-recommends redis-server redis-tools etcd-server pgbouncer wine wine64
+          sudo systemctl stop redis-server etcd pgbouncer
+      - name: Install micromamba, which fetches Windows' Python and other programs
+        run: |
+          conda create --quiet --yes --prefix "$RUNNER_TEMP/mamba" --override-channels --channel conda-forge micromamba
+          mkdir "$RUNNER_TEMP/bin"
+          cp --symbolic-link "$RUNNER_TEMP/mamba/bin/micromamba" "$RUNNER_TEMP/bin"
+          echo "$RUNNER_TEMP/bin" >>"$GITHUB_PATH"
       - run: bash .ci/run
+
+  # This runner has neither Chromium nor conda, and Wine cannot run Windows' Python on it.
+  arm:
+    name: Linux on ARM, Python 3.13
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 60
+    env:
+      MARRAM_REQUIRE_COMPILED: "1"
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version: "3.13"
+      - run: make test
+      - run: make test-slow
 
   macos:
     name: macOS, Python ${{ matrix.python }}
@@ -43,10 +69,10 @@ jobs:
       matrix:
         python: ["3.12", "3.14"]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: ${{ matrix.python }}
       - run: make test-macos
