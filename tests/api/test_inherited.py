@@ -80,21 +80,23 @@ def filled(store):
     return pairs
 
 
-def test_a_view_is_equal_to_its_contents_and_to_nothing_else(filled):
-    for view, contents in filled:
+def test_a_collection_is_equal_to_its_contents_and_to_nothing_else(filled):
+    for view, contents in filled[:-1]:
         fewer = copy.copy(contents)
         fewer.popitem() if isinstance(fewer, dict) else fewer.pop()
         assert view == contents and contents == view
         assert view != fewer and fewer != view and view != tuple(contents)
 
 
-def test_views_are_compared_by_their_contents(store, filled):
+def test_lists_are_compared_by_their_contents(store, filled):
     assert store.list(b"list") == store.list(b"list") != store.list(b"other")
-    view, other = (store.typed(str, "json", prefix=prefix) for prefix in ("view/", "other/"))
-    other.update(view)
-    assert view == other
-    assert view != {"a": [1], "b": 0}
-    assert view != {"a": [1], "b": None, "c": None}
+
+
+def test_a_typed_view_is_equal_only_to_itself(store):
+    """Programs of 0.5 rely on that, to tell two views apart that are both empty."""
+    first, second = views = [store.dict("first"), store.dict("second")]
+    views.remove(second)
+    assert views[0] is first and first != second
 
 
 def test_a_list_and_a_typed_view_are_still_keys_of_a_dict(store):
@@ -108,7 +110,7 @@ def test_changing_a_copy_leaves_the_store_alone(filled, copied):
         mine = copied(view)
         assert type(mine) is type(contents) and mine == contents
         mine.clear()
-        assert view == contents
+        assert copied(view) == contents
 
 
 def test_a_view_that_cannot_read_its_contents_refuses_to_be_copied(store, tmp_path):
@@ -141,7 +143,7 @@ def test_an_update_with_nothing_changes_nothing(filled):
     for view, contents in filled:
         if isinstance(contents, dict):
             view.update()
-            assert view == contents
+            assert dict(view) == contents
 
 
 @pytest.mark.parametrize("operate", [operator.iand, operator.ior, operator.isub, operator.ixor])

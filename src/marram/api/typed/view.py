@@ -155,8 +155,8 @@ class TypedPart(TypedBase[K, V]):
 class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
     """A typed view of a handle, as an ordered mapping.
 
-    `view[key] = value` is put(): it removes a time to live. A view is equal to a mapping with the
-    same pairs. Unlike a dict, it is true even if it is empty.
+    `view[key] = value` is put(): it removes a time to live. Unlike a dict, a view is equal only to
+    itself, and true even if it is empty.
     """
 
     __slots__ = ()
@@ -198,17 +198,9 @@ class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
         return True
 
     def __eq__(self, other: object) -> bool:
-        if self is other:
-            return True
-        if not isinstance(other, Mapping):
-            return NotImplemented
-        left = dict(other.items())
-        for key, value in self.scan():  # not dict(self), which may not fit in memory
-            if key not in left or left.pop(key) != value:
-                return False
-        return not left
+        return self is other
 
-    __hash__ = object.__hash__  # programs use it as a key; a dict compares hashes before contents
+    __hash__ = object.__hash__
 
     def __copy__(self) -> dict[K, V]:
         return dict(self.scan())
