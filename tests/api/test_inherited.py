@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import operator
 import pickle
+from types import SimpleNamespace
 
 import pytest
 
@@ -104,22 +105,27 @@ def test_a_list_and_a_typed_view_are_still_keys_of_a_dict(store):
     assert len(dict.fromkeys(views)) == 4
 
 
-@pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy])
-def test_changing_a_copy_leaves_the_store_alone(filled, copied):
+def test_changing_a_copy_leaves_the_store_alone(filled):
     for view, contents in filled:
-        mine = copied(view)
+        mine = copy.copy(view)
         assert type(mine) is type(contents) and mine == contents
         mine.clear()
-        assert copied(view) == contents
+        assert copy.copy(view) == contents
+
+
+def test_a_deep_copy_of_an_object_with_a_view_is_refused(filled):
+    """With plain contents in place of the view, its writes would silently not be stored."""
+    for view, _ in filled:
+        with pytest.raises(marram.InvalidType, match="would not be stored"):
+            copy.deepcopy(SimpleNamespace(users=view))
 
 
 def test_a_view_that_cannot_read_its_contents_refuses_to_be_copied(store, tmp_path):
     with opened("AsyncDB", tmp_path) as db, store.batch() as batch:
         handle = db._thing
         for view in (handle.list(b"k"), handle.typed(str, str), store.typed(str, str).on(batch)):
-            for copied in (copy.copy, copy.deepcopy):
-                with pytest.raises(marram.InvalidType, match="the same stored data"):
-                    copied(view)
+            with pytest.raises(marram.InvalidType, match="the same stored data"):
+                copy.copy(view)
 
 
 def test_a_pickle_is_a_view_of_the_same_collection(tmp_path):

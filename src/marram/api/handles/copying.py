@@ -3,10 +3,15 @@
 Python's default would return a second view of the same stored data, so that changing the "copy"
 changed the store. A pickle is such a second view, which is its purpose.
 
+deepcopy() is refused, because it also reaches a view inside an object that writes through it. With
+plain contents in its place, those writes would be lost without an error.
+
 Threading: as the handle.
 """
 
 from __future__ import annotations
+
+from typing import NoReturn
 
 from marram.errors import InvalidType
 
@@ -22,5 +27,8 @@ class Copying:
             "read its contents with copy() or scan(), or use this object itself"
         )
 
-    def __deepcopy__(self, memo: object) -> object:
-        return self.__copy__()  # each read returns new objects
+    def __deepcopy__(self, memo: object) -> NoReturn:
+        raise InvalidType(
+            f"this {type(self).__name__} cannot be deep-copied, because writes to the copy would "
+            "not be stored: read its contents with copy() or scan(), or use this object itself"
+        )
