@@ -172,7 +172,7 @@ test-benchmarks: build $(VENV)/.has-dev $(VENV)/.has-peers
 
 # What has a compiled form, run without it; slower, so not as deep, and with another seed.
 PLAIN := api/embedded commands crash foundation server/node storage/engines storage/log storage/store \
-	 $(patsubst %,server/test_%.py,commit frames resp wires)
+	 api/test_deep_stack.py $(patsubst %,server/test_%.py,commit frames resp wires)
 test-interpreted: $(VENV)/.has-test
 	MARRAM_PURE=1 TEST_DEPTH=$${TEST_DEPTH-0.1} TEST_SEED=$${TEST_SEED-2} \
 	    $(BIN)/python $(PYTEST) $(SPREAD) $(or $(ARGS),$(addprefix tests/,$(filter-out $(WITHOUT),$(PLAIN))))
