@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -248,6 +249,40 @@ def test_a_store_near_the_recursion_limit_opens_and_closes_or_stays_as_it_was(op
         thread.submit(run, every_depth()).result()
     with marram.open(tmp_path) as db:
         assert db.verify().ok and len(db) == len(range(0, MOST_ROOM, 3)) + 1
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="Python does not watch the C stack's size")
+@pytest.mark.parametrize("options", [{}, LSM, SHARED], ids=["memory", "lsm", "shared"])
+def test_a_call_near_the_end_of_the_c_stack_works_or_changes_nothing(options, tmp_path):
+    """With a high recursion limit, that end comes first."""
+    stored = {}
+
+    def try_on_the_way_back(depth, function, changes):
+        """Return how many calls have worked."""
+        try:
+            worked = next(map(try_on_the_way_back, [depth + 1], [function], [changes]))
+        except RecursionError:
+            worked = 0
+        if worked == 10:
+            return worked
+        key = b"%s/%d" % (function.__name__.encode(), depth)
+        stored[key] = False
+        run(function(db, key))
+        stored[key] = changes
+        return worked + 1
+
+    with ExitStack() as stack, marram.open(tmp_path, **options) as db:
+        stack.callback(sys.setrecursionlimit, sys.getrecursionlimit())
+        sys.setrecursionlimit(1_000_000)
+        stack.callback(threading.stack_size, threading.stack_size(512 << 10))
+        db.put(b"old", VALUE)
+        for function, changes in CALLS.values():
+            run(function(db, b"imports"))
+            db.delete(b"imports")
+            with ThreadPoolExecutor(1) as thread:
+                assert thread.submit(try_on_the_way_back, 0, function, changes).result() == 10
+        assert {key: key in db for key in stored} == stored
 
 
 @pytest.mark.parametrize("times", [1, 2])

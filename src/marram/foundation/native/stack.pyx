@@ -2,18 +2,20 @@
 
 cdef extern from "Python.h":
     """
-    static inline int marram_frames_left(void) {
+    static inline int marram_has_room(int frames) {
         PyThreadState *state = PyThreadState_Get();
     #if PY_VERSION_HEX < 0x030C0000
-        return state->recursion_remaining;
+        return state->recursion_remaining >= frames;
     #elif PY_VERSION_HEX < 0x030E0000
-        return Py_MIN(state->py_recursion_remaining, state->c_recursion_remaining);
+        return Py_MIN(state->py_recursion_remaining, state->c_recursion_remaining) >= frames;
     #else
-        return state->py_recursion_remaining;
+        /* C calls are limited by the stack's size. A margin is 16 KiB, and stands for 25 frames. */
+        return state->py_recursion_remaining >= frames
+            && !_Py_ReachedRecursionLimitWithMargin(state, frames / 25);
     #endif
     }
     """
-    int marram_frames_left()
+    bint marram_has_room(int frames)
 
 cdef enum:
     _FRAMES = 50
@@ -23,7 +25,7 @@ TOO_DEEP = "too close to the recursion limit for a call of marram, which has cha
 
 
 cdef int check_frames(int frames) except -1:
-    if marram_frames_left() < frames:
+    if not marram_has_room(frames):
         raise RecursionError(TOO_DEEP)
     return 0
 
