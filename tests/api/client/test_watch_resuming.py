@@ -285,7 +285,7 @@ def test_a_position_of_one_restore_is_refused_by_another(first_to, tmp_path):
             fill(db, name.encode(), 1 if name == "once" else 5)
             if name == "once":
                 position = db.position
-                until(lambda: env.wall_ms() > position.epoch)  # noqa: B023
+                until(lambda: 1000 * env.wall_ms() > position.epoch)  # noqa: B023
             else:
                 assert len(keys_of(db.watch(after="1-3", timeout=0))) == 5
                 with pytest.raises(marram.LogGone):

@@ -666,7 +666,7 @@ def test_copies_continue_the_history_of_their_original(engine: str) -> None:
     store.close()
     restore(env, OTHER, "/data/third")
     convert(env, DIRECTORY, "/data/fourth", "memory" if engine != "memory" else "lsm")
-    for directory, epoch in ((OTHER, 90), ("/data/third", env.wall_ms())):
+    for directory, epoch in ((OTHER, 90), ("/data/third", 1000 * env.wall_ms())):
         copy = open_store(env, engine, directory)
         assert (copy.history.newest(), copy.epoch) == (newest, epoch)
         copy.close()

@@ -273,6 +273,22 @@ def test_a_store_and_its_restored_copy_do_not_disturb_each_other(written: Writte
         choose(machine, "/backups", None)
 
 
+def test_a_restored_store_keeps_its_series_over_failovers(written: Written) -> None:
+    machine = written.machine
+    written.write(1)
+    backup(written.store, "/copy")
+    machine.advance(1999 - machine.wall_ms() % 1000)  # the last millisecond of a second
+    restore(machine, "/copy", "/restored")
+    copy = Written(machine, machine, Options(), "/restored")
+    series = BackupSeries(copy.store, "/backups", keep_s=3600)
+    first = series.run()
+    copy.store.raise_epoch(copy.store.epoch + 1)
+    copy.write(1)
+    last = series.run()
+    copy.store.close()
+    assert (last.path, last.stop) == (first.path, 6)
+
+
 def test_an_ambiguous_restore_names_the_newest_backup_of_each_store(written: Written) -> None:
     machine = written.machine
     written.write(1, every_ms=1000)

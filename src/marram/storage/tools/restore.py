@@ -46,8 +46,12 @@ NEWEST_STATE: Final = "Without --to you get the newest state"
 
 
 def epoch_of_restore(env: Env, last_epoch: int) -> int:
-    """Return the epoch of a store that is restored now: the time in ms, unless that is too low."""
-    return max(last_epoch + SKIPPED_EPOCHS, env.wall_ms())
+    """Return the epoch of a store that is restored now: by the time, unless that is too low.
+
+    Each millisecond has SKIPPED_EPOCHS of its own, because a series of backups (series.py) takes an
+    epoch beyond them for another store's. JavaScript's numbers hold it exactly until the year 2255.
+    """
+    return max(last_epoch + SKIPPED_EPOCHS, env.wall_ms() * SKIPPED_EPOCHS)
 
 
 class RestorePoint(NamedTuple):
