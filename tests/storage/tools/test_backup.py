@@ -394,6 +394,26 @@ def test_an_older_backup_is_not_passed_off_as_the_newest(written: Written) -> No
     assert choose(machine, "/backups", RestorePoint(0, 0, 0)).path == older.path
 
 
+@pytest.mark.parametrize("missing", ["version", "logfile.0"])
+def test_a_restore_judges_each_backup_as_it_has_listed_it(
+    written: Written, missing: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine, series = written.machine, BackupSeries(written.store, "/backups", 7 * 24 * 3600)
+    older = series.run()
+    written.write(1, every_ms=DAY_MS)
+    path = f"{series.run().path}/{missing}"
+    machine.rename(path, "/aside")
+    monkeypatch.setattr(  # it runs after the listing
+        "marram.storage.tools.series._check_unambiguous", lambda *_: machine.rename("/aside", path)
+    )
+    if missing == "version":  # a server was still making that backup
+        assert choose(machine, "/backups", None).path == older.path
+    else:  # it was complete, but could not be read for a moment
+        with pytest.raises(Corruption, match="newest backup cannot be read"):
+            choose(machine, "/backups", None)
+    assert machine.exists(path)
+
+
 def test_a_backup_leaves_room_for_the_store(written: Written) -> None:
     written.write(1)
     series = BackupSeries(written.store, "/backups", keep_s=DAY_MS)

@@ -111,7 +111,12 @@ def backups_in(env: Env, root: str) -> list[Backup]:
     The backups of one store are adjacent. Those of a restored copy come after those of the
     original, whatever the clocks said. A backup that cannot be read is skipped with a warning.
     """
-    found = []
+    return _list_backups(env, root)[0]
+
+
+def _list_backups(env: Env, root: str) -> tuple[list[Backup], list[str]]:
+    """Return backups_in(), and the names of the backups that cannot be read."""
+    found, unreadable = [], []
     for name in env.list_dir(root) if env.exists(root) else []:
         path = f"{root}/{name}"
         try:
@@ -119,9 +124,10 @@ def backups_in(env: Env, root: str) -> list[Backup]:
                 found.append(describe(env, path))
         except (Corruption, OSError) as error:
             _logger.warning("a backup cannot be used: %s", error)
+            unreadable.append(name)
     found.sort(key=lambda backup: backup.begun_ms)
     newest = {backup.store_id: backup.begun_ms for backup in found}
-    return sorted(found, key=lambda b: (newest[b.store_id], b.history, b.begun_ms))
+    return sorted(found, key=lambda b: (newest[b.store_id], b.history, b.begun_ms)), unreadable
 
 
 def describe(env: Env, path: str) -> Backup:
@@ -192,13 +198,13 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
     Raises NotAStore if there are no backups; InvalidArgument if none covers the point, or those of
     two stores do; Corruption, OSError.
     """
-    found = backups_in(env, root)
+    found, unreadable = _list_backups(env, root)
     if not found:
         raise NotAStore(f"{root} holds neither a store nor backups")
     if to is None:
         newest = _newest_like(found[-1], found)
         _check_unambiguous(newest, found, to)
-        _check_none_later(env, root, newest, found)
+        _check_none_later(root, newest, unreadable)
         return newest
     refusal: InvalidArgument | None = None
     for each in reversed(found):
@@ -229,18 +235,14 @@ def _newest_like(backup: Backup, found: Sequence[Backup]) -> Backup:
     return max(same, key=lambda each: (each.stop, each.begun_ms))
 
 
-def _check_none_later(env: Env, root: str, newest: Backup, found: Sequence[Backup]) -> None:
+def _check_none_later(root: str, newest: Backup, unreadable: Sequence[str]) -> None:
     """Raise Corruption if a backup that cannot be read was begun after `newest`."""
-    for name in set(env.list_dir(root)) - {each.name for each in found}:
-        is_later = is_scheduled(name) and name > _name_of(newest.start_ms)
-        try:
-            if is_later and env.exists(f"{root}/{name}/{layout.VERSION}"):
-                describe(env, f"{root}/{name}")  # a server may have finished it just now
-        except (Corruption, OSError) as error:
+    for name in unreadable:
+        if is_scheduled(name) and name > _name_of(newest.start_ms):
             raise Corruption(
                 f"the newest backup cannot be read: for an earlier state, restore {newest.path}",
                 f"{root}/{name}",
-            ) from error
+            )
 
 
 def _check_unambiguous(chosen: Backup, found: Sequence[Backup], to: RestorePoint | None) -> None:
