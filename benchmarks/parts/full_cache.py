@@ -34,7 +34,8 @@ _OPENINGS: Final = {
     "marram": """
 import marram
 cache = marram.open(
-    {folder!r}, shared=True, engine="lsm", max_bytes={limit}, eviction="lru", durability="none"
+    {folder!r}, shared=True, engine="lsm", memory_limit=64 << 20, max_bytes={limit},
+    eviction="lru", durability="none",
 )""",
     "diskcache": """
 import diskcache

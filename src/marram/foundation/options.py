@@ -343,8 +343,7 @@ class Options:
     )
     memory_limit: int = option(
         0, "with lsm: the memory that memtables, the block cache and open tables share; 0 for 512 "
-        "MiB, or a 16th of `max_bytes` if that is less, but at least 32 MiB. With the memory "
-        "engine it is the same as `max_bytes`", unit="bytes",
+        "MiB. With the memory engine it is the same as `max_bytes`", unit="bytes",
     )
     memtable_bytes: int = option(
         0, "with lsm: flush the memtable to a table at this size; 0 for an eighth of "

@@ -189,3 +189,12 @@ def test_values_that_a_compaction_has_compressed_count_less() -> None:
         for number in range(10, 19):
             db.delete(b"%d" % number)
         assert db.stats()["eviction"]["bounded_bytes"] < 1500
+
+
+def test_a_limit_takes_nothing_from_the_caches_of_lsm(tmp_path):
+    # With a sixteenth of the limit, each read of a few large sets loaded one of them again.
+    limits = []
+    for max_bytes in (0, 500 * 10**6):
+        with marram.open(tmp_path, engine="lsm", max_bytes=max_bytes) as db:
+            limits.append(db.stats()["lsm"]["memory"]["limit_bytes"])
+    assert limits == [512 << 20] * 2

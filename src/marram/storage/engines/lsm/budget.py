@@ -6,7 +6,6 @@ rows in flight in flushes and scans, and the helper process that compacts.
 
 In a store with a limit, a memtable is at most a sixteenth of that. The log, the tables and the
 levels follow the memtable's size, so this keeps what they add on disk in proportion to the limit.
-Such a store is often a cache that is on disk to save memory, so its default budget is smaller.
 
 Not here: keeping to a share, which each part does itself.
 
@@ -20,10 +19,7 @@ from typing import NamedTuple, Self
 from marram.foundation.options import MIB, Options
 
 DEFAULT_BYTES = 512 * MIB
-"""The budget if options.memory_limit is 0; with max_bytes it is a share of that, up to this."""
-
-_BOUNDED_MIN = 32 * MIB
-_BUDGETS_PER_LIMIT = 16
+"""The budget if options.memory_limit is 0."""
 
 _MEMTABLE_MAX = 64 * MIB
 _MEMTABLE_MIN = 1 * MIB
@@ -45,9 +41,7 @@ class Budget(NamedTuple):
     @classmethod
     def of(cls, options: Options, limit_bytes: int = 0) -> Self:
         """Compute the shares from a store's options and its limit."""
-        share = max(_BOUNDED_MIN, options.max_bytes // _BUDGETS_PER_LIMIT)
-        default = min(share, DEFAULT_BYTES) if options.max_bytes else DEFAULT_BYTES
-        total = options.memory_limit or default
+        total = options.memory_limit or DEFAULT_BYTES
         memtable = options.memtable_bytes
         if not memtable:
             most = min(limit_bytes // _MEMTABLES_PER_LIMIT or _MEMTABLE_MAX, _MEMTABLE_MAX)
