@@ -19,7 +19,6 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Mapping
 from contextlib import closing, suppress
-from dataclasses import asdict, fields, replace
 from typing import Final
 
 from marram.errors import InvalidArgument
@@ -46,7 +45,7 @@ _DAY_S: Final = 24 * 3600
 
 def entry(plan: BackupPlan | None, key: str = BACKUP) -> dict[str, object]:
     """Return what to add to owner.lock for a plan."""
-    return {} if plan is None else {key: asdict(plan)}
+    return {} if plan is None else {key: plan._asdict()}
 
 
 def plan_in(info: Mapping[str, object], key: str = BACKUP) -> BackupPlan | None:
@@ -54,7 +53,7 @@ def plan_in(info: Mapping[str, object], key: str = BACKUP) -> BackupPlan | None:
     found = info.get(key)
     if not isinstance(found, dict):
         return None
-    return BackupPlan(**{each.name: found[each.name] for each in fields(BackupPlan)})
+    return BackupPlan(**{name: found[name] for name in BackupPlan._fields})
 
 
 def asked_plan(directory: str) -> BackupPlan | None:
@@ -80,8 +79,8 @@ def agree(
     if "backup_keep_days" in given and wanted.keep_s != present.keep_s:
         raise _refusal(directory, f"backup_keep_days={present.keep_s // _DAY_S}")
     if held is not None:
-        return replace(held, key_file=wanted.key_file, is_home=held.is_home or wanted.is_home)
-    plan = replace(wanted, every_s=present.every_s, keep_s=present.keep_s)
+        return held._replace(key_file=wanted.key_file, is_home=held.is_home or wanted.is_home)
+    plan = wanted._replace(every_s=present.every_s, keep_s=present.keep_s)
     if _written_plan(directory) != plan:  # else a full disk need not refuse the opening
         with closing(LockFile(f"{directory}/{OWNER_BACKUP}")) as file:
             file.write(json.dumps(entry(plan)).encode())

@@ -9,8 +9,7 @@ Threading: immutable.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from marram.errors import InvalidArgument
 from marram.foundation.env.api import Env
@@ -23,8 +22,7 @@ ASK_FIGURES: Final = b".figures"
 ASK_UPLOAD: Final = b".upload"
 
 
-@dataclass(frozen=True, slots=True)
-class BackupPlan:
+class BackupPlan(NamedTuple):
     """The checked arguments of a continuous backup.
 
     key_file: an absolute path. key_id: as in the objects' envelopes. Both are "" for no key.

@@ -77,7 +77,7 @@ def write_table(
 
 def task_of(job: Job, directory: str = DIR, **fields: Any) -> MergeTask:
     task = MergeTask(directory, STORE_ID, job, FIRST, numbers_needed(job), 0, OPTIONS)
-    return replace(task, **fields)
+    return task._replace(**fields)
 
 
 def merge_job(*tables: TableMeta, below: Iterable[tuple[bytes, bytes]] = (), **more: Any) -> Job:
@@ -297,7 +297,7 @@ def test_a_merge_that_drops_all_rows_has_no_output() -> None:
 
 def test_only_a_merge_is_run() -> None:
     env = MemoryEnv()
-    job = replace(merge_job(write_table(env, 1, [row(b"a", 5)])), kind=MOVE)
+    job = merge_job(write_table(env, 1, [row(b"a", 5)]))._replace(kind=MOVE)
     with pytest.raises(InvalidArgument):
         run(env, task_of(job))
 

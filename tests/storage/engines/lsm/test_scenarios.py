@@ -18,7 +18,7 @@ Commands. Keys are letters; a..d is [a, d). Sizes end in K, M or G. A table is a
 from __future__ import annotations
 
 import pathlib
-from dataclasses import fields
+from typing import get_type_hints
 
 import pytest
 
@@ -56,9 +56,9 @@ class Tree:
             return f"error: {error}"
 
     def do_options(self, command: Command) -> str:
-        types = {field.name: field.type for field in fields(LevelOptions)}
+        types = get_type_hints(LevelOptions)
         chosen = {
-            name: float(text) if types[name] == "float" else to_bytes(text)
+            name: float(text) if types[name] is float else to_bytes(text)
             for name, text in command.settings.items()
         }
         self.options = LevelOptions(**chosen)  # type: ignore[arg-type]

@@ -111,31 +111,31 @@ def test_deleting_everything_leaves_nothing() -> None:
 
 @pytest.mark.slow
 def test_a_policy_that_compacts_each_flush_writes_more(figures: Figures) -> None:
-    eager = simulate(LOAD, replace(OPTIONS, level0_trigger=1))
+    eager = simulate(LOAD, OPTIONS._replace(level0_trigger=1))
     assert eager.write_amplification > 1.4 * figures.write_amplification
 
 
 @pytest.mark.slow
 def test_many_small_levels_cost_too_many_writes() -> None:
-    options = replace(OPTIONS, level0_trigger=1, base_bytes=OPTIONS.base_bytes // 100)
+    options = OPTIONS._replace(level0_trigger=1, base_bytes=OPTIONS.base_bytes // 100)
     assert simulate(LOAD, options).write_amplification > 10
 
 
 def test_a_steep_tree_writes_more(figures: Figures) -> None:
-    steep = simulate(LOAD, replace(OPTIONS, multiplier=40, base_bytes=OPTIONS.base_bytes // 4))
+    steep = simulate(LOAD, OPTIONS._replace(multiplier=40, base_bytes=OPTIONS.base_bytes // 4))
     assert steep.write_amplification > 1.2 * figures.write_amplification
     assert steep.space_amplification < figures.space_amplification
 
 
 def test_a_flat_tree_takes_more_space() -> None:
     flat = simulate(
-        replace(LOAD, keys=LOAD.keys // 2, overwrites=4.0), replace(OPTIONS, multiplier=2)
+        replace(LOAD, keys=LOAD.keys // 2, overwrites=4.0), OPTIONS._replace(multiplier=2)
     )
     assert flat.space_amplification > 1.3
 
 
 def test_a_late_trigger_costs_reads(figures: Figures) -> None:
-    options = replace(OPTIONS, level0_trigger=16, level0_soft=16, base_bytes=4 * OPTIONS.base_bytes)
+    options = OPTIONS._replace(level0_trigger=16, level0_soft=16, base_bytes=4 * OPTIONS.base_bytes)
     late = simulate(LOAD, options)
     assert late.level0_depth == 16
     assert late.write_amplification < figures.write_amplification

@@ -488,7 +488,7 @@ def test_a_real_process_gives_the_same_result_as_an_inline_merge(
     inline = merge.run(ENV, a_task(ENV, other, count=3000))
     unstamped = [replace(meta, stamp=0) for meta in outcome.tables]
     assert unstamped == [replace(meta, stamp=0) for meta in inline.tables]
-    assert replace(outcome, tables=()) == replace(inline, tables=())
+    assert outcome._replace(tables=()) == inline._replace(tables=())
     assert names(ENV, one) == names(ENV, other)
     for there, here in zip(outcome.tables, inline.tables, strict=True):
         check_table(open_table(ENV, there, one), there)

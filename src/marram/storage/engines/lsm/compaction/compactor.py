@@ -154,7 +154,7 @@ class Compactor:
         self._budget = budget
         options = LevelOptions.for_memtable(budget.memtable_bytes)
         if budget.limit_bytes:
-            options = replace(options, blob_garbage_ratio=_LIMITED_BLOB_GARBAGE)
+            options = options._replace(blob_garbage_ratio=_LIMITED_BLOB_GARBAGE)
         self.options, self._pressure = options, None
 
     def catch_up(self) -> None:
@@ -394,7 +394,7 @@ class Compactor:
         ]
         options, is_hurried = self.options, self._is_hurried
         if is_hurried:
-            options = replace(options, level0_trigger=1, blob_garbage_ratio=_HURRIED_BLOB_GARBAGE)
+            options = options._replace(level0_trigger=1, blob_garbage_ratio=_HURRIED_BLOB_GARBAGE)
         kept_after = self._map.kept_after()
         job = pick(version, options, now_ms=expired_ms, deletions=deletions, kept_after=kept_after)
         if is_hurried and job is None:

@@ -24,7 +24,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 from marram.errors import InvalidArgument
@@ -59,8 +58,7 @@ class Boundary(NamedTuple):
     size_bytes: int
 
 
-@dataclass(frozen=True, slots=True)
-class Job:
+class Job(NamedTuple):
     """A compaction.
 
     kind: MERGE, MOVE or DROP. reason: why it was picked; shown in the statistics.

@@ -16,8 +16,8 @@ Threading: pure functions over immutable values.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from itertools import accumulate
+from typing import NamedTuple
 
 from marram.storage.engines.lsm.compaction.options import LevelOptions
 from marram.storage.engines.lsm.versions.meta import TableMeta
@@ -27,8 +27,7 @@ _EMPTYING_SCORE = 10.0
 """The score of a level that should be empty. It is urgent, but level 0 can be more so."""
 
 
-@dataclass(frozen=True, slots=True)
-class Shape:
+class Shape(NamedTuple):
     """The target size of each level, and how urgently it needs a compaction.
 
     base_level: the level that level 0 is compacted into.
@@ -41,8 +40,7 @@ class Shape:
     scores: tuple[float, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Pressure:
+class Pressure(NamedTuple):
     """How far compactions have fallen behind. These are only numbers: nothing here waits.
 
     level0_depth: the largest number of level 0 tables that one key may be in.

@@ -29,8 +29,9 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Generator, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
+from typing import NamedTuple
 
 from marram.errors import InvalidArgument
 from marram.foundation.env.api import Env, File, Task
@@ -70,8 +71,7 @@ class Cancelled(Exception):
     """The merge was cancelled, and has left no files. This exception never leaves the engine."""
 
 
-@dataclass(frozen=True, slots=True)
-class MergeTask:
+class MergeTask(NamedTuple):
     """All that a merge needs, as plain values, so that another process can run it.
 
     directory, store_id: of the store; the id has 16 bytes. job: of kind MERGE.
@@ -97,8 +97,7 @@ class MergeTask:
         return range(self.first_number, self.first_number + self.numbers)
 
 
-@dataclass(frozen=True, slots=True)
-class MergeResult:
+class MergeResult(NamedTuple):
     """What a merge did.
 
     tables: the durable outputs, in order. Their covered_bytes is 0, since that takes a version.

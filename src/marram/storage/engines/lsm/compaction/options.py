@@ -10,8 +10,7 @@ Threading: frozen values.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Self
+from typing import NamedTuple, Self
 
 from marram.errors import InvalidArgument
 from marram.foundation.options import MIB
@@ -22,8 +21,7 @@ _MEMTABLE_BYTES = 64 * MIB
 """The memtable size that the defaults are for."""
 
 
-@dataclass(frozen=True, slots=True)
-class LevelOptions:
+class LevelOptions(NamedTuple):
     """The compaction policy. Sizes are in bytes, and at least 1.
 
     level0_trigger: level 0 is due when one key may be in this many of its tables, >= 1.

@@ -32,7 +32,6 @@ Threading: pure functions over immutable values.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
 
 from marram.errors import InvalidArgument
 from marram.foundation.knobs import knob
@@ -444,7 +443,7 @@ class _Picker:
             end += 1
         job = self._merge(((n, tables[first:end]),), n, "blobs")
         referenced = {ref.number for taken in job.tables for ref in taken.blobs}
-        return replace(job, collect=tuple(sorted(referenced & victims)))
+        return job._replace(collect=tuple(sorted(referenced & victims)))
 
     # -- jobs -------------------------------------------------------------------------------------
 

@@ -27,8 +27,8 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import accumulate, pairwise
+from typing import NamedTuple
 
 from marram.errors import InvalidArgument
 from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
@@ -225,8 +225,7 @@ def _check_ages(tables: Sequence[TableMeta]) -> None:
                 )
 
 
-@dataclass(frozen=True, slots=True)
-class VersionEdit:
+class VersionEdit(NamedTuple):
     """An atomic change of a version: first `removed` is applied, then `added`.
 
     added: (level, table); removed: (level, number). A table that moves is in both.
