@@ -17,6 +17,10 @@ Two environment variables are read when this module is imported:
     MARRAM_PURE=1               run interpreted, even if the compiled modules are there
     MARRAM_REQUIRE_COMPILED=1   raise ImportError unless all of them run compiled
 
+Rule one-release-per-process: many modules are imported on first use, and a deploy may have replaced
+or removed their files by then. Such an import raises ImportError, unless the files are of the same
+release again.
+
 The import also warns if Python runs without its GIL, which marram does not support yet.
 
 Not here: what any of the modules does.
@@ -214,6 +218,38 @@ def outdated() -> list[str]:
     return sorted(os.path.relpath(path, _PACKAGE) for path in changed)
 
 
+class _Release:
+    """The release that this process has started with, as its version.py names it."""
+
+    def __init__(self) -> None:
+        self._file = _path("marram.version") + ".py"
+        self._stamp = self._present_stamp()  # None if marram is in an archive, or has no sources
+        self._text = self._stamp and self._present_text()
+
+    def check(self, module: str) -> None:
+        """Raise ImportError if the package's folder no longer has this release."""
+        if self._stamp is None or (stamp := self._present_stamp()) == self._stamp:
+            return
+        if stamp is None or self._present_text() != self._text:
+            raise ImportError(
+                f"cannot load {module}: the files in {_PACKAGE} were removed, or replaced by "
+                "another release of marram, after this process started. Restart it",
+                name=module,
+            )
+        self._stamp = stamp
+
+    def _present_stamp(self) -> tuple[int, int] | None:
+        try:
+            status = os.stat(self._file)
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        return status.st_ino, status.st_ctime_ns
+
+    def _present_text(self) -> bytes:
+        with open(self._file, "rb") as file:
+            return file.read()
+
+
 class _LibraryLoader(ExtensionFileLoader):
     """Loads a module from the library. Its __file__ is the source that it was compiled from."""
 
@@ -234,6 +270,7 @@ class _Finder:
         """The finder protocol of sys.meta_path."""
         if not name.startswith("marram."):
             return None
+        _release.check(name)
         stem = _path(name)
         source, package = f"{stem}.py", f"{stem}{os.sep}__init__.py"
         if _library is not None and name in _COMPILED:
@@ -299,6 +336,7 @@ def _warn(text: str) -> None:
 
 
 _check_gil()
+_release: Final = _Release()
 _built: Final = _import_library()
 _library: Final = _checked_library()
 sys.meta_path.insert(0, _Finder)

@@ -229,7 +229,7 @@ class NodeState:
         if isinstance(error, OSError):
             _logger.error("a file could not be read: %s", error)
             return f"IOERR {error.strerror or type(error).__name__}"
-        if isinstance(error, Error):
+        if isinstance(error, Error | ImportError):  # rule one-release-per-process
             return f"ERR {error}"
         _logger.error("a command raised an unexpected exception", exc_info=error)
         return "ERR internal error"
