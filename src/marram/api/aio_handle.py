@@ -1,8 +1,8 @@
 """AsyncHandle: the type of all handles for asyncio, with their collections and recipes.
 
 The methods on keys are in handles/aio_operations.py. Those here build on them, and are the
-same for every back end. The recipes are imported on first use, so opening a store does not load
-them.
+same for every back end. Collections and recipes are imported on first use, so opening a store does
+not load them.
 
 Threading: as the back end.
 """
@@ -13,7 +13,6 @@ import builtins
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, overload
 
-from marram.api.handles.aio_elements import AsyncHash, AsyncList, AsyncSet, AsyncSortedSet
 from marram.api.recipes import leases
 from marram.api.recipes.aio_retry import AsyncRetrying
 from marram.api.recipes.coroutines import timeout_of
@@ -24,6 +23,7 @@ from marram.foundation.native.stack import check_stack
 
 if TYPE_CHECKING:
     from marram.api.codecs.values import Codec
+    from marram.api.handles.aio_elements import AsyncHash, AsyncList, AsyncSet, AsyncSortedSet
     from marram.api.locks.aio_lock import AsyncLock
     from marram.api.memo.memoize import Memoize
     from marram.api.queues.aio_queue import AsyncQueue
@@ -53,10 +53,14 @@ class AsyncHandle(AsyncRetrying):
 
     def hash(self, key: bytes) -> AsyncHash:
         """Return the hash at `key`; it is empty if the key is missing."""
+        from marram.api.handles.aio_elements import AsyncHash
+
         return AsyncHash(self._run, self._collection_key(key))
 
     def list(self, key: bytes) -> AsyncList:
         """Return the list at `key`; it is empty if the key is missing."""
+        from marram.api.handles.aio_elements import AsyncList
+
         return AsyncList(self._run, self._collection_key(key))
 
     def set(self, key: bytes, *value: Never) -> AsyncSet:
@@ -65,10 +69,14 @@ class AsyncHandle(AsyncRetrying):
             raise InvalidType(
                 f"set(key) returns a set: to store a value, call put() here or on {A_VIEW}"
             )
+        from marram.api.handles.aio_elements import AsyncSet
+
         return AsyncSet(self._run, self._collection_key(key))
 
     def sorted_set(self, key: bytes) -> AsyncSortedSet:
         """Return the sorted set at `key`; it is empty if the key is missing."""
+        from marram.api.handles.aio_elements import AsyncSortedSet
+
         return AsyncSortedSet(self._run, self._collection_key(key))
 
     def _collection_key(self, key: bytes) -> bytes:

@@ -2,8 +2,8 @@
 """Handle: the type of all handles for threads, with their collections and recipes.
 
 The methods on keys are in handles/operations.py. Those here build on them, and are the
-same for every back end. The recipes are imported on first use, so opening a store does not load
-them.
+same for every back end. Collections and recipes are imported on first use, so opening a store does
+not load them.
 
 Threading: as the back end.
 """
@@ -14,7 +14,6 @@ import builtins
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, overload
 
-from marram.api.handles.elements import Hash, List, Set, SortedSet
 from marram.api.recipes import leases
 from marram.api.recipes.coroutines import timeout_of
 from marram.api.recipes.retry import Retrying
@@ -25,6 +24,7 @@ from marram.foundation.native.stack import check_stack
 
 if TYPE_CHECKING:
     from marram.api.codecs.values import Codec
+    from marram.api.handles.elements import Hash, List, Set, SortedSet
     from marram.api.locks.lock import Lock
     from marram.api.memo.memoize import Memoize
     from marram.api.queues.queue import Queue
@@ -54,10 +54,14 @@ class Handle(Retrying):
 
     def hash(self, key: bytes) -> Hash:
         """Return the hash at `key`; it is empty if the key is missing."""
+        from marram.api.handles.elements import Hash
+
         return Hash(self._run, self._collection_key(key))
 
     def list(self, key: bytes) -> List:
         """Return the list at `key`; it is empty if the key is missing."""
+        from marram.api.handles.elements import List
+
         return List(self._run, self._collection_key(key))
 
     def set(self, key: bytes, *value: Never) -> Set:
@@ -66,10 +70,14 @@ class Handle(Retrying):
             raise InvalidType(
                 f"set(key) returns a set: to store a value, call put() here or on {A_VIEW}"
             )
+        from marram.api.handles.elements import Set
+
         return Set(self._run, self._collection_key(key))
 
     def sorted_set(self, key: bytes) -> SortedSet:
         """Return the sorted set at `key`; it is empty if the key is missing."""
+        from marram.api.handles.elements import SortedSet
+
         return SortedSet(self._run, self._collection_key(key))
 
     def _collection_key(self, key: bytes) -> bytes:
