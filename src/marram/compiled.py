@@ -43,6 +43,7 @@ MODULES: Final = (
     "marram.api.client.connection",
     "marram.api.client.direct",
     "marram.api.client.near_cache",
+    "marram.api.client.owner_calls",
     "marram.api.client.pool",
     "marram.api.client.step_calls",
     "marram.api.codecs.auto",

@@ -51,23 +51,51 @@ main()
     assert answer("--dir", tmp_path / "none", "k")[2].startswith("Error: ")
 
 
-def test_a_cache_loads_all_that_a_move_needs_but_neither_asyncio_nor_commands(tmp_path):
-    program = """
-import sys
-from marram.diskcache import Cache
-with Cache(sys.argv[1], durability="none") as cache:
-    cache.set("a", 1)
-    print(*sys.modules)
-"""
-    done = bare(program, tmp_path)
-    loaded = set(done.stdout.split())
+LONE_PROGRAMS = {
+    "exclusive": "with marram.open(sys.argv[1]) as db: db[b'a'] = db.get(b'a', b'1')",
+    "shared": "with marram.open(sys.argv[1], shared=True) as db: db[b'a'] = db.get(b'a', b'1')",
+    "cache": "with marram.diskcache.Cache(sys.argv[1]) as cache: cache.set('a', cache.get('a'))",
+}
+NOT_IN_A_LONE_PROGRAM = (
+    "asyncio",
+    "ssl",
+    "urllib.parse",
+    "marram.api.client.",
+    "marram.api.handles.element",
+    "marram.api.locks",
+    "marram.api.memo",
+    "marram.api.queues",
+    "marram.api.typed",
+    "marram.cluster",
+    "marram.commands.",
+    "marram.foundation.protocol",
+    "marram.server",
+    "marram.storage.bucket.",
+    "marram.storage.interchange",
+    "marram.storage.tools",
+)
+# The base classes of a shared handle, and two records that its methods name.
+IN_A_LONE_PROGRAM = {
+    "marram.api.client.owner_calls",
+    "marram.api.client.remote",
+    "marram.commands.call",
+    "marram.storage.bucket.plan",
+}
 
-    assert "marram.api.client.pooled" in loaded, done.stderr
-    assert not loaded & {"asyncio", "ssl", "urllib.parse", "marram.commands.spec"}
+
+@pytest.mark.parametrize("kind", LONE_PROGRAMS)
+def test_a_lone_program_imports_no_client_no_collections_and_no_backups(tmp_path, kind):
+    package = "marram.diskcache" if kind == "cache" else "marram"
+    done = bare(f"import sys, {package}\n{LONE_PROGRAMS[kind]}\nprint(*sys.modules)", tmp_path)
+    loaded = set(done.stdout.split()) - IN_A_LONE_PROGRAM
+
+    assert "marram.storage.store.store" in loaded, done.stderr
+    assert not [name for name in loaded if name.startswith(NOT_IN_A_LONE_PROGRAM)]
+    assert ("marram.storage.engines.lsm" in loaded) == (kind == "cache")
 
 
 @pytest.mark.slow
-def test_an_owner_imports_neither_shards_nor_elections_nor_the_links_of_replicas(tmp_path):
+def test_an_owner_imports_no_cluster_no_client_and_no_other_protocol(tmp_path):
     program = """
 import asyncio, sys
 from marram.foundation.env.processes import listen
@@ -88,6 +116,11 @@ print(*sys.modules)
 
     assert "marram.server.replication.role" in loaded, done.stderr
     unwanted = (
+        "marram.api.client.",
+        "marram.api.handle",
+        "marram.grpc",
+        "marram.server.listeners.http",
+        "marram.storage.engines.lsm",
         "marram.server.shard",
         "marram.server.replication.admission",
         "marram.server.replication.replica_connection",

@@ -7,10 +7,12 @@ Threading: immutable values.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 
 from marram.foundation.knobs import knob
-from marram.foundation.protocol.replies import Reply
+
+if TYPE_CHECKING:
+    from marram.foundation.protocol.replies import Reply
 
 T = TypeVar("T")
 

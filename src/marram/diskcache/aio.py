@@ -23,6 +23,7 @@ from typing import Any, Concatenate, Final, ParamSpec, Self, TypeVar
 from marram.diskcache.cache import Cache
 from marram.diskcache.memo import Decorator
 from marram.errors import InvalidType
+from marram.shared.preloading import load_client
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -62,6 +63,7 @@ class AsyncCache:
         """Raises InvalidType."""
         if not isinstance(cache, Cache):
             raise InvalidType(f"AsyncCache takes a Cache, as in AsyncCache(Cache({cache!r}))")
+        load_client()  # for the threads that run its calls
         self.cache: Cache = cache
 
     get = _awaited(Cache.get)

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar
 
 from marram.diskcache.names import ENOVAL
 from marram.errors import InvalidArgument
+from marram.shared.preloading import load_client
 
 if TYPE_CHECKING:
     from marram.diskcache.rows import Claim
@@ -137,6 +138,7 @@ async def _once(
     """Return the stored result; or compute and store it, unless another task is doing that."""
     from asyncio import get_running_loop, shield, sleep, to_thread
 
+    load_client()  # for those threads
     result = await to_thread(load, key)
     if result is not ENOVAL:
         return result

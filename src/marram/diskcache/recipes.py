@@ -19,6 +19,7 @@ from marram.diskcache.memo import Decorator, F, full_name, key_maker
 from marram.diskcache.names import ENOVAL, now
 from marram.diskcache.policy import Name
 from marram.foundation.env import new_env, posix_env
+from marram.shared.preloading import load_client
 
 if TYPE_CHECKING:
     from marram.diskcache.cache import Cache
@@ -253,6 +254,7 @@ def memoize_stampede(
             result, took_s = found
             is_due = expires_s is not None and took_s * beta * _exponential() >= expires_s - now()
             if is_due and cache.add((*key, Name(_RECOMPUTING)), None, took_s, retry=True):
+                load_client()  # rule threads-import-nothing
                 # A new env, so that an exception of the function counts as no failure of a store.
                 new_env().start("marram-recompute", lambda: compute(key, args, kwargs))
             return result

@@ -11,6 +11,7 @@ store moves back to it. The handles stay the same throughout.
     handle.py          SharedDB, and its two sides
     key_methods.py     its get(), put() and commit_if(), compiled
     aio.py             AsyncSharedDB, and its two sides
+    preloading.py      when the client of a background owner is loaded
     following.py       a watch that continues after a move
     backups.py         where a backup goes
     backup_plans.py    how the processes agree on `backup_to`, and which of them upload

@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from marram.api.aio_handle import AsyncHandle
 from marram.api.client.aio_remote import AsyncRemoteDB
-from marram.api.client.target import Target
 from marram.api.embedded.aio_db import AsyncDB
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_readers import AsyncReader
@@ -32,16 +31,18 @@ from marram.commands.call import Call
 from marram.errors import Closed, Moved
 from marram.foundation.arguments import Columns
 from marram.foundation.coding.position import Position
-from marram.foundation.protocol.replies import Reply
 from marram.shared.backups import backup_path, refusing_backup
+from marram.shared.preloading import load_client
 from marram.shared.sharing import Sharing
 from marram.shared.waits import patient_for
 from marram.storage.engines.contract import Progress
 from marram.storage.store.store import Store
-from marram.storage.tools.verify import Report
 
 if TYPE_CHECKING:
+    from marram.api.client.target import Target
     from marram.commands.steps import Argument, Result, Step
+    from marram.foundation.protocol.replies import Reply
+    from marram.storage.tools.verify import Report
 
 T = TypeVar("T")
 
@@ -55,6 +56,8 @@ class AsyncForwarding(AsyncRemoteDB):
 
     @property
     def target(self) -> Target:
+        from marram.api.client.target import Target
+
         return Target(self._sharing.name, connector=self._sharing)
 
     async def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
@@ -133,6 +136,9 @@ class AsyncForwarding(AsyncRemoteDB):
     @property
     def _limits(self) -> Limits:
         return self._sharing.limits.max_key_bytes, self._sharing.limits.max_value_bytes
+
+    def _load_for_threads(self) -> None:
+        load_client()
 
     async def _position(self) -> Position:
         async def here(db: AsyncDB) -> Position:

@@ -12,10 +12,8 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
-from marram.api.client.direct import DirectCalls
-from marram.api.client.pooled import PooledDB
 from marram.api.client.remote import RemoteDB
 from marram.api.embedded.db import DB
 from marram.api.handle import Handle
@@ -37,6 +35,10 @@ from marram.shared.forwarding import Forwarding
 from marram.shared.key_methods import SharedKeyMethods
 from marram.shared.sharing import Sharing
 from marram.storage.store.store import Store
+
+if TYPE_CHECKING:
+    from marram.api.client.direct import DirectCalls
+    from marram.api.client.pooled import PooledDB
 
 MAX_CONNECTIONS: Final = 64
 
@@ -162,6 +164,18 @@ class SharedDB(SharedKeyMethods, Forwarding):
     def _remote(self) -> PooledDB:
         if self._local is not None and not self._sharing.is_alone:
             self._forget_store()
+        if self._direct is None:
+            self._connect()
+        return self._remotes[self._number]
+
+    def _direct_calls(self) -> DirectCalls:
+        return self._direct or self._connect()
+
+    def _connect(self) -> DirectCalls:
+        """Make the client of this keyspace, which connects on first use."""
+        from marram.api.client.direct import DirectCalls
+        from marram.api.client.pooled import PooledDB
+
         remotes = self._remotes
         if self._number not in remotes:
             self._sharing.store()
@@ -170,12 +184,8 @@ class SharedDB(SharedKeyMethods, Forwarding):
                 first = remotes.setdefault(0, PooledDB.at(self.target, None, MAX_CONNECTIONS))
                 self._sharing.on_close(first._resource, Resource.shut)
             remotes.setdefault(self._number, first.keyspace(self._number))
-        if self._direct is None:
-            self._direct = DirectCalls(remotes[self._number])
-        return remotes[self._number]
-
-    def _direct_calls(self) -> DirectCalls:
-        return self._direct or DirectCalls(self._remote())
+        direct = self._direct = DirectCalls(remotes[self._number])
+        return direct
 
     def _call_owner(self) -> None:
         self._sharing.call_owner()

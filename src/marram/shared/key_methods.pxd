@@ -1,6 +1,6 @@
 cimport cython
 
-from marram.api.client.direct cimport DirectCalls
+from marram.api.client.owner_calls cimport OwnerCalls
 from marram.api.embedded.key_methods cimport KeyMethods
 from marram.foundation.native.fork_mark cimport ForkMark
 from marram.storage.engines.memory.engine cimport MemoryEngine
@@ -11,4 +11,4 @@ cdef ForkMark _fork
 
 cdef class SharedKeyMethods:
     cdef public KeyMethods _local
-    cdef public DirectCalls _direct
+    cdef public OwnerCalls _direct

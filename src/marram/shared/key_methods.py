@@ -14,7 +14,6 @@ from collections.abc import Callable, Collection, Mapping
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from marram.api.client.direct import DirectCalls
 from marram.api.embedded.transaction import HeldLock
 from marram.api.handles.acks import Acks
 from marram.api.handles.conditional import Outcome, Values
@@ -27,6 +26,7 @@ from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
 
 if TYPE_CHECKING:
+    from marram.api.client.direct import DirectCalls
     from marram.api.client.remote import RemoteDB
     from marram.api.embedded.db import DB
     from marram.api.handle import Handle

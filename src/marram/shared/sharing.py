@@ -33,8 +33,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary, ref
 
-from marram.api.client.pooled import PooledDB
-from marram.api.client.target import Target
 from marram.api.embedded.db import open_db
 from marram.api.embedded.preloading import load_for_buckets, load_for_store
 from marram.errors import (
@@ -67,6 +65,7 @@ from marram.shared.connect import (
     prepare_to_share,
 )
 from marram.shared.local_host import LocalHost
+from marram.shared.preloading import load_client
 from marram.shared.uploads import NOT_UPLOADED, upload_at_owner, upload_here
 from marram.storage.bucket.plan import BackupPlan, lack_text
 from marram.storage.store.catch_up import catch_up
@@ -151,6 +150,7 @@ class Sharing(OwnerConnector, Resource):
         load_for_store(directory, options.get("engine"))
         if plan is not None:
             load_for_buckets()
+            load_client()  # close() may have to ask an owner for the last upload
         OwnerConnector.__init__(self, directory, options, linger_s, near_bytes)
         Resource.__init__(self, posix_env())
         self.plan = plan
@@ -175,6 +175,7 @@ class Sharing(OwnerConnector, Resource):
             running = plan_in(self._owner_info()) if holder_of(self.name) else None
             self.plan = agree(self.name, wanted, given, running)
             self._keep_asking()
+        load_client()  # as in __init__()
 
     def find(self) -> None:
         """Open the store, or wait until its owner answers. Raises what marram.open() does.
@@ -187,6 +188,7 @@ class Sharing(OwnerConnector, Resource):
             self._adopt(self._owner_info())
         else:
             self.adopt_options()
+            load_client()
         # Another process may have just made the store, and the renewal of a lease may open it here.
         load_for_store(self.name, self.options.get("engine"))
         self.limits = options_from(self.options)
@@ -296,6 +298,9 @@ class Sharing(OwnerConnector, Resource):
 
     def _upload(self, plan: BackupPlan) -> str:
         """Upload wherever the store is; return why that failed, or "". The handles are shut."""
+        from marram.api.client.pooled import PooledDB
+        from marram.api.client.target import Target
+
         while True:
             store = self._store_here()
             try:

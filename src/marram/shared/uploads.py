@@ -14,11 +14,11 @@ import json
 from typing import TYPE_CHECKING, Final
 
 from marram.commands.call import Call
-from marram.foundation.protocol.replies import Reply
 from marram.storage.bucket.plan import ASK_FIGURES, ASK_UPLOAD, BackupPlan
 from marram.storage.store.store import Store
 
 if TYPE_CHECKING:
+    from marram.foundation.protocol.replies import Reply
     from marram.storage.store.stats import BackupStats
 
 NOT_UPLOADED: Final = (

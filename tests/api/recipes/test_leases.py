@@ -45,6 +45,9 @@ class Handle:
     def _shard_of(self, key: bytes) -> None:
         """It has no shards."""
 
+    def _load_for_threads(self) -> None:
+        """Its calls import nothing."""
+
     def wait_for(self, count: int) -> list[Sequence[bytes]]:
         """The next so many calls."""
         before = len(self.calls)

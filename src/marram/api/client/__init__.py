@@ -33,6 +33,7 @@ The handles:
     pooled.py            the handle on marram's servers, for threads
     sync.py              connect(), and how its handles are pickled
     direct.py            a shared handle's frequent calls, compiled
+    owner_calls.py       their base class, which a process that is alone loads in their place
 
 Commands and replies, without I/O:
 

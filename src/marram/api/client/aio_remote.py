@@ -12,14 +12,16 @@ from __future__ import annotations
 import os
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from marram.api.aio_handle import AsyncHandle
 from marram.commands.call import Call
 from marram.errors import Error
 from marram.foundation.arguments import to_bytes
 from marram.foundation.coding.position import Position
-from marram.foundation.protocol.replies import Reply
+
+if TYPE_CHECKING:
+    from marram.foundation.protocol.replies import Reply
 
 T = TypeVar("T")
 

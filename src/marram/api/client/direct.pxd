@@ -3,13 +3,14 @@ cimport cython
 from marram.api.client.conditional cimport batch_call, call_of, commit_if_call
 from marram.api.client.connection cimport Connection, request_of
 from marram.api.client.near_cache cimport NearCache
+from marram.api.client.owner_calls cimport OwnerCalls
 from marram.api.client.pool cimport Connections
 from marram.foundation.arguments cimport check_key, check_value
 from marram.foundation.native.digits cimport decimal
 from marram.foundation.protocol.resp_client cimport encode_command
 
 @cython.final
-cdef class DirectCalls:
+cdef class DirectCalls(OwnerCalls):
     cdef object _remote
     cdef Connections _pool
     cdef tuple _last_wait

@@ -22,6 +22,7 @@ from marram.api.client.conditional import batch_call, call_of, commit_if_call
 from marram.api.client.connection import Connection, Unsent, in_doubt, request_of
 from marram.api.client.leader import LOST
 from marram.api.client.near_cache import UNKNOWN
+from marram.api.client.owner_calls import OwnerCalls
 from marram.api.client.pool import Connections
 from marram.api.client.pooled import PooledDB
 from marram.api.client.refusals import Redirected, refusal
@@ -53,7 +54,7 @@ _STOPPING_S: Final = 0.005  # between two requests to an owner that is stopping
 _PAGE_ROWS: Final = knob("client.direct.page_rows", 128)
 
 
-class DirectCalls:
+class DirectCalls(OwnerCalls):
     """The calls of one RemoteDB whose server is an owner."""
 
     __slots__ = ("_last_wait", "_pool", "_remote")
@@ -70,7 +71,7 @@ class DirectCalls:
         return found if type(found) is bytes else None
 
     def get(self, key: bytes) -> Any:
-        """Return the value of `key`, or None."""
+        """See OwnerCalls."""
         near = self._pool.near
         if near is None or not key:
             return self._remote.get(key)
@@ -78,7 +79,7 @@ class DirectCalls:
         return self._run(near.asked(key)) if found is UNKNOWN else found
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set `key` to `value`, without a time to live."""
+        """See OwnerCalls."""
         key, value = check_key(key, MAX_KEY_BYTES), check_value(value, MAX_VALUE_BYTES)
         near = self._pool.near
         count = 0 if near is None else near.versions.count_of(key)

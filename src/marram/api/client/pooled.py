@@ -3,8 +3,8 @@
 It wraps an AsyncServerDB (blocking.py). The calls on single keys take a shorter way, without
 coroutines (key_calls.py).
 
-Every process that shares a directory loads this module, because its store may move at any time. So
-nothing here or below imports asyncio, ssl or urllib, which would add a fifth to that start.
+Every client of a shared directory's owner loads this module. So nothing here or below imports
+asyncio, ssl or urllib, which would add a fifth to its start.
 
 Not here: connect(), and pickling (sync.py).
 Threading: any thread.

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Self, TypeVar, overl
 from marram.api.aio_handle import AsyncHandle
 from marram.api.embedded.aio_watch import AsyncLocalSource
 from marram.api.embedded.db import BACKUP_ARGUMENTS, DB, open_db
-from marram.api.embedded.preloading import load_for_buckets, load_for_store
+from marram.api.embedded.preloading import load_for_buckets, load_for_store, load_tools
 from marram.api.embedded.snapshot import SnapshotReader
 from marram.api.embedded.transaction import ExclusiveReader, HeldLock
 from marram.api.embedded.worker import LoopCommitter, Worker, run_in_thread
@@ -53,10 +53,10 @@ from marram.storage.engines.contract import Progress
 from marram.storage.store.read.counting import Counted, type_number
 from marram.storage.store.store import Store
 from marram.storage.store.write.write_lock import Ticket, WriteLock
-from marram.storage.tools.verify import Report
 
 if TYPE_CHECKING:
     from marram.commands.steps import Argument, Result, Step
+    from marram.storage.tools.verify import Report
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -296,11 +296,13 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
     ) -> Position:
         """Write a consistent copy into the new directory `target`, or to a URL, as DB.backup()."""
         blocking = self._blocking
+        load_tools()
         if key_file is not None or "://" in str(target):
             load_for_buckets()
         return await self._in_thread(lambda: blocking.backup(target, progress, key_file=key_file))
 
     async def verify(self, progress: Progress | None = None) -> Report:
+        load_tools()
         return await self._in_thread(lambda: self._blocking.verify(progress))
 
     async def stats(self) -> dict[str, Any]:

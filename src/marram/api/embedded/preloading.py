@@ -43,6 +43,12 @@ def _load_for_stores() -> None:
         import_module("ctypes")  # for env/kernel.py and env/macos.py
 
 
+def load_tools() -> None:
+    """Import what backup() and verify() need."""
+    import_module("marram.storage.tools.backup")
+    import_module("marram.storage.tools.verify")
+
+
 def load_for_buckets() -> None:
     """Import what backups at a URL may need. A restored store may have either engine."""
     import_lsm()

@@ -69,12 +69,12 @@ from marram.foundation.env.resource import Resource
 from marram.foundation.native.stack import check_stack
 from marram.storage.engines.contract import Progress
 from marram.storage.store.read.counting import type_number
-from marram.storage.tools.verify import Report
 
 if TYPE_CHECKING:
     from marram.api.handles.aio_watch import AsyncSource, AsyncWatch
     from marram.api.handles.job_steps import JobSteps
     from marram.commands.steps import Argument, Result, Step
+    from marram.storage.tools.verify import Report
 
 T = TypeVar("T")
 
@@ -647,6 +647,9 @@ class AsyncOperations(AsyncHandleOperators):
     def _clock(self) -> Env:
         """The clocks of this handle's queues, locks and timeouts (env/skipping.py)."""
         return posix_env()
+
+    def _load_for_threads(self) -> None:
+        """Import what its calls may need on a thread of marram's (rule threads-import-nothing)."""
 
     def _wall_ms(self) -> int:
         """Return the time of day for this handle's delays, retries and schedules."""

@@ -260,6 +260,7 @@ class Results:
     async def _do_on_thread(self, work: Callable[..., Awaitable[R]], *args: Any) -> R:
         import asyncio
 
+        self._db._load_for_threads()
         in_thread = asyncio.to_thread(lambda: finished(work(self._db, *args)))
         task = asyncio.get_running_loop().create_task(in_thread)
         try:

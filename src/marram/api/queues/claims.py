@@ -46,6 +46,7 @@ class Claims:
     """See the module's header."""
 
     def __init__(self, terms: Terms) -> None:
+        terms.db._load_for_threads()  # for a worker's, and not between a claim and its renewal
         self.terms = terms
         self._steps = terms.steps
         self._clock = terms.db._clock

@@ -24,13 +24,13 @@ from marram.errors import (
     Unsupported,
 )
 from marram.foundation.arguments import FOR_EVER_S, Duration, to_seconds
-from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
 from marram.foundation.env import Env, posix_env
 from marram.foundation.env.skipping import sleep_limit_s
 
 if TYPE_CHECKING:
     from marram.api.handles import aio_operations, aio_readers, operations, readers
+    from marram.foundation.coding.event import Event
 
     AnyHandle = operations.Operations | aio_operations.AsyncOperations
     AnySnapshot = readers.Snapshot | aio_readers.AsyncSnapshot

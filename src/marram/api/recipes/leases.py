@@ -54,6 +54,7 @@ class Lease:
 
     def __init__(self, db: AnyHandle, ttl: Duration) -> None:
         """ttl: the seconds that the key outlives its owner. Raises InvalidArgument."""
+        db._load_for_threads()
         self._db = db
         self.ttl: float = checked_ttl(ttl)
         self._entered_by = 0

@@ -1,0 +1,3 @@
+cdef class OwnerCalls:
+    cpdef get(self, bytes key)
+    cpdef put(self, key, value)
