@@ -9,7 +9,7 @@ store moves back to it. The handles stay the same throughout.
     aio_forwarding.py  runs each call where the store is
     forwarding.py      its generated twin for threads
     handle.py          SharedDB, and its two sides
-    key_methods.py     its get(), put() and commit_if(), compiled
+    key_methods.py     its frequent calls, compiled
     aio.py             AsyncSharedDB, and its two sides
     preloading.py      when the client of a background owner is loaded
     following.py       a watch that continues after a move

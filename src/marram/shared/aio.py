@@ -9,6 +9,7 @@ Threading: on the loop that opened it.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, NoReturn, Self
 
 from marram.api.aio_handle import AsyncHandle
@@ -21,8 +22,9 @@ from marram.api.embedded.worker import Worker, run_in_thread
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_watch import AsyncSource
 from marram.api.handles.watch import OnQuiet, ignore_quiet
+from marram.commands.steps import Argument, Result, Step
 from marram.errors import Closed, Error
-from marram.foundation.arguments import Duration
+from marram.foundation.arguments import Columns, Duration
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
@@ -121,6 +123,14 @@ class AsyncSharedDB(AsyncForwarding):
 
     def _in_keyspace(self, number: int) -> Self:
         return type(self)(self._sharing, number, self._sides)
+
+    async def _put_many(self, pairs: Columns, ttl_ms: int, acks: Acks | None) -> None:
+        await self._forward(lambda db: db._put_many(pairs, ttl_ms, acks), acks)
+
+    async def _step(
+        self, step: Step, root: bytes, args: Sequence[Argument], now_ms: int, wait_ms: int
+    ) -> Result | None:
+        return await self._forward(lambda db: db._step(step, root, args, now_ms, wait_ms))
 
     def _watch_source(self, prefix: bytes, after: After, *, copies: bool) -> _Source:
         def open_source(after: After) -> tuple[AsyncSource, Store | None]:

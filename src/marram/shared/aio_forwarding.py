@@ -29,7 +29,6 @@ from marram.api.handles.scans import AsyncChunks, Pair, Scan
 from marram.api.handles.writes import Limits, Write
 from marram.commands.call import Call
 from marram.errors import Closed, Moved
-from marram.foundation.arguments import Columns
 from marram.foundation.coding.position import Position
 from marram.shared.backups import backup_path, refusing_backup
 from marram.shared.preloading import load_client
@@ -40,7 +39,6 @@ from marram.storage.store.store import Store
 
 if TYPE_CHECKING:
     from marram.api.client.target import Target
-    from marram.commands.steps import Argument, Result, Step
     from marram.foundation.protocol.replies import Reply
     from marram.storage.tools.verify import Report
 
@@ -166,9 +164,6 @@ class AsyncForwarding(AsyncRemoteDB):
     async def _get_many(self, keys: list[bytes], at_least: Position | None) -> list[bytes | None]:
         return await self._forward(lambda db: db._get_many(keys, at_least))
 
-    async def _put_many(self, pairs: Columns, ttl_ms: int, acks: Acks | None) -> None:
-        await self._forward(lambda db: db._put_many(pairs, ttl_ms, acks), acks)
-
     async def _count(self, start: bytes, stop: bytes | None, type_: str | None) -> int:
         return await self._forward(lambda db: db._count(start, stop, type_))
 
@@ -227,11 +222,6 @@ class AsyncForwarding(AsyncRemoteDB):
 
     async def _run(self, call: Call[T], /) -> T:
         return await self._forward(lambda db: db._run(call))
-
-    async def _step(
-        self, step: Step, root: bytes, args: Sequence[Argument], now_ms: int, wait_ms: int
-    ) -> Result | None:
-        return await self._forward(lambda db: db._step(step, root, args, now_ms, wait_ms))
 
     async def _send(self, call: Call[T]) -> T:
         return await self._at_owner(lambda db: db._send(call))

@@ -2,7 +2,7 @@
 
 This module makes the two handles that its calls run on: a DB, and a client of the background owner.
 
-Not here: choosing between them (forwarding.py), and get(), put() and commit_if() (key_methods.py).
+Not here: choosing between them (forwarding.py), and the frequent calls (key_methods.py).
 Threading: any thread. A handle may be pickled, and used after fork().
 """
 

@@ -1,4 +1,4 @@
-"""The frequent calls of a shared handle: get(), put() and commit_if().
+"""The frequent calls of a shared handle: get(), put(), commit_if(), and those of queues and locks.
 
 While the store is here, they call the embedded methods in C, and are as fast as an exclusive
 store's. While an owner has it, they take the short way there (client/direct.py). Every other case,
@@ -10,7 +10,7 @@ Threading: any thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -18,7 +18,7 @@ from marram.api.embedded.transaction import HeldLock
 from marram.api.handles.acks import Acks
 from marram.api.handles.conditional import Outcome, Values
 from marram.errors import Closed
-from marram.foundation.arguments import LOCK_WAIT_S, Duration, lock_wait_ms
+from marram.foundation.arguments import LOCK_WAIT_S, Columns, Duration, lock_wait_ms
 from marram.foundation.coding.position import Position
 from marram.foundation.native.fork_mark import mark
 from marram.shared.waits import patience_s
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from marram.api.client.remote import RemoteDB
     from marram.api.embedded.db import DB
     from marram.api.handle import Handle
+    from marram.commands.steps import Argument, Result, Step
     from marram.storage.store.store import Store
 
 if False:  # seen by the compiler only; see foundation/interpreted.py
@@ -197,6 +198,35 @@ class SharedKeyMethods:
         finally:
             patience_s.reset(token)
         return outcome
+
+    def _put_many(self, pairs: Columns, ttl_ms: int, acks: Acks | None) -> None:
+        local, direct = self._local, self._direct
+        try:
+            if local is not None and not acks:
+                local._put_many(pairs, ttl_ms, acks)
+                return
+            if direct is not None and not ttl_ms and not acks:
+                direct.put_many(pairs)
+                return
+        except Closed:
+            pass
+        self._forward(methodcaller("_put_many", pairs, ttl_ms, acks), acks)
+
+    def _step(
+        self, step: Step, root: bytes, args: Sequence[Argument], now_ms: int, wait_ms: int
+    ) -> Result | None:
+        local, direct = self._local, self._direct
+        try:
+            if local is not None:
+                return local._step(step, root, args, now_ms, wait_ms)
+            if direct is not None:
+                return direct.step(step, root, args, now_ms, wait_ms)
+        except Closed:
+            pass
+        found: Result | None = self._forward(
+            methodcaller("_step", step, root, args, now_ms, wait_ms)
+        )
+        return found
 
     def _lock_writes(
         self, timeout: Duration | None, keys: list[bytes]

@@ -9,7 +9,6 @@ from marram.foundation.arguments cimport check_key, check_value
 from marram.foundation.native.digits cimport decimal
 from marram.foundation.protocol.resp_client cimport encode_command
 
-@cython.final
 cdef class DirectCalls(OwnerCalls):
     cdef object _remote
     cdef Connections _pool

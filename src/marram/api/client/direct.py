@@ -12,7 +12,7 @@ Threading: DirectCalls from any thread; an OwnerLock by one thread at a time.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
@@ -21,18 +21,21 @@ from marram.api.client.calls import Call, LockWait, Pair
 from marram.api.client.conditional import batch_call, call_of, commit_if_call
 from marram.api.client.connection import Connection, Unsent, in_doubt, request_of
 from marram.api.client.leader import LOST
-from marram.api.client.near_cache import UNKNOWN
+from marram.api.client.near_cache import BATCH_KEYS, UNKNOWN
 from marram.api.client.owner_calls import OwnerCalls
 from marram.api.client.pool import Connections
 from marram.api.client.pooled import PooledDB
 from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import Timeouts
+from marram.api.client.step_calls import is_declined, may_ask, step_call
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.writes import MAX_KEY_BYTES, MAX_VALUE_BYTES
 from marram.commands.call import MAX_ANSWER_BYTES
-from marram.errors import Closed, Conflict, ConnectionLost
+from marram.commands.steps import Argument, Result, Step
+from marram.errors import Closed, Conflict, ConnectionLost, Error
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
+    Columns,
     Duration,
     check_key,
     check_value,
@@ -92,6 +95,27 @@ class DirectCalls(OwnerCalls):
                 near.learn(key, value, count + 1)
             return
         self._remote.put(key, value)
+
+    def put_many(self, pairs: Columns) -> None:
+        """Set many keys in one batch, without a time to live."""
+        call, near = calls.put_many(pairs), self._pool.near
+        if near is not None and len(pairs) <= BATCH_KEYS:
+            call = near.writing(call, list(pairs))
+        self._run(call)
+
+    def step(
+        self, step: Step, root: bytes, args: Sequence[Argument], now_ms: int, wait_ms: int
+    ) -> Result | None:
+        """Run a step of a queue or a lock; None if it needs a transaction."""
+        pool = self._pool
+        if not may_ask(pool.shards):
+            return None
+        try:
+            return self._run(step_call(step, root, args, now_ms, wait_ms, pool.timeout_s))
+        except Error as error:
+            if is_declined(error, step, pool.shards):
+                return None
+            raise
 
     def commit_if(
         self,

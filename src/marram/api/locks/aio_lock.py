@@ -32,6 +32,7 @@ from marram.api.recipes.leases import Lease, checked_ttl
 from marram.api.recipes.retry import run
 from marram.api.recipes.stepping import Stepper
 from marram.commands.lock_steps import BEGIN, FIRST, JOIN, LEAVE, TURN, entry_of
+from marram.commands.steps import AGAIN
 from marram.errors import (
     ConnectionLost,
     CrossSlot,
@@ -190,10 +191,10 @@ class AsyncLock:
 
     async def _wait_for_turn(self, entry: _Entry, time_left: Callable[[], float]) -> bool:
         """Join the queue, and wait until the entry is the first; False if the time is up before."""
-        found: list[bytes] | None = []
+        found: list[bytes] = []
         wait_s = 1.0
-        while found is None or FIRST not in found:
-            if found == []:  # it has no place yet, or that has expired
+        while FIRST not in found:
+            if not found:  # it has no place yet, or that has expired
                 entry.lease.end()
                 entry.key = b""
                 found = await self._join(entry)
@@ -209,12 +210,12 @@ class AsyncLock:
 
     async def _turn(
         self, entry: _Entry, wait_s: float, time_left: Callable[[], float]
-    ) -> list[bytes] | None:
+    ) -> list[bytes]:
         """Run the step turn(). While the server is away, keep trying for as long as a TTL lasts."""
         ttl_left, pause_s = countdown(self._ttl_s), backoff(0.05, 1.0)
         while True:
             try:
-                return await self._steps.run_or_wait(TURN, (entry.owner, entry.token), wait_s)
+                return await self._steps.run(TURN, (entry.owner, entry.token), wait_s, [AGAIN])
             except (ConnectionLost, NotLeader):
                 left_s, wait_s = min(time_left(), ttl_left()), 0
                 if left_s <= 0:

@@ -52,11 +52,11 @@ class Lease:
     _kept: _Kept | None = None
     _ends_with_owner = True
 
-    def __init__(self, db: AnyHandle, ttl: Duration) -> None:
-        """ttl: the seconds that the key outlives its owner. Raises InvalidArgument."""
+    def __init__(self, db: AnyHandle, ttl: float) -> None:
+        """ttl: the seconds that the key outlives its owner, from checked_ttl()."""
         db._load_for_threads()
         self._db = db
-        self.ttl: float = checked_ttl(ttl)
+        self.ttl = ttl
         self._entered_by = 0
 
     def enter(self) -> None:

@@ -49,18 +49,13 @@ class Stepper:
         self.root: bytes = root
         self.first: bytes = b""
 
-    async def run(self, step: Step, args: Sequence[Argument], wait_s: float = 0) -> list[bytes]:
-        """Return a step's reply; [] if it has found nothing to do.
+    async def run(
+        self, step: Step, args: Sequence[Argument], wait_s: float = 0, default: Sequence[bytes] = ()
+    ) -> list[bytes]:
+        """Return a step's reply, or `default` if it has found nothing to do.
 
         wait_s: how long it may wait in that case. It can return sooner, so run it again.
         """
-        found = await self.run_or_wait(step, args, wait_s)
-        return [] if found is None else found
-
-    async def run_or_wait(
-        self, step: Step, args: Sequence[Argument], wait_s: float
-    ) -> list[bytes] | None:
-        """As run(), but None if the step has found nothing to do."""
         found = await self.run_once(step, args, wait_s)
         if not isinstance(found, Wait):
             return found
@@ -68,12 +63,15 @@ class Stepper:
             wait_s = min(wait_s, found.ms / 1000)
             prefix = self.root if found.key.startswith(QUEUES) else found.key
             await changed(self.db, prefix, found.after, wait_s, partial(_ends, found))
-        return None
+        return list(default)
 
     async def run_once(self, step: Step, args: Sequence[Argument], wait_s: float) -> Result:
         """Return a step's result. A server may park it for `wait_s`; else the caller waits."""
         wait_ms = int(wait_s * 1000) + 1 if wait_s > 0 else 0
-        found = await done(self.db._step(step, self.root, args, self.db._wall_ms(), wait_ms))
+        result = self.db._step(step, self.root, args, self.db._wall_ms(), wait_ms)
+        if type(result) is list:  # HOT: the usual reply of a blocking handle
+            return result
+        found = await done(result)
         if found is None:
             return await self.in_transaction(lambda t: self._noting(step, t, args))
         return found
