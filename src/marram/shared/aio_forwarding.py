@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 from marram.api.aio_handle import AsyncHandle
 from marram.api.client.aio_remote import AsyncRemoteDB
 from marram.api.embedded.aio_db import AsyncDB
+from marram.api.embedded.preloading import load_watches
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_readers import AsyncReader
 from marram.api.handles.conditional import Outcome, Values
@@ -137,6 +138,7 @@ class AsyncForwarding(AsyncRemoteDB):
 
     def _load_for_threads(self) -> None:
         load_client()
+        load_watches()
 
     async def _position(self) -> Position:
         async def here(db: AsyncDB) -> Position:

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from marram.api.client.remote import RemoteDB
 from marram.api.embedded.db import DB
+from marram.api.embedded.preloading import load_watches
 from marram.api.handle import Handle
 from marram.api.handles.acks import Acks
 from marram.api.handles.conditional import Outcome, Values
@@ -136,6 +137,7 @@ class Forwarding(RemoteDB):
 
     def _load_for_threads(self) -> None:
         load_client()
+        load_watches()
 
     def _position(self) -> Position:
         def here(db: DB) -> Position:

@@ -49,6 +49,12 @@ def load_tools() -> None:
     import_module("marram.storage.tools.verify")
 
 
+@cache
+def load_watches() -> None:
+    """Import what a watch needs, and so a wait for a job or a lock."""
+    import_module("marram.api.embedded.watch")
+
+
 def load_for_buckets() -> None:
     """Import what backups at a URL may need. A restored store may have either engine."""
     import_lsm()
