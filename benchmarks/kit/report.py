@@ -85,11 +85,15 @@ class Part(NamedTuple):
 
 
 class Headline(NamedTuple):
-    """A row of the README: the first row of this name in a part, under a title of its own."""
+    """A row of the README: the first row of this name in a part, under a title of its own.
+
+    peer: if several tables have that row, a peer of the one that is meant.
+    """
 
     title: str
     part: Part
     row: str
+    peer: str = ""
 
 
 def documents(
@@ -123,11 +127,12 @@ def headline_table(headlines: Sequence[Headline], results: Mapping[str, Result])
     """The README's rows, and a sentence with their commits and machines."""
     lines = []
     commits: dict[str, list[str]] = {}  # by machine
-    for title, part, name in headlines:
-        if (result := results.get(part.name)) is None:
+    for title, part, name, peer in headlines:
+        if (result := results.get(part.name)) is None or name not in result.figures:
             lines.append([title, "", NOT_MEASURED, ""])
             continue
-        table, row = next((t, row) for t in part.tables for row in t.rows if row.name == name)
+        tables = [table for table in part.tables if not peer or peer in table.peers]
+        table, row = next((t, row) for t in tables for row in t.rows if row.name == name)
         figures = result.figures[name]
         best = _best(row, table.peers, figures)
         slowdown = _slowdown(row, table.variant, figures) if table.variant else ""
@@ -143,6 +148,8 @@ def headline_table(headlines: Sequence[Headline], results: Mapping[str, Result])
 
 
 def _table(table: Table, result: Result) -> str:
+    if any(row.name not in result.figures for row in table.rows):  # the result is older
+        return f"The table of {table.unit} is {NOT_MEASURED}."
     peers = [
         peer for peer in table.peers if any(peer in result.figures[r.name] for r in table.rows)
     ]

@@ -23,9 +23,10 @@ _TEXT = """\
 The processes open one directory with `shared=True`. Values are dicts of about 120 bytes as JSON.
 For a job, each process puts one, takes one and completes it. SQLite leases the rows of a table,
 and the Redis stream has a consumer group, on a Unix socket: like marram they commit three times,
-and deliver a killed worker's job again. huey commits twice, because it deletes a job when it takes
-it. The view has 1,000 keys, and SQLite a table of JSON. diskcache's lock is not fair: a waiter
-sleeps and tries again, while the holder takes the lock again and again.
+and deliver a killed worker's job again. huey has a table of its own: it deletes a job when it takes
+it, so it commits twice, and loses a killed worker's job. The view has 1,000 keys, and SQLite a
+table of JSON. diskcache's lock is not fair: a waiter sleeps and tries again, while the holder takes
+the lock again and again.
 
 A process that is alone has marram's store itself. With four, each commit is a round trip to the
 directory's owner, which SQLite does not make."""
@@ -145,8 +146,9 @@ def _lock(name: str, folder: str, is_synced: bool) -> Iterator[Call]:
             yield partial(call, partial(import_module(name).Lock, cache, "lock", expire=30))
 
 
+_LEASING = ("SQLite", "Redis stream")
 _LOADS = (
-    _Load("a job", _job, ("SQLite", "Redis stream", "huey"), ("synced", "unsynced")),
+    _Load("a job", _job, (*_LEASING, "huey"), ("synced", "unsynced")),
     _Load("a JSON view, 90 % reads", _view, ("SQLite",), ("synced", "unsynced")),
     _Load("a hit of `memoize()`", _memoize, ("diskcache",), ("unsynced",)),
     _Load("one lock", _lock, ("diskcache",), ("unsynced",)),
@@ -164,7 +166,8 @@ def _rows(*loads: _Load) -> list[Row]:
 
 _UNIT = "a second, of all processes"
 _TABLES = [
-    Table(f"jobs {_UNIT}", _LOADS[0].peers, _rows(_LOADS[0]), "SQLite", "interpreted"),
+    Table(f"jobs {_UNIT}", _LEASING, _rows(_LOADS[0]), "SQLite", "interpreted"),
+    Table(f"jobs {_UNIT}", ["huey"], _rows(_LOADS[0]), variant="interpreted"),
     Table(f"calls {_UNIT}", ["SQLite"], _rows(_LOADS[1]), variant="interpreted"),
     Table(f"calls {_UNIT}", ["diskcache"], _rows(*_LOADS[2:]), variant="interpreted"),
 ]

@@ -5,16 +5,19 @@ Threading: the main thread.
 
 from __future__ import annotations
 
-from functools import partial
-
 from benchmarks.kit.report import Part, Row, Table
 from benchmarks.kit.rounds import Failed, Figures, Run, rate_of_load
 from marram.lab.bench.comparisons.peers import has_redis_benchmark, peers, redis_benchmark
-from marram.lab.bench.programs import Marram, Program
+from marram.lab.bench.comparisons.resources import cpu_seconds
+from marram.lab.bench.programs import Marram, Program, Running
 
 _TEXT = """\
 redis-benchmark sends commands for 100,000 keys with values of 100 bytes. Every write is on disk
-before its reply: marram has its default durability, and the peers run with `appendfsync always`."""
+before its reply: marram has its default durability, and the peers run with `appendfsync always`.
+
+redis-benchmark has one thread, and without pipelines it needs about as much processor time as a
+server, so it limits the rates. The second table leaves it out: it has the processor time, user and
+system, of all the server's threads and processes during the same runs."""
 
 _PEERS = ("redis-server", "valkey-server")
 _LOADS = (  # the row, and redis-benchmark's test, clients and depth of the pipeline
@@ -41,21 +44,37 @@ def measure(run: Run) -> None:
 
     def turn(name: str) -> Figures:
         with run.folder() as folder, programs[name].running(folder, "sync") as server:
-
-            def load(test: str, clients: int, depth: int, requests: int) -> float:
-                shape = clients, depth, keys, _VALUE_BYTES
-                return redis_benchmark(server.port, test, requests, *shape).per_s
-
-            load("set", 50, 16, 5 * keys)  # creates 99 % of the keys
-            return {
-                row.name: rate_of_load(
-                    seconds, partial(load, test, clients, depth), 200 + 5 * clients * depth
-                )
-                for row, test, clients, depth in _LOADS
-            }
+            # This creates 99 % of the keys.
+            redis_benchmark(server.port, "set", 5 * keys, 50, 16, keys, _VALUE_BYTES)
+            figures: Figures = {}
+            for row, test, clients, depth in _LOADS:
+                rate, cost_us = _load(server, keys, seconds, test, clients, depth)
+                figures |= {row.name: rate, f"{row.name}-cpu": cost_us}
+            return figures
 
     run.alternate(list(programs), turn)
 
 
-_TABLE = Table("requests a second", _PEERS, [load[0] for load in _LOADS], also="redis-server")
-PART = Part("server", "A server", _TEXT, [_TABLE], measure)
+def _load(
+    server: Running, keys: int, seconds: float, test: str, clients: int, depth: int
+) -> tuple[float, float]:
+    """Return the requests a second, and the server's microseconds of processor time for each."""
+    costs_us = []
+
+    def load(requests: int) -> float:
+        before_s = cpu_seconds(server.pid)
+        speed = redis_benchmark(server.port, test, requests, clients, depth, keys, _VALUE_BYTES)
+        costs_us.append(1e6 * (cpu_seconds(server.pid) - before_s) / requests)
+        return speed.per_s
+
+    rate = rate_of_load(seconds, load, 200 + 5 * clients * depth)
+    return rate, costs_us[-1]  # the runs before the last only warm up
+
+
+_RATES = [load[0] for load in _LOADS]
+_COSTS = [Row(f"{row.name}-cpu", row.title, is_time=True) for row in _RATES]
+_TABLES = [
+    Table("requests a second", _PEERS, _RATES, also="redis-server"),
+    Table("the server's microseconds for a request", _PEERS, _COSTS, also="redis-server"),
+]
+PART = Part("server", "A server", _TEXT, _TABLES, measure)
