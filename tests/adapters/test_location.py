@@ -41,7 +41,7 @@ def is_closed(db: Any) -> bool:
 
 
 async def count(location: AsyncLocation) -> marram.AsyncHandle:
-    async with location.use_db() as db:
+    async with location._use_db() as db:
         await db.increment(b"calls")
         return db
 
@@ -65,23 +65,23 @@ def test_locations_share_a_handle_which_the_last_one_closes(where: str) -> None:
 def test_a_call_outlasts_the_close_of_its_location(where: str) -> None:
     location = Location(where, "a/")
     db = location.db
-    with location.use() as view:
+    with location._use() as view:
         location.close()
         view["k"] = b"v"
     assert is_closed(db)
 
 
 def test_a_lasting_location_keeps_its_handle_between_adapters(where: str) -> None:
-    db = Location.lasting(where, "a/").db
-    assert Location.lasting(where, "a/").db is db
-    Location.close_lasting("b/")
+    db = Location._lasting(where, "a/").db
+    assert Location._lasting(where, "a/").db is db
+    Location._close_lasting("b/")
     assert not is_closed(db)
-    Location.close_lasting("a/")
+    Location._close_lasting("a/")
     assert is_closed(db)
 
 
 def test_only_the_newest_lasting_locations_are_kept(tmp_path: Path) -> None:
-    made = [weakref.ref(Location.lasting(tmp_path / str(number), "a/")) for number in range(100)]
+    made = [weakref.ref(Location._lasting(tmp_path / str(number), "a/")) for number in range(100)]
     assert made[0]() is None
     assert made[-1]() is not None
 
@@ -123,7 +123,7 @@ async def test_the_locations_of_a_loop_share_a_handle_which_the_last_one_closes(
 async def test_an_awaited_call_outlasts_the_close_of_its_location(where: str) -> None:
     location = AsyncLocation(where, "a/")
     db = await location.db()
-    async with location.use() as view:
+    async with location._use() as view:
         await location.close()
         await view.put("k", b"v")
     await asyncio.to_thread(until, lambda: is_closed(db), "the handle to be closed")

@@ -51,7 +51,7 @@ class MarramCache(BaseCache):
         if isinstance(serializer, str):
             serializer = import_string(serializer)
         self._serializer = serializer() if callable(serializer) else serializer
-        self._location = Location.lasting(location, PREFIX, **options)
+        self._location = Location._lasting(location, PREFIX, **options)
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         found = self._location.view.get(self.make_and_validate_key(key, version=version))
@@ -159,7 +159,7 @@ class MarramCache(BaseCache):
 
 def close_all() -> None:
     """End the caches' shares of their handles. The next use takes a new one."""
-    Location.close_lasting(PREFIX)
+    Location._close_lasting(PREFIX)
 
 
 atexit.register(close_all)

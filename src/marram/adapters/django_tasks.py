@@ -88,7 +88,7 @@ class MarramBackend(BaseTaskBackend):
             "attempts": self._attempts + 1,  # the last one only records that its workers died
             "backoff": _BACKOFF_S,
         }
-        self._location = Location.lasting(options.pop("location"), PREFIX, **options)
+        self._location = Location._lasting(options.pop("location"), PREFIX, **options)
         self._queue_prefix = f"django/{alias}/"
 
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:

@@ -50,7 +50,7 @@ class MarramStore(
     async def _get_managed_entries(
         self, *, collection: str, keys: Sequence[str]
     ) -> list[ManagedEntry | None]:
-        async with self._location.use() as view:
+        async with self._location._use() as view:
             found = await view.get_many([_folder(collection) + key for key in keys])
         return [None if data is None else self._read(data) for data in found]
 
@@ -61,19 +61,19 @@ class MarramStore(
             entry=managed_entry, key=key, collection=collection
         )
         name, ttl = _folder(collection) + key, managed_entry.ttl
-        async with self._location.use() as view:
+        async with self._location._use() as view:
             if ttl is not None and ttl <= 0:
                 await view.delete(name)
             else:
                 await view.put(name, text.encode(), ttl)
 
     async def _delete_managed_entry(self, *, key: str, collection: str) -> bool:
-        async with self._location.use() as view:
+        async with self._location._use() as view:
             return await view.delete(_folder(collection) + key)
 
     async def _get_collection_keys(self, *, collection: str, limit: int | None = None) -> list[str]:
         folder = _folder(collection)
-        async with self._location.use() as view:
+        async with self._location._use() as view:
             keys = view.scan(folder, limit=limit, keys_only=True)
             return [key[len(folder) :] async for key in keys]
 

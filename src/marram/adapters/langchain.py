@@ -24,33 +24,33 @@ class MarramStore(BaseStore[str, bytes]):
         self._async = AsyncLocation(place, prefix, **options)
 
     def mget(self, keys: Sequence[str]) -> list[bytes | None]:
-        with self._location.use() as view:
+        with self._location._use() as view:
             return view.get_many(keys)
 
     def mset(self, key_value_pairs: Sequence[tuple[str, bytes]]) -> None:
-        with self._location.use() as view:
+        with self._location._use() as view:
             view.put_many(key_value_pairs)
 
     def mdelete(self, keys: Sequence[str]) -> None:
         self._location.delete_many(keys)
 
     def yield_keys(self, *, prefix: str | None = None) -> Iterator[str]:
-        with self._location.use() as view:
+        with self._location._use() as view:
             yield from view.scan(prefix or "", keys_only=True)
 
     async def amget(self, keys: Sequence[str]) -> list[bytes | None]:
-        async with self._async.use() as view:
+        async with self._async._use() as view:
             return await view.get_many(keys)
 
     async def amset(self, key_value_pairs: Sequence[tuple[str, bytes]]) -> None:
-        async with self._async.use() as view:
+        async with self._async._use() as view:
             await view.put_many(key_value_pairs)
 
     async def amdelete(self, keys: Sequence[str]) -> None:
         await self._async.delete_many(keys)
 
     async def ayield_keys(self, *, prefix: str | None = None) -> AsyncIterator[str]:
-        async with self._async.use() as view:
+        async with self._async._use() as view:
             async for key in view.scan(prefix or "", keys_only=True):
                 yield key
 

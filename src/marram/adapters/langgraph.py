@@ -349,15 +349,15 @@ class _Blocking:
         self.location = location
 
     async def get_many(self, keys: list[str]) -> list[bytes | None]:
-        with self.location.use() as view:
+        with self.location._use() as view:
             return view.get_many(keys)
 
     async def put_many(self, rows: list[Row]) -> None:
-        with self.location.use() as view:
+        with self.location._use() as view:
             view.put_many(rows)
 
     async def rows(self, prefix: str, **how: Any) -> list[Row]:
-        with self.location.use() as view:
+        with self.location._use() as view:
             return list(view.scan(prefix, **how))
 
     async def delete_many(self, keys: list[str]) -> None:
@@ -372,15 +372,15 @@ class _Awaited:
         self.location = location
 
     async def get_many(self, keys: list[str]) -> list[bytes | None]:
-        async with self.location.use() as view:
+        async with self.location._use() as view:
             return await view.get_many(keys)
 
     async def put_many(self, rows: list[Row]) -> None:
-        async with self.location.use() as view:
+        async with self.location._use() as view:
             await view.put_many(rows)
 
     async def rows(self, prefix: str, **how: Any) -> list[Row]:
-        async with self.location.use() as view:
+        async with self.location._use() as view:
             return [row async for row in view.scan(prefix, **how)]
 
     async def delete_many(self, keys: list[str]) -> None:

@@ -9,8 +9,9 @@ The host is the library that uses an adapter.
 * Each adapter sees only the keys below its own prefix, so all of them can share a directory. A
   prefix ends with "/".
 * close() ends only the location's own share of a handle (rule one-counted-handle). A call inside
-  `use()` is not disturbed by it.
+  `_use()` is not disturbed by it.
 * A location may be used on both sides of fork().
+* The adapters of this package also call the methods that begin with "_".
 
 Not here: opening and closing the handles (_shares.py).
 Threading: any thread may use a Location, and any event loop an AsyncLocation.
@@ -37,7 +38,7 @@ _AFTER_SLASH: Final = chr(ord("/") + 1)
 _OF_SHARING: Final = ("shared", "linger", "linger_s", "near_bytes")
 _LASTING_MAX: Final = 32  # more than a site has; its tests may make a directory for each test
 
-_lasting: dict[str, Location] = {}
+_lasting_by_name: dict[str, Location] = {}
 
 
 class Location:
@@ -52,23 +53,23 @@ class Location:
         self._share = Share()
 
     @staticmethod
-    def lasting(place: Place, prefix: str, **options: Any) -> Location:
+    def _lasting(place: Place, prefix: str, **options: Any) -> Location:
         """Return this process's one Location with these arguments.
 
         It is for hosts that make an adapter for each thread or request, and drop it afterwards.
         """
         name = prefix + name_of(os.fspath(place), options)
-        found = _lasting.get(name)
+        found = _lasting_by_name.get(name)
         if found is None:
-            found = _lasting.setdefault(name, Location(place, prefix, **options))
-            for oldest in list(_lasting)[:-_LASTING_MAX]:
-                _lasting.pop(oldest, None)
+            found = _lasting_by_name.setdefault(name, Location(place, prefix, **options))
+            for oldest in list(_lasting_by_name)[:-_LASTING_MAX]:
+                _lasting_by_name.pop(oldest, None)
         return found
 
     @staticmethod
-    def close_lasting(prefix: str) -> None:
-        """Close the locations of lasting() that have this prefix."""
-        for location in list(_lasting.values()):
+    def _close_lasting(prefix: str) -> None:
+        """Close the locations of _lasting() that have this prefix."""
+        for location in list(_lasting_by_name.values()):
             if location._settings.prefix == prefix:
                 location.close()
 
@@ -83,7 +84,7 @@ class Location:
         return self._view_of(self.db)
 
     @contextmanager
-    def use_db(self) -> Iterator[marram.Handle]:
+    def _use_db(self) -> Iterator[marram.Handle]:
         """Give the handle, and keep it open until the block ends."""
         share = Share()
         try:
@@ -93,21 +94,21 @@ class Location:
                 share.end()
 
     @contextmanager
-    def use(self) -> Iterator[marram.TypedDB[str, bytes]]:
-        """As use_db(), but give the keys below the prefix."""
-        with self.use_db() as db:
+    def _use(self) -> Iterator[marram.TypedDB[str, bytes]]:
+        """As _use_db(), but give the keys below the prefix."""
+        with self._use_db() as db:
             yield self._view_of(db)
 
     def delete_many(self, keys: Iterable[str]) -> None:
         """Delete keys below the prefix atomically; missing ones are ignored."""
-        with self.use_db() as db, db.batch() as batch:
+        with self._use_db() as db, db.batch() as batch:
             view = self._view_of(db).on(batch)
             for key in keys:
                 view.delete(key)
 
     def delete_below(self, *folders: str) -> None:
         """Delete all keys in these folders atomically. A folder is "", or ends with "/"."""
-        with self.use_db() as db, db.batch() as batch:
+        with self._use_db() as db, db.batch() as batch:
             for folder in folders:
                 batch.delete_range(*self._settings.range_of(folder))
 
@@ -145,7 +146,7 @@ class AsyncLocation:
         """The directory or URL, as it was given."""
         return self._settings.place
 
-    def with_options(self, **changed: Any) -> AsyncLocation:
+    def _with_options(self, **changed: Any) -> AsyncLocation:
         """Return another location of the same keys."""
         place, prefix, options = self._made
         return AsyncLocation(place, prefix, **{**options, **changed})
@@ -158,19 +159,19 @@ class AsyncLocation:
         """Return the keys below the prefix, until close()."""
         return self._view_of(await self.db())
 
-    def use_db(self) -> _Use[marram.AsyncHandle]:
+    def _use_db(self) -> _Use[marram.AsyncHandle]:
         """For `async with`: give the running loop's handle, and keep it open during the block."""
         return _Use(self, lambda db: db)
 
-    def use(self) -> _Use[marram.AsyncTypedDB[str, bytes]]:
-        """As use_db(), but give the keys below the prefix."""
+    def _use(self) -> _Use[marram.AsyncTypedDB[str, bytes]]:
+        """As _use_db(), but give the keys below the prefix."""
         return _Use(self, self._view_of)
 
     async def children(self, folder: str = "", limit: int | None = None) -> AsyncIterator[str]:
         """Yield the distinct names in `folder`: what follows it in a key, up to the next "/"."""
         start, count = folder, 0
         while limit is None or count < limit:  # one lookup for each name, not for each key
-            async with self.use() as view:
+            async with self._use() as view:
                 found = [key async for key in view.scan(folder, start, limit=1, keys_only=True)]
             if not found:
                 return
@@ -181,14 +182,14 @@ class AsyncLocation:
 
     async def delete_many(self, keys: Iterable[str]) -> None:
         """Delete keys below the prefix atomically; missing ones are ignored."""
-        async with self.use_db() as db, db.batch() as batch:
+        async with self._use_db() as db, db.batch() as batch:
             view = self._view_of(db).on(batch)
             for key in keys:
                 view.delete(key)
 
     async def delete_below(self, *folders: str) -> None:
         """Delete all keys in these folders atomically. A folder is "", or ends with "/"."""
-        async with self.use_db() as db, db.batch() as batch:
+        async with self._use_db() as db, db.batch() as batch:
             for folder in folders:
                 batch.delete_range(*self._settings.range_of(folder))
 

@@ -53,7 +53,7 @@ class MarramSession(SessionABC):
     async def get_items(self, limit: int | None = None) -> list[TResponseInputItem]:
         """Return the newest `limit` items, in order. The default is the settings' limit, or all."""
         limit = resolve_session_limit(limit, self.session_settings)
-        async with self._at().use_db() as db:
+        async with self._at()._use_db() as db:
             history = db.list(self._key)
             if limit is None:
                 return _readable(await history.copy())
@@ -68,7 +68,7 @@ class MarramSession(SessionABC):
     async def add_items(self, items: list[TResponseInputItem]) -> None:
         """Append items atomically."""
         rows, ttl = [_written(item) for item in items], self._ttl
-        async with self._at().use_db() as db:
+        async with self._at()._use_db() as db:
             if not rows:
                 return
             # Extend the deadline first, or the conversation could expire with the new items in it.
@@ -81,7 +81,7 @@ class MarramSession(SessionABC):
 
     async def pop_item(self) -> TResponseInputItem | None:
         """Remove the newest item and return it; None if there is none."""
-        async with self._at().use_db() as db:
+        async with self._at()._use_db() as db:
             while (data := await db.list(self._key).pop(default=None)) is not None:
                 if found := _readable([data]):
                     return found[0]
@@ -89,7 +89,7 @@ class MarramSession(SessionABC):
 
     async def clear_session(self) -> None:
         """Delete the conversation."""
-        async with self._at().use_db() as db:
+        async with self._at()._use_db() as db:
             await db.delete(self._key)
 
     async def close(self) -> None:

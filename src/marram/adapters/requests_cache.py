@@ -51,33 +51,33 @@ class MarramDict(BaseStorage[str, Any]):
         self._location = Location(cache_name, f"requests-cache/{table_name}/", **(options or {}))
 
     def __getitem__(self, key: str) -> Any:
-        with self._location.use() as view:
+        with self._location._use() as view:
             data = view[key]
         return self._read(key, data)
 
     def __setitem__(self, key: str, value: Any) -> None:
         data = self.serialize(value)
-        with self._location.use() as view:
+        with self._location._use() as view:
             view[key] = data if isinstance(data, bytes) else str(data).encode()
 
     def __delitem__(self, key: str) -> None:
-        with self._location.use() as view:
+        with self._location._use() as view:
             del view[key]
 
     def __contains__(self, key: object) -> bool:
-        with self._location.use() as view:
+        with self._location._use() as view:
             return key in view
 
     def __iter__(self) -> Iterator[str]:
-        with self._location.use() as view:
+        with self._location._use() as view:
             return iter(list(view))
 
     def __len__(self) -> int:
-        with self._location.use() as view:
+        with self._location._use() as view:
             return len(view)
 
     def items(self) -> Any:
-        with self._location.use() as view:
+        with self._location._use() as view:
             return [(key, self._read(key, data)) for key, data in view.scan()]
 
     def values(self) -> Any:
@@ -87,7 +87,7 @@ class MarramDict(BaseStorage[str, Any]):
         self._location.delete_many(keys)
 
     def clear(self) -> None:
-        with self._location.use() as view:
+        with self._location._use() as view:
             view.clear()
 
     def close(self) -> None:

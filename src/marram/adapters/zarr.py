@@ -44,7 +44,7 @@ class MarramStore(Store):
     def with_read_only(self, read_only: bool = False) -> MarramStore:
         found = type(self).__new__(type(self))
         Store.__init__(found, read_only=read_only)
-        found._location = self._location.with_options(_only_reads=read_only)
+        found._location = self._location._with_options(_only_reads=read_only)
         return found
 
     def __eq__(self, other: object) -> bool:
@@ -83,7 +83,7 @@ class MarramStore(Store):
         byte_range: ByteRequest | None = None,
     ) -> Buffer | None:
         await self._ensure_open()
-        async with self._location.use() as view:
+        async with self._location._use() as view:
             return _part(await view.get(key), prototype, byte_range)
 
     async def get_partial_values(
@@ -93,38 +93,38 @@ class MarramStore(Store):
     ) -> list[Buffer | None]:
         await self._ensure_open()
         wanted = list(key_ranges)
-        async with self._location.use() as view:
+        async with self._location._use() as view:
             found = await view.get_many([key for key, _ in wanted])
         return [_part(data, prototype, part) for data, (_, part) in zip(found, wanted, strict=True)]
 
     async def exists(self, key: str) -> bool:
         await self._ensure_open()
-        async with self._location.use() as view:
+        async with self._location._use() as view:
             return await view.contains(key)
 
     async def set(self, key: str, value: Buffer) -> None:
         self._check_writable()
         await self._ensure_open()
-        async with self._location.use() as view:
+        async with self._location._use() as view:
             await view.put(key, _bytes(value))
 
     async def set_if_not_exists(self, key: str, value: Buffer) -> None:
         self._check_writable()
         await self._ensure_open()
-        async with self._location.use() as view:
+        async with self._location._use() as view:
             await view.setdefault(key, _bytes(value))
 
     async def _set_many(self, values: Iterable[tuple[str, Buffer]]) -> None:
         self._check_writable()
         await self._ensure_open()
         pairs = [(key, _bytes(value)) for key, value in values]
-        async with self._location.use() as view:
+        async with self._location._use() as view:
             await view.put_many(pairs)
 
     async def delete(self, key: str) -> None:
         self._check_writable()
         await self._ensure_open()
-        async with self._location.use() as view:
+        async with self._location._use() as view:
             await view.delete(key)
 
     async def delete_dir(self, prefix: str) -> None:
@@ -141,7 +141,7 @@ class MarramStore(Store):
 
     async def list_prefix(self, prefix: str) -> AsyncIterator[str]:
         await self._ensure_open()
-        async with self._location.use() as view:
+        async with self._location._use() as view:
             async for key in view.scan(prefix, keys_only=True):
                 yield key
 
