@@ -183,6 +183,20 @@ def test_the_handle_of_a_closed_loop_does_not_wait_for_the_collector(where: str)
         location.close_soon()
 
 
+async def test_a_handle_outlasts_a_jump_of_its_loops_clock(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    location, loop = AsyncLocation(tmp_path, "a/"), asyncio.get_running_loop()
+    db = await count(location)
+    with monkeypatch.context() as patch:
+        patch.setattr(loop, "time", lambda: 4e9)  # freezegun makes it the frozen date
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+    gc.collect()
+    assert await count(location) is db
+    await location.close()
+
+
 def test_a_store_stays_open_between_loops(tmp_path: Path) -> None:
     async def replayed_batches() -> int:
         return (await (await count(location)).stats())["recovery"]["replayed_batches"]

@@ -14,18 +14,17 @@ Threading: any thread; a LoopHandles on its loop.
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 from collections.abc import AsyncIterator, Hashable
 from contextlib import suppress
 from contextvars import Context
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary, ref
 
 import marram
 
 H = TypeVar("H", marram.Handle, marram.AsyncHandle)
-
-_FOREVER_S: Final = 1e9
 
 
 class Counted(Generic[H]):
@@ -112,7 +111,7 @@ class LoopHandles:
         self._closing = asyncio.Lock()
         self._closer: asyncio.Task[None] | None = None
         self._life = self._until_shutdown()
-        loop.call_later(_FOREVER_S, id, self, context=Context())
+        loop.call_later(math.inf, id, self, context=Context())
 
     @classmethod
     async def of_running_loop(cls) -> LoopHandles:
