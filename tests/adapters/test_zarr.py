@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pickle
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from zarr.testing.store import StoreTests
 
 import marram
 from marram.adapters.zarr import MarramStore
+from tests.e2e.cluster import until
 
 
 class TestMarramStore(StoreTests[MarramStore, cpu.Buffer]):
@@ -95,3 +97,28 @@ def test_a_store_of_one_process_can_be_used_again_after_its_close(tmp_path: Path
         store.close()
     assert zarr.open_array(store, mode="r")[0] == 4
     store.close()
+
+
+def test_close_also_releases_what_was_opened_for_reading(tmp_path: Path) -> None:
+    def is_free() -> bool:
+        try:
+            marram.open(tmp_path).close()
+        except marram.Locked:
+            return False
+        return True
+
+    with MarramStore(tmp_path) as store:
+        zarr.create_array(store, shape=(1,), dtype="i4")[0] = 7
+        array = zarr.open_array(store, mode="r")  # it has a read-only copy of the store
+        assert array[0] == 7
+    until(is_free, "the store to be closed")
+
+
+def test_a_pickle_has_only_the_options_that_were_given(tmp_path: Path) -> None:
+    # A process of 0.5.0 passes all of them to marram.open().
+    store = MarramStore(tmp_path / "typo", engine="lsm").with_read_only(True)
+    copy = pickle.loads(pickle.dumps(store))
+    assert copy._location.__getstate__() == (str(tmp_path / "typo"), "zarr/", {"engine": "lsm"})
+    with pytest.raises(FileNotFoundError):
+        zarr.open_group(copy, mode="r")
+    assert not list(tmp_path.iterdir())

@@ -140,16 +140,20 @@ class AsyncLocation:
         self._settings = _Settings(place, prefix, **options)
         # Where each call has a new loop, each would otherwise read the store from disk again.
         self._between_loops = Share()
+        self._variants: dict[object, AsyncLocation] = {}
 
     @property
     def place(self) -> str:
         """The directory or URL, as it was given."""
         return self._settings.place
 
-    def _with_options(self, **changed: Any) -> AsyncLocation:
-        """Return another location of the same keys."""
-        place, prefix, options = self._made
-        return AsyncLocation(place, prefix, **{**options, **changed})
+    def _variant(self, **traits: Any) -> AsyncLocation:
+        """Return this location with these arguments of _Settings. close_soon() closes it too."""
+        name = tuple(traits.items())
+        if name not in self._variants:
+            place, prefix, options = self._made
+            self._variants.setdefault(name, AsyncLocation(place, prefix, **options, **traits))
+        return self._variants[name]
 
     async def db(self) -> marram.AsyncHandle:
         """Return the running loop's handle, until close(). Raises what marram.open() does."""
@@ -208,6 +212,8 @@ class AsyncLocation:
         for handles in LoopHandles.of_all_loops():
             handles.shares.pop(self, None)
         self._between_loops.end()
+        for variant in list(self._variants.values()):
+            variant.close_soon()
 
     def _view_of(self, db: marram.AsyncHandle) -> marram.AsyncTypedDB[str, bytes]:
         return db.typed(str, bytes, self._settings.prefix)

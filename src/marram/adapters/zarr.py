@@ -37,14 +37,12 @@ class MarramStore(Store):
         read_only: refuse writes, and create no store. The directory may be on a read-only mount.
         """
         super().__init__(read_only=read_only)
-        self._location = AsyncLocation(
-            place, "zarr/", _holds="arrays", _only_reads=read_only, **options
-        )
+        self._location = AsyncLocation(place, "zarr/", **options)
 
     def with_read_only(self, read_only: bool = False) -> MarramStore:
         found = type(self).__new__(type(self))
         Store.__init__(found, read_only=read_only)
-        found._location = self._location._with_options(_only_reads=read_only)
+        found._location = self._location
         return found
 
     def __eq__(self, other: object) -> bool:
@@ -63,11 +61,16 @@ class MarramStore(Store):
     def __repr__(self) -> str:
         return f"MarramStore({self._location.place!r})"
 
+    @property
+    def _keys(self) -> AsyncLocation:
+        # _location stays plain: read-only copies share it, and 0.5.0 may receive it in a pickle.
+        return self._location._variant(_holds="arrays", _only_reads=self.read_only)
+
     async def _open(self) -> None:
         await super()._open()
         if self.read_only:
             try:
-                await self._location.db()
+                await self._keys.db()
             except marram.NotAStore as error:  # zarr's own stores raise this for a missing path
                 self._is_open = False
                 raise FileNotFoundError(str(error)) from error
@@ -83,7 +86,7 @@ class MarramStore(Store):
         byte_range: ByteRequest | None = None,
     ) -> Buffer | None:
         await self._ensure_open()
-        async with self._location._use() as view:
+        async with self._keys._use() as view:
             return _part(await view.get(key), prototype, byte_range)
 
     async def get_partial_values(
@@ -93,44 +96,44 @@ class MarramStore(Store):
     ) -> list[Buffer | None]:
         await self._ensure_open()
         wanted = list(key_ranges)
-        async with self._location._use() as view:
+        async with self._keys._use() as view:
             found = await view.get_many([key for key, _ in wanted])
         return [_part(data, prototype, part) for data, (_, part) in zip(found, wanted, strict=True)]
 
     async def exists(self, key: str) -> bool:
         await self._ensure_open()
-        async with self._location._use() as view:
+        async with self._keys._use() as view:
             return await view.contains(key)
 
     async def set(self, key: str, value: Buffer) -> None:
         self._check_writable()
         await self._ensure_open()
-        async with self._location._use() as view:
+        async with self._keys._use() as view:
             await view.put(key, _bytes(value))
 
     async def set_if_not_exists(self, key: str, value: Buffer) -> None:
         self._check_writable()
         await self._ensure_open()
-        async with self._location._use() as view:
+        async with self._keys._use() as view:
             await view.setdefault(key, _bytes(value))
 
     async def _set_many(self, values: Iterable[tuple[str, Buffer]]) -> None:
         self._check_writable()
         await self._ensure_open()
         pairs = [(key, _bytes(value)) for key, value in values]
-        async with self._location._use() as view:
+        async with self._keys._use() as view:
             await view.put_many(pairs)
 
     async def delete(self, key: str) -> None:
         self._check_writable()
         await self._ensure_open()
-        async with self._location._use() as view:
+        async with self._keys._use() as view:
             await view.delete(key)
 
     async def delete_dir(self, prefix: str) -> None:
         self._check_writable()
         await self._ensure_open()
-        await self._location.delete_below(_folder(prefix))
+        await self._keys.delete_below(_folder(prefix))
 
     async def clear(self) -> None:
         await self.delete_dir("")
@@ -141,13 +144,13 @@ class MarramStore(Store):
 
     async def list_prefix(self, prefix: str) -> AsyncIterator[str]:
         await self._ensure_open()
-        async with self._location._use() as view:
+        async with self._keys._use() as view:
             async for key in view.scan(prefix, keys_only=True):
                 yield key
 
     async def list_dir(self, prefix: str) -> AsyncIterator[str]:
         await self._ensure_open()
-        async for name in self._location.children(_folder(prefix)):
+        async for name in self._keys.children(_folder(prefix)):
             yield name
 
 
