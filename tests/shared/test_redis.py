@@ -13,7 +13,9 @@ import subprocess
 import sys
 import threading
 import time
+import warnings
 from collections.abc import Callable, Iterator
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -108,6 +110,30 @@ def test_dockets_url_names_a_directory(data: Path) -> None:
         assert client.get("from") == b"docket"
     with pytest.raises(marram.InvalidArgument, match="marram:///absolute/path"):
         connection_pool("marram://data")
+
+
+@pytest.mark.parametrize(
+    ("policy", "limit", "warns"),
+    [("allkeys-lru", 10**9, True), ("allkeys-lru", 0, False), ("volatile-lru", 10**9, False)],
+)
+def test_docket_is_warned_of_a_store_that_evicts_its_tasks(
+    data: Path, policy: str, limit: int, warns: bool
+) -> None:
+    async def ping(**options: Any) -> None:
+        pool = connection_pool(f"marram://{data}", **options)
+        assert await redis.asyncio.Redis(connection_pool=pool).ping()
+        await pool.aclose()
+
+    with marram.redis(data) as client, warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", RuntimeWarning)
+        before = client.config_get("maxmemory", "maxmemory-policy")
+        client.config_set("maxmemory", limit, "maxmemory-policy", policy)
+        try:
+            asyncio.run(ping(protocol=2))
+            asyncio.run(ping(protocol=3, decode_responses=True))
+        finally:
+            client.config_set(*chain(*before.items()))
+    assert [str(each.message)[:17] for each in caught] == ["tasks can be lost"] * 2 * warns
 
 
 def test_bad_arguments_are_refused_before_anything_is_created(tmp_path: Path) -> None:

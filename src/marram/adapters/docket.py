@@ -8,13 +8,15 @@ Threading: the pool belongs to the event loop that uses it.
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 import marram
+from marram.adapters.location import _warn_of_eviction
 
 if TYPE_CHECKING:
-    from redis.asyncio import ConnectionPool
+    from redis.asyncio import Connection, ConnectionPool
 
 
 def connection_pool(url: str, **options: Any) -> ConnectionPool:
@@ -30,4 +32,15 @@ def connection_pool(url: str, **options: Any) -> ConnectionPool:
         )
     store = {name: int(text) if text.isdecimal() else text for name, text in parse_qsl(parts.query)}
     db = store.pop("db", 0)
+    options.setdefault("redis_connect_func", _on_connect)
     return marram.redis_async(unquote(parts.path), store=store, db=db, **options).connection_pool
+
+
+async def _on_connect(connection: Connection) -> None:
+    """Do redis-py's handshake, and warn if the store evicts keys that have no time to live."""
+    await connection.on_connect()
+    await connection.send_command("INFO", "memory", check_health=False)
+    info = await connection.read_response(disable_decoding=True)
+    policy = re.search(rb"maxmemory_policy:allkeys-(\w+)", info)
+    if policy and b"maxmemory:0\r" not in info:
+        _warn_of_eviction("tasks", policy[1].decode())

@@ -307,9 +307,13 @@ class _Settings:
         policy = eviction["policy"]
         needs_ttl = policy == "ttl" or policy.startswith("volatile-")
         if policy != "none" and (self._has_ttl or not needs_ttl):
-            warnings.warn(
-                f"{self.holds} can be lost, because their store evicts keys when it is full "
-                f"(eviction={policy!r}): keep them apart from caches",
-                RuntimeWarning,
-                stacklevel=1,  # a place in the host's code would not help
-            )
+            _warn_of_eviction(self.holds, policy)
+
+
+def _warn_of_eviction(holds: str, policy: str) -> None:
+    warnings.warn(
+        f"{holds} can be lost, because their store evicts keys when it is full "
+        f"(eviction={policy!r}): keep them apart from caches",
+        RuntimeWarning,
+        stacklevel=1,  # a place in the host's code would not help
+    )
