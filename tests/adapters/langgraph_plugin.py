@@ -19,7 +19,7 @@ TIMED = "it fails on a busy machine, because one task has only 10 ms to end befo
 LEFT_OUT = {
     "test_large_cases.py::test_root_graph": ("1.0.", BROKEN),
     "test_pregel.py::test_imp_nested": ("1.0.", TIMED),
-    "test_pregel_async.py::test_imp_exception": ("1.", BROKEN),
+    "test_pregel_async.py::test_imp_exception": ("1.3.", BROKEN),
     "test_pregel_async.py::test_imp_nested": ("1.", TIMED),
 }
 """By test: how the versions of LangGraph begin in which it is skipped, and why."""
