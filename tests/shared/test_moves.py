@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from copy import copy
 from pathlib import Path
@@ -27,6 +28,7 @@ from marram.shared import connect as place
 from marram.shared import local_host, sharing
 from marram.storage.store.room.pace import Pace
 from tests.api.client.faces import LINGER_S, url_of, visit, wait_ended
+from tests.api.queues.test_tasks import waiting
 from tests.depth import DEPTH, SEED, drawn
 from tests.server.serving import DEADLINE_S, serving
 from tests.shared.crowd import owners
@@ -545,6 +547,23 @@ def test_the_watch_of_a_killed_process_keeps_no_log(data):
         db.checkpoint()
         assert db.stats()["history"]["kept_logs"] == 0
         assert not list(data.glob("owner.watch.*"))
+
+
+@pytest.mark.slow
+def test_gets_from_before_a_move_do_not_depend_on_those_that_the_owner_has_parked(data):
+    with ThreadPoolExecutor(4) as threads, shared(data) as db:
+        jobs = db.queue("q", lease=3600)
+        results = [jobs.task(name=str(number))(print).enqueue() for number in range(4)]
+        gets = [threads.submit(results[0].get)]
+        until(lambda: db._local.store.group_commit.wait_queue.listeners)
+        gets.append(threads.submit(results[1].get))
+        until(lambda: waiting() == 2)
+        with visit(data):
+            gets += [threads.submit(result.get) for result in results[2:]]
+            until(lambda: waiting() == 4)
+            for result, get in zip(results, gets, strict=True):
+                jobs.drop(result.id)
+                assert isinstance(get.exception(DEADLINE_S), marram.NotFound)
 
 
 def test_a_wait_for_a_job_makes_no_file_to_keep_the_log(data, monkeypatch):

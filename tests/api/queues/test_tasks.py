@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import math
 import pickle
+import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import date
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any
+from weakref import WeakValueDictionary
 
 import pydantic
 import pytest
@@ -492,6 +496,52 @@ def test_another_get_reads_the_feed_when_its_reader_is_cancelled(tmp_path):
             await gets[2]
 
     on_a_loop(tmp_path, main)
+
+
+def test_a_get_that_is_interrupted_anywhere_leaves_the_feed_to_the_next(jobs, monkeypatch):
+    def interrupt(frame, event, _):
+        is_point = event in ("call", "c_return") and frame.f_globals is vars(endings)
+        if is_point and next(is_due):
+            raise KeyboardInterrupt
+
+    def refuse(*_, **__):
+        raise BlockingIOError
+
+    monkeypatch.setattr(marram.DB, "_watch_source", refuse)
+    monkeypatch.setattr(endings, "_feeds", WeakValueDictionary())
+    result = jobs.task(echo).enqueue(1)
+    for point in itertools.count():
+        is_due = map(point.__eq__, itertools.count())
+        with pytest.raises((KeyboardInterrupt, BlockingIOError)) as first:  # this keeps the feed
+            sys.setprofile(interrupt)
+            try:
+                result.get(DEADLINE_S)
+            finally:
+                sys.setprofile(None)
+        with pytest.raises(BlockingIOError):
+            result.get(DEADLINE_S)
+        if first.type is BlockingIOError:
+            break
+    assert point > 10
+
+
+def test_gets_that_outlive_their_loop_end_quietly(tmp_path):
+    async def start():
+        db = await marram.open_async(tmp_path)
+        task = db.queue("x", lease=3600).task(asyncio.sleep)
+        gets = [(await task.enqueue(0)).get() for _ in range(2)]
+        tasks = list(map(asyncio.create_task, gets))
+        while waiting() < 2:
+            await asyncio.sleep(0)
+        return db, gets, tasks
+
+    with closing(asyncio.new_event_loop()) as loop:
+        loop.set_exception_handler(lambda *_: None)  # it logs that the tasks were pending
+        db, gets, _ = loop.run_until_complete(start())
+    with db.blocking:
+        for get in gets:
+            get.close()  # as the garbage collector does
+    assert not waiting()
 
 
 @pytest.mark.parametrize("end", ["success", "close", "no feed"])

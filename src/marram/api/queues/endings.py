@@ -2,7 +2,8 @@
 
 A server parks each caller by itself. Elsewhere a feed for each caller would cost callers times
 changes. So one of them, the leader, reads the queue's feed, and wakes those whose jobs have ended.
-When it leaves, another one continues at its position.
+When it leaves, a sleeping one continues at its position. A caller that is still looking can't take
+over: after a shared store has moved, its owner may have parked that look.
 
 No ending is missed: a caller joins before it looks at its job, so a change is either seen by that
 look, or read from the feed afterwards. A feed that starts without a position to continue at may
@@ -77,7 +78,8 @@ class _Waiter:
 
     def wake(self) -> None:
         """End its sleep, or else its next one."""
-        self._woken.set()
+        with suppress(RuntimeError):  # its loop is closed, and its task is being collected
+            self._woken.set()
 
     async def sleep(self, seconds: float) -> None:
         """Sleep until wake(), for so long at most."""
@@ -99,8 +101,9 @@ class _SharedFeed:
         self._db = terms.db
         self._root = terms.keys.root
         self._waiters: dict[bytes, set[_Waiter]] = {}  # by key
-        self._changing = threading.RLock()  # guards them; a finalizer may leave() meanwhile
-        self._has_leader = threading.Lock()  # never waited for
+        self._leader: _Waiter | None = None
+        self._changing = threading.RLock()  # guards both; a finalizer may leave() meanwhile
+        self._candidates: dict[_Waiter, None] = {}  # those in wait(); changed by atomic operations
         self._after: str | Position | None = None  # where the next leader continues
 
     def join(self, waiter: _Waiter) -> None:
@@ -112,13 +115,18 @@ class _SharedFeed:
         self, waiter: _Waiter, seen: Position | None, left_s: Callable[[], float]
     ) -> None:
         """Lead or sleep, until the waiter is due or the time is up. seen: where it has looked."""
-        while not waiter.is_due and left_s() > 0:
-            if self._has_leader.acquire(blocking=False):
-                try:
+        try:
+            while not waiter.is_due and left_s() > 0:
+                self._candidates[waiter] = None
+                with self._changing:
+                    self._leader = self._leader or waiter
+                if self._leader is waiter:
                     return await self._lead(waiter, seen, left_s)
-                finally:
-                    self._has_leader.release()
-            await waiter.sleep(sleep_limit_s(self._db._clock, left_s()))
+                await waiter.sleep(sleep_limit_s(self._db._clock, left_s()))
+        finally:
+            if self._leader is waiter:  # before any call, so that no interrupt can prevent it
+                self._leader = None
+            self._candidates.pop(waiter, None)
         return None
 
     def leave(self, waiter: _Waiter) -> None:
@@ -128,9 +136,9 @@ class _SharedFeed:
             same.discard(waiter)
             if not same:
                 self._waiters.pop(waiter.key, None)
-            if self._waiters and not self._has_leader.locked():
-                newest = next(reversed(self._waiters.values()))
-                next(iter(newest)).wake()
+        if self._leader is None:
+            with suppress(KeyError):
+                self._candidates.popitem()[0].wake()
 
     async def _lead(
         self, leader: _Waiter, seen: Position | None, left_s: Callable[[], float]
