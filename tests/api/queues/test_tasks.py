@@ -79,6 +79,12 @@ def test_a_task_is_pickled_by_its_name_in_its_module(jobs, monkeypatch):
     assert jobs.counts().delayed == 1
 
 
+def test_a_task_with_on_is_not_pickled_because_its_jobs_would_go_to_a_copy(db, jobs, monkeypatch):
+    monkeypatch.setitem(globals(), "echo", jobs.task(echo))
+    with pytest.raises(marram.InvalidType, match="on="):
+        pickle.dumps(echo.using(on=db.batch()))
+
+
 def test_arguments_and_results_come_back_as_their_annotations_say(jobs):
     @jobs.task
     def typed(
