@@ -19,6 +19,7 @@ import pytest
 
 import marram
 from marram.shared import connect as place
+from marram.shared.sharing import Sharing
 from tests.api.client.faces import LINGER_S, open_shared, wait_ended
 from tests.server.serving import DEADLINE_S
 from tests.shared.crew import METHODS
@@ -158,6 +159,9 @@ def test_a_newer_version_has_the_owner_replaced_and_others_do_not_notice(
         counting = threading.Thread(target=count)
         counting.start()
         monkeypatch.setattr(place, "__version__", "999.0")
+        # Else it takes the store itself if the old owner is quick to leave. It would then hand it
+        # to an owner that lacks this false version, and replace that one too.
+        monkeypatch.setattr(Sharing, "_can_host", lambda _: False)
         with marram.open(tmp_path / "data", shared=True, linger_s=LINGER_S) as newer:
             assert newer.stats()["durability"] == "none"
             after, seen = owner_of(tmp_path / "data"), len(counts)
