@@ -139,6 +139,71 @@ with marram.open(sys.argv[1], shared=True):
     assert (done.stdout, done.stderr) == ("False\nTrue\n", "")
 
 
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork()")
+def test_a_fork_waits_for_a_thread_that_is_importing_the_client(tmp_path):
+    program = """
+import os, signal
+importing, forking = threading.Event(), threading.Event()
+
+def find_spec(name, path, target=None):
+    if name == "marram.api.client.pool":
+        importing.set()
+        forking.wait()
+
+with marram.open(directory, shared=True, linger=0.1) as db:
+    db[b"k"] = b"v"
+    move()
+    Spy.find_spec = find_spec
+    os.register_at_fork(before=forking.set)  # it runs before marram's
+    reader = threading.Thread(target=db.get, args=(b"k",))
+    reader.start()
+    importing.wait()
+    if not os.fork():
+        signal.alarm(60)
+        print(db[b"k"], flush=True)
+        os._exit(0)
+    os.wait()
+    reader.join()
+"""
+    done = bare(WATCHED + program, tmp_path)
+
+    assert done.stdout == "b'v'\n", done.stderr
+
+
+def test_a_signal_handler_that_interrupts_the_import_of_the_client_does_no_harm(tmp_path):
+    program = """
+import signal
+
+def handle(*_):
+    try:
+        db[b"k"] = b"by the handler"
+    except marram.Reentered as error:
+        print(error)
+    raise KeyboardInterrupt
+
+def find_spec(name, path, target=None):
+    if name == "marram.api.client.pool":
+        sys.meta_path.remove(Spy)
+        signal.raise_signal(signal.SIGINT)
+
+with marram.open(directory, shared=True, linger=0.1) as db:
+    db[b"k"] = b"v"
+    move()
+    Spy.find_spec = find_spec
+    signal.signal(signal.SIGINT, handle)
+    try:
+        db.get(b"k")
+    except KeyboardInterrupt:
+        print(db[b"k"])
+"""
+    done = bare(WATCHED + program, tmp_path)
+
+    assert (done.returncode, done.stderr) == (0, "")
+    refusal, value = done.stdout.splitlines()
+    assert "signal handler" in refusal
+    assert value == "b'v'"
+
+
 def test_a_late_import_is_refused_while_the_files_are_not_of_this_release(tmp_path):
     shutil.copytree(Path(marram.__file__).parent, tmp_path / "marram")
     program = """

@@ -33,6 +33,7 @@ from marram.shared.backups import BackupRefused  # noqa: F401 - pickles name it 
 from marram.shared.following import After, FollowingSource
 from marram.shared.forwarding import Forwarding
 from marram.shared.key_methods import SharedKeyMethods
+from marram.shared.preloading import load_client
 from marram.shared.sharing import Sharing
 from marram.storage.store.store import Store
 
@@ -173,6 +174,7 @@ class SharedDB(SharedKeyMethods, Forwarding):
 
     def _connect(self) -> DirectCalls:
         """Make the client of this keyspace, which connects on first use."""
+        load_client()
         from marram.api.client.direct import DirectCalls
         from marram.api.client.pooled import PooledDB
 

@@ -5,8 +5,9 @@ any time, so it is loaded earlier where that call must not import:
 
 * Before a thread of marram's uses a handle, as it does to renew a lease (rule
   threads-import-nothing).
-* Before a fork. Each child is a client. It would import all of this again, or wait for ever for an
-  import that another thread of its parent had begun.
+* Before a fork. A pool's first child moves the store, so its parent's threads import the client
+  just when the next child is forked, which would wait for that import for ever. The children also
+  need not import it one by one, perhaps after they have given up the right to read its files.
 
 Threading: the caller's thread.
 """
@@ -16,18 +17,33 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import cache
 from importlib import import_module
+from threading import get_ident
+from typing import Final
 
+from marram.errors import Reentered
 from marram.foundation.env.forks import before_fork
+
+_importing: Final[set[int]] = set()  # the threads that are in load_client()
 
 
 @cache
 def load_client() -> None:
-    """Import the client. Raises ImportError (rule one-release-per-process)."""
-    import_module("marram.api.client.direct")
+    """Import the client. Raises ImportError (rule one-release-per-process), and Reentered."""
+    thread = get_ident()
+    if thread in _importing:  # Python makes other threads wait, but gives this one half a module
+        raise Reentered(
+            "a signal handler or a finalizer has called the store while the interrupted call was "
+            "loading marram's client: call it again after that one has returned"
+        )
+    try:
+        _importing.add(thread)
+        import_module("marram.api.client.direct")
+    finally:
+        _importing.discard(thread)
 
 
 def _load_for_child() -> None:
-    with suppress(ImportError, OSError):  # the child's first call reports it
+    with suppress(Exception):  # the child's first call reports it
         load_client()
 
 
