@@ -176,6 +176,18 @@ def test_an_unexpected_exception_is_answered_and_logged(
     assert client("SET", "k", "v") is OK
 
 
+def test_a_failed_import_is_told_to_the_client_and_to_the_operator(
+    world: World, client: Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def imports(reader: Any, args: Any) -> Any:
+        raise ImportError("Restart it")
+
+    monkeypatch.setattr(world.node.rows.find(b"MGET"), "run", imports)
+    with caplog.at_level(logging.ERROR, "marram.server.node"):
+        assert client.error(b"MGET", "k") == "ERR Restart it"
+    assert "Restart it" in caplog.text
+
+
 def test_an_exception_in_the_middle_of_exec_leaves_the_others_alone(
     world: World, client: Client
 ) -> None:

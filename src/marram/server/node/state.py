@@ -229,10 +229,11 @@ class NodeState:
         if isinstance(error, OSError):
             _logger.error("a file could not be read: %s", error)
             return f"IOERR {error.strerror or type(error).__name__}"
-        if isinstance(error, Error | ImportError):  # rule one-release-per-process
+        if isinstance(error, Error):
             return f"ERR {error}"
         _logger.error("a command raised an unexpected exception", exc_info=error)
-        return "ERR internal error"
+        # Its text asks for a restart (rule one-release-per-process).
+        return f"ERR {error}" if isinstance(error, ImportError) else "ERR internal error"
 
     def _error(self, refusal: str) -> ErrorReply:
         return self.count_error(ErrorReply(refusal))
