@@ -24,8 +24,8 @@ _TEXT = """\
 `marram.diskcache.Cache` and diskcache's own run with their default settings, under which neither
 waits for the disk. Values have 100 bytes. A transaction has one `get()` and two `set()`. The
 first `set()` counts from the `import` on, with cached bytecode and a new directory. Most of
-that time goes into imports: marram loads its engine and its client before any thread starts, so
-that a [fork](hosts.md) cannot inherit a half-made import from them."""
+that time goes into imports: marram loads its engine before any thread starts, so that a
+[fork](hosts.md) cannot inherit a half-made import from one."""
 
 _MODULES = {"marram": "marram.diskcache", "diskcache": "diskcache"}
 _VALUE = bytes(100)

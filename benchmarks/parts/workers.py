@@ -25,7 +25,8 @@ _TEXT = """\
 Each process runs one worker with one thread, and every commit is synced. The handlers do nothing.
 marram runs `Worker` on a shared directory, huey its consumer on SQLite, and rq its `SimpleWorker`,
 which does not fork, on Redis. SQLite and the Redis stream are the loops of the section above.
-The workers run for two seconds on a backlog of 100,000 jobs; rq's has 10,000.
+The workers run for two seconds on a backlog of 100,000 jobs; rq's has 10,000. huey has no
+leases, so its backlog has a table of its own.
 
 The delay is from the start of a `put()` in one process to the handler in another, with a job every
 10 ms. SQLite's worker looks for a job every millisecond. huey's consumer has its default settings,
@@ -160,7 +161,8 @@ _WAITING = [
     Row("idle", "processor time of an idle worker in a second", is_time=True),
 ]
 _TABLES = [
-    Table("jobs a second of all processes", _PEERS, _BACKLOG, also="huey"),
+    Table("jobs a second of all processes", [peer for peer in _PEERS if peer != "huey"], _BACKLOG),
+    Table("jobs a second of all processes", ["huey"], _BACKLOG),
     Table("milliseconds", _PEERS, _WAITING),
     Table(
         "milliseconds", ["SQLite"], [Row("counts", "`counts()` of a million jobs", is_time=True)]
