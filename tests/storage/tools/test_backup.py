@@ -22,6 +22,7 @@ from marram.foundation.env.lock import DirectoryLock
 from marram.foundation.options import Options
 from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
+from marram.storage.tools import backup as backup_module
 from marram.storage.tools import waiting
 from marram.storage.tools.backup import backup, extend
 from marram.storage.tools.restore import RestorePoint, parse_restore_point, restore, time_text
@@ -496,3 +497,24 @@ def test_under_load_a_restore_has_all_writes_acknowledged_before_its_time(
     assert {key for key, (_, ended) in written.items() if ended < to.time_ms - slack_ms} <= found
     assert found <= {key for key, (begun, _) in written.items() if begun <= to.time_ms + slack_ms}
     assert len(found) < len(written)
+
+
+@pytest.mark.parametrize(
+    ("engine", "step"),
+    [("memory", "_write_rows"), ("lsm", "_link_tables"), ("lsm", "_link_listed")],
+)
+def test_a_backup_raises_closed_whichever_step_close_meets(tmp_path, monkeypatch, engine, step):
+    db = marram.open(tmp_path / "data", engine=engine)
+    db.put(b"key", b"value")
+    real = getattr(backup_module, step)
+
+    def close_first(*args):
+        closer = threading.Thread(target=db.close)
+        closer.start()
+        closer.join()
+        return real(*args)
+
+    monkeypatch.setattr(backup_module, step, close_first)
+    with pytest.raises(marram.Closed):
+        backup(db._store, f"{tmp_path}/copy")
+    assert not (tmp_path / "copy").exists()

@@ -465,7 +465,7 @@ def upload_once(
     if store.options.read_only:
         raise ReadOnly(f"{store.read_only}, and a backup to a URL needs a checkpoint")
     check_apart(archive.url, store.directory, "the store's directory")
-    with store.until_moved(), closing(Uploader(store, archive)) as uploader:
+    with store.until_closed(), closing(Uploader(store, archive)) as uploader:
         store.wait(store.last)
         on_part = progress or (lambda done, total: None)
         uploader.upload(even_if_idle=True)

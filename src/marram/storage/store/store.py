@@ -316,7 +316,7 @@ class Store(StoreAccess, Resource):
 
         Raises StoreFull if there is no room, and the old generation goes on; StoreFailed, Closed.
         """
-        with self.until_moved():
+        with self.until_closed():
             self.checkpointer.run(progress, self.check_open)
 
     def compact(self, where: Range | None = None, progress: Progress | None = None) -> None:
@@ -326,7 +326,7 @@ class Store(StoreAccess, Resource):
         """
         engine = self.engine
         self.checkpoint()
-        with self.until_moved():
+        with self.until_closed():
             engine.compact(where, progress)
 
     # -- closing -----------------------------------------------------------------------------------
@@ -450,16 +450,18 @@ class Store(StoreAccess, Resource):
             _logger.error("%s is handed over without a clean close: %s", self.directory, error)
 
     @contextlib.contextmanager
-    def until_moved(self) -> Iterator[None]:
-        """Raise Moved for any error that ends the block after a hand-over; for long operations.
+    def until_closed(self) -> Iterator[None]:
+        """Raise Closed or Moved for any error that ends the block after a close or a hand-over.
 
-        They lose the directory and the engine at some step, and each step fails in its own way.
+        Long operations lose the directory and the engine at some step, and each step fails in its
+        own way.
         """
         try:
             yield
         except Exception as error:
-            if self.has_moved and not isinstance(error, Moved):
-                raise Moved from error
+            closed = self.closed
+            if closed is not None and not isinstance(error, type(closed)):
+                raise type(closed)(str(closed)) from error
             raise
 
     def _close_log(self) -> CloseNote | None:

@@ -75,10 +75,10 @@ def backup(
 
     Returns the position of the backup. Raises InvalidArgument if the target is not empty; Locked;
     OSError, also if the disk would be nearly full; StoreFull or StoreFailed if the flush fails;
-    Moved. After an error the target is as it was.
+    Closed; Moved. After an error the target is as it was.
     """
     store.check_open()
-    with store.until_moved(), new_directory(store.env, target) as env:
+    with store.until_closed(), new_directory(store.env, target) as env:
         write_ahead(env, target, store.clock.ahead_ms)
         write_compression(env, target, store.options.compression)
         if store.engine.name == engines.LSM:

@@ -71,7 +71,7 @@ def verify_store(store: Store, progress: Progress | None = None) -> Report:
 
     pin = None
     try:
-        with store.until_moved(), store.generations.held(), store.engine.hold_files():
+        with store.until_closed(), store.generations.held(), store.engine.hold_files():
             pin = store.snapshot()  # keeps the tables from being removed while they are read
             log = store.group_commit.log
             limits = {log.number: log.end}

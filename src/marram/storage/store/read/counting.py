@@ -102,7 +102,7 @@ def count(store: Store, counted: Counted) -> tuple[int, int]:
 
     store.group_commit.check_outermost()
     steps_left = _STEPS
-    with store.until_moved():
+    with store.until_closed():
         while True:
             with store.lock:
                 store.check_open()
@@ -145,7 +145,7 @@ def list_keys(
     """Return the first keys_among() a range, and the sequence number as count() does."""
     store.group_commit.check_outermost()
     found: list[bytes] = []
-    with store.until_moved():
+    with store.until_closed():
         with store.lock:
             store.check_open()
             engine, served, now_ms = store.engine, store.served, store.now_ms()
