@@ -28,7 +28,7 @@ from marram.shared import connect as place
 from marram.shared import local_host, sharing
 from marram.storage.store.room.pace import Pace
 from tests.api.client.faces import LINGER_S, url_of, visit, wait_ended
-from tests.api.queues.test_tasks import waiting
+from tests.api.queues.waiters import waiting
 from tests.depth import DEPTH, SEED, drawn
 from tests.server.serving import DEADLINE_S, serving
 from tests.shared.crowd import owners

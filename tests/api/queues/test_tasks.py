@@ -27,6 +27,7 @@ from marram.api.recipes.stepping import Stepper
 from marram.commands.queue_steps import BURY, LOOK_UP, SUCCEED, SUCCEED_AND_TAKE
 from tests.api.client.faces import url_of
 from tests.api.queues.test_worker import lose, on_a_loop, working
+from tests.api.queues.waiters import waiting
 from tests.api.recipes.test_stepping import commands, parked
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S, serving
@@ -443,11 +444,6 @@ def test_other_jobs_do_not_prolong_the_timeout_of_get(db, jobs, monkeypatch):
 def listeners(db):
     """How many feeds are open on the store."""
     return len(db.store.group_commit.wait_queue.listeners)
-
-
-def waiting():
-    """For how many jobs a get() is waiting."""
-    return sum(len(feed._waiters) for feed in list(endings._feeds.values()))
 
 
 @pytest.mark.parametrize("order", [list, reversed])
