@@ -1,4 +1,4 @@
-# `make serve` runs a server within seconds, `make test` builds and tests; both on a fresh machine.
+# `make demo` shows what marram does within seconds, `make test` builds and tests; both on a fresh machine.
 PYTHON ?= python3
 VENV   := .venv
 BIN    := $(VENV)/bin
@@ -11,7 +11,7 @@ PIP    = $(if $(shell $(PYTHON) -m pip --version 2>/dev/null),$(OUTER),$(BIN)/py
 
 SUITES := test test-slow test-adapters test-benchmarks test-bucket test-console test-hosts \
 	test-interpreted test-macos test-sanitized test-upgrade test-wear test-windows stress coverage
-.PHONY: $(SUITES) serve lint install tools windows build check-c bench peers wheels pages pictures docs clean
+.PHONY: $(SUITES) demo serve lint install tools windows build check-c bench peers wheels pages pictures docs clean
 .DEFAULT_GOAL := install
 
 install: build $(VENV)/.has-test
@@ -53,6 +53,12 @@ check-c: build $(VENV)/gcc/bin/gcc
 	    find build/cython -name '*.c' -print0 | xargs -0 -n 1 -P $$(nproc) $$gcc -fsyntax-only -w \
 	        -I"$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("include"))')"; exit; \
 	done; echo 'the C is not checked: there is no GCC 14 or newer' >&2
+
+# The library has no dependencies, so this installs nothing and compiles nothing.
+demo: export PYTHONDONTWRITEBYTECODE =
+demo:
+	@$(PYTHON) -c 'import sys; sys.exit("marram needs Python 3.11 or newer" if sys.version_info < (3, 11) else None)'
+	@MARRAM_PURE=1 PYTHONPATH='$(abspath src)' $(PYTHON) -u examples/demo.py
 
 # Runs compiled if that was built, and since then nothing of it changed.
 serve: $(VENV)/.has-server,scripts,cli
