@@ -85,15 +85,11 @@ class Part(NamedTuple):
 
 
 class Headline(NamedTuple):
-    """A row of the README: the first row of this name in a part, under a title of its own.
-
-    peer: if several tables have that row, a peer of the one that is meant.
-    """
+    """A row of the README: the first row of this name in a part, under a title of its own."""
 
     title: str
     part: Part
     row: str
-    peer: str = ""
 
 
 def documents(
@@ -127,12 +123,11 @@ def headline_table(headlines: Sequence[Headline], results: Mapping[str, Result])
     """The README's rows, and a sentence with their commits and machines."""
     lines = []
     commits: dict[str, list[str]] = {}  # by machine
-    for title, part, name, peer in headlines:
+    for title, part, name in headlines:
         if (result := results.get(part.name)) is None or name not in result.figures:
             lines.append([title, "", NOT_MEASURED, ""])
             continue
-        tables = [table for table in part.tables if not peer or peer in table.peers]
-        table, row = next((t, row) for t in tables for row in t.rows if row.name == name)
+        table, row = next((t, row) for t in part.tables for row in t.rows if row.name == name)
         figures = result.figures[name]
         best = _best(row, table.peers, figures)
         slowdown = _slowdown(row, table.variant, figures) if table.variant else ""

@@ -140,16 +140,13 @@ def test_a_headline_says_how_much_longer_the_work_takes_interpreted():
     assert "(1.50-1.50) | 15.0 times as long |" in report.headline_table(headlines, kept)
 
 
-def test_a_peer_in_a_table_of_its_own_has_its_own_headline_and_is_no_rival_in_the_other():
+def test_a_peer_in_a_table_of_its_own_is_no_rival_in_the_other():
     tables = [Table("jobs", [peer], [Row("job", "a job")]) for peer in ("Redis", "huey")]
     part = Part("part", "Part", "", tables, print)
     figures = {"job": {"marram": [300.0], "Redis": [200.0], "huey": [600.0]}}
     kept = {"part": results.Result("abc", "", "", "", 1, False, {}, figures)}
-    text = report.headline_table(
-        [Headline("a", part, "job"), Headline("b", part, "job", "huey")], kept
-    )
-    assert "| a | Redis | 1.50 " in text
-    assert "| b | huey | 0.50 " in text
+    assert "| a | Redis | 1.50 " in report.headline_table([Headline("a", part, "job")], kept)
+    assert "| **600** | 0.50 " in report.section(part, kept["part"])
 
 
 def test_a_row_that_is_newer_than_the_kept_result_is_not_measured_yet():
