@@ -3,6 +3,8 @@
 What a fenced block is for follows from its first line:
 
     ```LANGUAGE title="NAME"    a file, which is saved under that name
+    ```LANGUAGE title="NAME (continued)"
+                                more text for the end of that file
     ```python                   a program; it prints what its comments say: those behind a print(),
                                 and those that begin with "prints:"
     ```console                  commands behind "$ ", each followed by what it prints. "..." stands
@@ -41,7 +43,7 @@ PROGRAMS = {
     "uvicorn": "-m uvicorn",
 }
 
-_BLOCK = re.compile(r'^```(\w*)(?: title="(\S+)"|( no-run))?\n(.*?)^```$', re.DOTALL | re.MULTILINE)
+_BLOCK = re.compile(r'(?ms)^```(\w*)(?: title="([^"]+)"|( no-run))?\n(.*?)^```$')
 _PRINTED = re.compile(r"(?:print\(.*\)  # |# prints: )(.+)")
 _END = "(the end of the output)"
 
@@ -110,7 +112,9 @@ class Reader:
 
     def do(self, block: Block) -> None:
         if block.title:
-            (self._folder / block.title).write_text(self._local(block.text))
+            name = block.title.removesuffix(" (continued)")
+            with (self._folder / name).open("w" if name == block.title else "a") as file:
+                file.write(self._local(block.text))
         elif block.language == "python":
             (self._folder / "example.py").write_text(self._local(block.text))
             self._type(f"python example.py < /dev/null; echo '{_END}'")

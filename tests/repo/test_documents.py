@@ -39,12 +39,16 @@ ABOUT_ALL_PARTS = (  # so these pages have no status of their own
     "glossary.md",
     "handles.md",
     "install.md",
+    "library.md",
     "limits.md",
     "memory-and-disk.md",
+    "notebooks.md",
     "recipes.md",
+    "symptoms.md",
     "tuning.md",
     "tutorial.md",
     "upgrades.md",
+    "web.md",
 )
 LABEL = re.compile(r"# .+\n\nStatus: \[(\w+)\]\((?:\.\./)+README\.md#status\)\.")
 WHOLE_PAGE = re.compile(r"\]\(([^)#]+)\)")

@@ -17,9 +17,21 @@ from tests.repo.test_documents import manual
 
 EXAMPLES = sorted((ROOT / "examples").glob("*.py"))
 LINKS = "{'/': ['/a', '/b'], '/a': ['/b', '/c'], '/b': ['/'], '/c': ['/a']}\n"
+DEMO = """\
+1. Three processes open one directory. Each asks for a price, and sells 100 times.
+   sales in the shared dict: 300
+   times that the cached price was computed: 1
+2. A worker process runs a task, which multiplies the sales by the price of 3.
+   the task's result: 900
+3. That worker is killed in the middle of its next task, and another one starts.
+   the task before the kill: RUNNING
+   the task was completed by: the second worker
+All checks have passed. The program is examples/demo.py.
+"""
 EXPECTED = {
     "crawler.py": LINKS,
     "crawler_diskcache.py": LINKS,
+    "demo.py": DEMO,
     "embedded.py": "user:1 Alice\nuser:3 Carol\nuser:4 Dan\nsession ends in an hour: True\n",
     "transactions.py": "total: 500\n",
     "counter_cas.py": "visits: 10\n",
@@ -41,6 +53,8 @@ def test_the_example_runs(path: pathlib.Path, tmp_path: pathlib.Path) -> None:
     if "diskcache" in path.name:
         pytest.importorskip("diskcache")
     command = [sys.executable, str(path)]
+    if path.name == "demo.py":
+        command = ["make", "--no-print-directory", f"-C{ROOT}", "demo", f"PYTHON={sys.executable}"]
     out = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert out.returncode == 0, out.stderr
     assert out.stdout == EXPECTED[path.name]
@@ -60,6 +74,7 @@ OK""",
     "docs/replication.md": SECRET,
     "docs/scripts.md": SERVER,
 }
+NEEDS = {"docs/notebooks.md": "pandas", "docs/web.md": "fastapi"}  # the extra `dev` has them
 ELSEWHERE = {  # pages that have a test of their own
     "docs/access.md": "below",
     "docs/adapters.md": "tests/adapters/test_page.py",
@@ -72,6 +87,10 @@ ELSEWHERE = {  # pages that have a test of their own
 }
 NOT_RUN = (
     "pip install",
+    "MARRAM_PURE=1 pip install",
+    "MARRAM_PURE=1 uv ",
+    "python3 -m venv",
+    "cd ~",
     "uv tool",
     "uv add",
     "make ",
@@ -100,6 +119,8 @@ PAGES = [page for page in [*manual(), "docs/protocols/grpc.md"] if has_examples(
 @pytest.mark.parametrize("page", [page for page in PAGES if page not in ELSEWHERE])
 def test_a_page_does_what_it_shows(page: str, tmp_path: pathlib.Path) -> None:
     skip_without_redis(page)
+    if page in NEEDS:
+        pytest.importorskip(NEEDS[page])
     with reading(tmp_path) as reader:
         reader.enter(BEFORE.get(page, ""))
         reader.follow(page)
