@@ -1,4 +1,4 @@
-"""marram: a durable key/value store; diskcache's ergonomics, Redis's protocol, etcd's guarantees.
+"""marram: a durable dict, cache and job queue that all processes of a program share.
 
     import marram
 
