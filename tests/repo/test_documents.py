@@ -190,6 +190,16 @@ def test_the_reference_has_every_public_name() -> None:
     assert set(marram.__all__) - named - former == {"__version__"}
 
 
+def test_the_reference_shows_how_to_make_an_object() -> None:
+    page = python_api.page()
+    worker = page.partition("### Worker\n")[2].partition("####")[0]
+    assert "marram.Worker(" in worker and "concurrency: int = 1" in worker
+    assert "* `concurrency`: " in worker
+    assert "marram.Codec(encode: " in page
+    assert "marram.Queue(" not in page and "To get one, use queue() of a handle." in page
+    assert "take(timeout: Duration | None = None)" in page
+
+
 def test_the_help_of_serve_has_every_option_under_a_heading(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterator
+from dataclasses import is_dataclass
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
@@ -26,8 +27,8 @@ INTRODUCTION = """# Python reference
 [Keys and values](store.md) is the introduction. [Configuration](configuration.md) lists the
 options, and [Errors](errors.md) says what to do about each exception. Mappings, sequences and sets
 also have Python's usual operators, such as `in`, `len()` and indexing. `WriteBatch` is the
-`Batch` of a `DB`, and `RemoteTransaction` is another name of `Transaction`. The argument
-`timeout_s` is the former name of `timeout`."""
+`Batch` of a `DB`, and `RemoteTransaction` is another name of `Transaction`. Where an earlier
+release named an argument `timeout_s`, that name still works beside `timeout`."""
 
 ERRORS = """[Errors](errors.md) explains each exception. All derive from `marram.Error`, and these
 have further base classes:"""
@@ -39,6 +40,9 @@ raises `KeyError` or `ValueError`, these raise the subclasses `NotFound` and `In
 
 FORMER_TIMEOUT = re.compile(r"\n\* `timeout_s`: .+")
 """An item about the argument that the introduction explains."""
+
+NOT_CALLED = ("Batch", "Outcome")
+"""Classes that programs get from a method, although the docstring of __init__ does not say so."""
 
 COLLECTIONS = [f"api.handles.elements.{name}" for name in ("Hash", "List", "Set", "SortedSet")]
 SECTIONS = {
@@ -138,8 +142,11 @@ def described(name: str) -> Iterator[str]:
         yield f"```python\n{signature(node, f'marram.{name}')}\n```"
         yield documented(node)
         return
+    call, arguments = constructor(value, name)
     known = introduction(LIKE[name]) if name in LIKE else []
+    yield call and f"```python\n{call}\n```"
     yield from (paragraph for paragraph in introduction(name) if paragraph not in known)
+    yield arguments
     own = members(value)
     if name in LIKE:
         model = LIKE[name]
@@ -159,6 +166,30 @@ def described(name: str) -> Iterator[str]:
         yield f"These methods work like those of {model}:\n\n```python\n{heads}\n```"
     for key, (head, text) in sorted(own.items()):
         yield f"#### {short(name)}.{key}\n\n```python\n{head}\n```\n\n{text}"
+
+
+def constructor(cls: type, name: str) -> tuple[str, str]:
+    """Return how a program makes an object of a class: the call, and what its docstring says.
+
+    There is no call if the docstring begins with "Use", and names the method that makes the object.
+    """
+    if cls is marram.Options:
+        return "marram.Options(**options)", "[Configuration](configuration.md) lists the options."
+    if name in NOT_CALLED:
+        return "", ""
+    for base in cls.__mro__:
+        if not base.__module__.startswith("marram."):
+            continue
+        node = definition(base.__module__, base.__name__)
+        for each in node.body:
+            if isinstance(each, Function) and each.name == "__init__":
+                if maker := re.match(r"Use (.+?)\.(?: |$)", ast.get_docstring(each) or ""):
+                    return "", f"To get one, use {prose(maker[1])}."
+                return call_of(f"marram.{name}", arguments_of(each)), documented(each)
+        if is_dataclass(base) or hasattr(base, "_fields"):
+            fields = [ast.unparse(each) for each in node.body if isinstance(each, ast.AnnAssign)]
+            return call_of(f"marram.{name}", fields), ""
+    return "", ""
 
 
 def introduction(name: str) -> list[str]:
@@ -212,20 +243,42 @@ def members_of(cls: ast.AST) -> Iterator[tuple[str, str, str]]:
 
 
 def signature(node: Function, name: str) -> str:
-    """Return how a function is called, with one argument a line if it is long."""
+    """Return how a function is called."""
     result = ast.unparse(node.returns) if node.returns else "None"
     if any(ast.unparse(each) == "property" for each in node.decorator_list):
         return f"{name}: {result}"
+    start = f"await {name}" if isinstance(node, ast.AsyncFunctionDef) else name
+    return call_of(start, arguments_of(node), f" -> {result}")
+
+
+def call_of(name: str, arguments: list[str], end: str = "") -> str:
+    """Return a call, with one argument a line if it is long."""
+    line = f"{name}({', '.join(arguments)}){end}"
+    if len(line) <= 100:
+        return line
+    return "\n".join([f"{name}(", *(f"    {each}," for each in arguments), f"){end}"])
+
+
+def arguments_of(node: Function) -> list[str]:
+    """Return the arguments that a caller gives, with their types and defaults."""
     listed = re.split(r", (?=[*/]|\w+: )", ast.unparse(node.args))
     arguments = [re.sub(r"(?<=: )([^=]+)=", r"\1 = ", each) for each in listed]
     arguments = [re.sub(r"= _?[A-Z_]+$", "= ...", each) for each in arguments]  # a constant
     arguments = [each for each in arguments if not re.match(r"(self|cls)\b|$", each)]
     arguments = arguments[1:] if arguments[:1] == ["/"] else arguments  # it was for self alone
-    start = f"await {name}" if isinstance(node, ast.AsyncFunctionDef) else name
-    line = f"{start}({', '.join(arguments)}) -> {result}"
-    if len(line) <= 100:
-        return line
-    return "\n".join([f"{start}(", *(f"    {each}," for each in arguments), f") -> {result}"])
+    return without_former_timeout(arguments)
+
+
+def without_former_timeout(arguments: list[str]) -> list[str]:
+    """Leave `timeout_s` out. If it comes first, it may be positional: `timeout` takes its place."""
+    names = [each.partition(":")[0] for each in arguments]
+    if not {"timeout", "timeout_s"} <= {*names}:
+        return arguments
+    timeout = names.index("timeout")
+    first, second = sorted((timeout, names.index("timeout_s")))
+    kept = [*arguments[:first], arguments[timeout], *arguments[first + 1 : second]]
+    kept += arguments[second + 1 :]
+    return kept[:-1] if kept[-1] == "*" else kept
 
 
 def documented(node: ast.ClassDef | Function) -> str:
