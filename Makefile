@@ -168,7 +168,7 @@ test-upgrade: install
 test-wear: install
 	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) -n 2 $(or $(ARGS),tests/wear)
 
-# Backups against SeaweedFS: docs/bucket.md done literally, and KILLS=200 kills. It takes 20 minutes.
+# Backups against SeaweedFS: docs/backups.md done literally, and KILLS=200 kills. It takes 20 minutes.
 test-bucket: install $(VENV)/seaweedfs/bin/weed
 	WEED=$${WEED-$(abspath $(VENV))/seaweedfs/bin/weed} $(BIN)/python $(PYTEST) -s $(or $(ARGS),tests/bucket)
 

@@ -1,4 +1,4 @@
-# The documentation as a site: `make docs` puts it into build/site. docs/README.md is its front page and has its order.
+# The documentation as a site: `make docs` puts it into build/site. docs/README.md is its front page, and pages.py makes its navigation.
 site_name: marram
 docs_dir: ..
 site_dir: ../../build/site
@@ -15,7 +15,7 @@ theme:
   font: false  # nothing is fetched from elsewhere
   icon:
     logo: material/grass
-  features: [navigation.sections, navigation.top, navigation.footer, content.code.copy, search.highlight, toc.follow]
+  features: [navigation.tabs, navigation.sections, navigation.top, navigation.footer, content.code.copy, search.highlight, toc.follow]
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default

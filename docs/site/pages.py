@@ -1,8 +1,9 @@
 """What makes a site of documents that are also read in the repository (mkdocs calls on_...).
 
-Owns the order of the pages, which is that of the links in docs/README.md, and links that leave
-docs/: documents beside it become pages of the site, other files are named without a link. The
-repository's README.md is the page "Overview", because the site's front page has its name.
+Owns the navigation: each heading of docs/README.md links to the contents of a book, and these give
+the book's sections and pages. Also owns links that leave docs/: documents beside it become pages of
+the site, other files are named without a link. The repository's README.md is the page "Overview",
+because the site's front page has its name.
 
 Threading: mkdocs's own.
 """
@@ -10,6 +11,7 @@ Threading: mkdocs's own.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -19,17 +21,27 @@ DOCS = Path(__file__).parents[1]
 ROOT = DOCS.parent
 OVERVIEW = "overview.md"
 LINK = re.compile(r"\[([^]]+)\]\(([^)#\s]+)(#[^)]*)?\)")
+BOOK = re.compile(r"^## \[([^]]+)\]\(([^)]+)\)$", re.MULTILINE)
+LISTED = re.compile(r"^\* \[([^]]+)\]\(([^)#]+)\)", re.MULTILINE)
 
 
 def on_config(config: Any) -> Any:
-    """Each heading of the front page is a section, each item of its lists a page."""
-    nav: list[Any] = [{"Welcome": "README.md"}, {"Overview": OVERVIEW}]
-    for part in (DOCS / "README.md").read_text().split("\n## ")[1:]:
-        title, _, body = part.partition("\n")
-        pages = re.findall(r"^\* \[([^]]+)\]\((?:\.\./)?([^)]+)\)", body, re.MULTILINE)
-        nav.append({title: [{name: target} for name, target in pages]})
-    config.nav = nav
+    """Give each book a tab, after that of the front page."""
+    books = BOOK.findall((DOCS / "README.md").read_text())
+    config.nav = [
+        {"Welcome": [{"The manual": "README.md"}, {"Overview": OVERVIEW}]},
+        *({title: [{"Contents": page}, *sections_of(DOCS / page)]} for title, page in books),
+    ]
     return config
+
+
+def sections_of(contents: Path) -> Iterator[dict[str, list[dict[str, str]]]]:
+    """Each heading of a book's contents is a section, each item of its lists a page."""
+    for part in contents.read_text().split("\n## ")[1:]:
+        title, _, body = part.partition("\n")
+        pages = [(name, (contents.parent / page).resolve()) for name, page in LISTED.findall(body)]
+        if pages:
+            yield {title: [{name: name_in_site(path)} for name, path in pages]}
 
 
 def on_files(files: Files, config: Any) -> Files:
@@ -40,12 +52,14 @@ def on_files(files: Files, config: Any) -> Files:
 
 
 def name_in_site(path: Path) -> str:
-    """The name of the page for a document beside docs/."""
+    """The name of the page for a document in docs/ or beside it."""
+    if path.is_relative_to(DOCS):
+        return path.relative_to(DOCS).as_posix()
     return OVERVIEW if path.name == "README.md" else path.name
 
 
 def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
-    """Links as the site has them; marks that only the tests read go."""
+    """Links as the site has them; marks that only the tests read are removed."""
     here = Path(page.file.abs_src_path)
     up = "../" * page.file.src_uri.count("/")
 
@@ -54,9 +68,8 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
         found = (here.parent / target).resolve()
         if ":" in target or not found.exists():  # elsewhere; or no link, but code
             return match[0]
-        if found.is_relative_to(DOCS) and found.is_file():
-            return f"[{text}]({up}{found.relative_to(DOCS)}{anchor})"
-        if found.parent == ROOT and found.suffix == ".md":
+        is_beside = found.parent == ROOT and found.suffix == ".md"
+        if is_beside or (found.is_relative_to(DOCS) and found.is_file()):
             return f"[{text}]({up}{name_in_site(found)}{anchor})"
         return text if "`" in text else f"`{found.relative_to(ROOT)}`"
 

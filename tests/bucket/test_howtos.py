@@ -1,4 +1,4 @@
-"""docs/bucket.md, done literally: its commands run in a shell. And what a first try gets wrong.
+"""The bucket's commands in docs/backups.md, run in a shell. And what a first try gets wrong.
 
 The servers get free ports from the environment, and the page's URL another path for each test.
 """
@@ -31,14 +31,14 @@ from tests.simulated.disk import MemoryEnv
 
 pytestmark = pytest.mark.timeout(600)
 
-PAGE = (ROOT / "docs" / "bucket.md").read_text()
+PAGE = (ROOT / "docs" / "backups.md").read_text()
 _STEP = re.compile(r"^    \w*\$ (.*)$", re.MULTILINE)
 _MARRAM = f'marram() {{ exec "{sys.executable}" -m marram.cli.main "$@"; }}\n'
 
 
 def steps(title: str) -> list[str]:
     """The commands of a section."""
-    return _STEP.findall(PAGE.split(f"# {title}\n")[1].split("\n## ")[0])
+    return _STEP.findall(PAGE.split(f"# {title}\n")[1].split("\n#")[0])
 
 
 class Machine:

@@ -23,7 +23,8 @@ from tests.contract import backends
 from tools.pages import command_line, configuration, python_api
 
 ROOT = pathlib.Path(__file__).parents[2]
-RESP = ROOT / "docs" / "protocols" / "resp.md"
+DOCS = ROOT / "docs"
+RESP = DOCS / "protocols" / "resp.md"
 GENERATED = {  # whole pages in docs/, and what each is made from
     "api.md": "the docstrings",
     "command-line.md": "the commands' help",
@@ -31,20 +32,22 @@ GENERATED = {  # whole pages in docs/, and what each is made from
     "metrics.md": "the /metrics of running servers",
     "results.md": "benchmarks/results",
 }
-REPORTS = ("advisories.md", "benchmarks.md", "tested.md")  # about marram, and not for a user's task
+REPORTS = ("benchmarks.md", "earlier-releases.md", "tested.md")  # about marram, and not for a task
+BOOKS = ("library.md", "server-book.md", "reference.md", "internals/README.md")  # their contents
 ABOUT_ALL_PARTS = (  # so these pages have no status of their own
     "README.md",
+    "backup-details.md",
     "choosing.md",
     "errors.md",
     "glossary.md",
     "handles.md",
     "install.md",
-    "library.md",
     "limits.md",
     "memory-and-disk.md",
     "notebooks.md",
     "recipes.md",
     "symptoms.md",
+    "server-tutorial.md",
     "tuning.md",
     "tutorial.md",
     "upgrades.md",
@@ -52,7 +55,10 @@ ABOUT_ALL_PARTS = (  # so these pages have no status of their own
 )
 LABEL = re.compile(r"# .+\n\nStatus: \[(\w+)\]\((?:\.\./)+README\.md#status\)\.")
 WHOLE_PAGE = re.compile(r"\]\(([^)#]+)\)")
+LISTED = re.compile(r"^\* \[[^]]+\]\(([^)#]+)\)", re.MULTILINE)
+FRONT_PAGES_MAX = 16
 PAGE_WORDS_MAX = 1250  # without examples; "about 1,200"
+REFERENCE_WORDS_MAX = 2000  # such a page is searched, and not read from top to bottom
 GROUPS = {
     "string": "Strings",
     "bitmap": "Bitmaps",
@@ -83,9 +89,15 @@ ONLY_NAMED = re.compile(  # their notes repeat what Redis does, or a row of devi
 
 
 def manual() -> list[str]:
-    """The pages that are written for users; references and internals are not among them."""
-    names = {page.name for page in (ROOT / "docs").glob("*.md")} - {*GENERATED, *REPORTS}
+    """The pages that are written for users, except generated ones, reports and contents."""
+    names = {page.name for page in DOCS.glob("*.md")} - {*GENERATED, *REPORTS, *BOOKS}
     return ["README.md", *(f"docs/{name}" for name in sorted(names))]
+
+
+def pages_of(book: str) -> list[pathlib.Path]:
+    """The pages that a book's contents list."""
+    contents = DOCS / book
+    return [(contents.parent / page).resolve() for page in LISTED.findall(contents.read_text())]
 
 
 def commands_of(group: str) -> list[tuple[str, Command]]:
@@ -223,11 +235,19 @@ def test_the_page_about_errors_has_every_class() -> None:
     assert [name for name in errors if f"`{name}`" not in text and name != "Error"] == []
 
 
-def test_the_front_page_has_every_page() -> None:
-    docs = ROOT / "docs"
-    linked = re.findall(r"^\* \[[^]]+\]\(([^)]+)\)", (docs / "README.md").read_text(), re.MULTILINE)
-    pages = {str(page.relative_to(docs)) for page in docs.rglob("*.md")} - {"README.md"}
-    assert pages == {each for each in linked if not each.startswith("../")}
+def test_each_page_is_in_exactly_one_book() -> None:
+    pages = {*DOCS.rglob("*.md"), *ROOT.glob("*.md")} - {ROOT / "README.md", DOCS / "README.md"}
+    listed = [page for book in BOOKS for page in (DOCS / book, *pages_of(book))]
+    assert sorted(listed) == sorted(pages)
+
+
+def test_the_front_page_has_the_books_and_a_few_pages_of_each() -> None:
+    front = (DOCS / "README.md").read_text()
+    _, *parts = re.split(r"^## \[.+\]\((.+)\)$", front, flags=re.MULTILINE)
+    assert tuple(parts[::2]) == BOOKS
+    for book, text in zip(parts[::2], parts[1::2], strict=True):
+        assert {(DOCS / page).resolve() for page in LISTED.findall(text)} <= {*pages_of(book)}
+    assert len(LISTED.findall(front)) <= FRONT_PAGES_MAX
 
 
 def test_each_page_has_the_status_that_the_readme_gives_it() -> None:
@@ -247,11 +267,11 @@ def test_each_page_has_the_status_that_the_readme_gives_it() -> None:
 
 
 def test_a_page_of_the_manual_is_short_enough_to_read_at_once() -> None:
-    too_long = {}
+    too_long, reference = {}, pages_of("reference.md")
     for page in manual():
         prose = re.sub(r"(?ms)^```.*?^```$", "", (ROOT / page).read_text())
         words = sum(bool(re.search(r"\w", word)) for word in prose.split())
-        if words > PAGE_WORDS_MAX:
+        if words > (REFERENCE_WORDS_MAX if ROOT / page in reference else PAGE_WORDS_MAX):
             too_long[page] = words
     assert too_long == {}, "split the page or cut a topic; don't squeeze its sentences"
 
@@ -277,6 +297,15 @@ def test_the_links_in_the_documents_lead_somewhere() -> None:
             if not path.exists() or (anchor and anchor not in anchors_of(path)):
                 broken.append(f"{document.relative_to(ROOT)}: {target}#{anchor}")
     assert broken == []
+
+
+def test_the_pages_that_marram_names_exist() -> None:
+    """Help texts, messages, docstrings and deployment files name pages by their paths."""
+    files = [*(ROOT / "src").rglob("*.py"), *(ROOT / "src").rglob("*.js")]
+    files += filter(pathlib.Path.is_file, (ROOT / "deploy").rglob("*"))
+    named = {page for file in files for page in re.findall(r"docs/[\w/-]+\.md", file.read_text())}
+    assert len(named) > 10
+    assert [page for page in sorted(named) if not (ROOT / page).exists()] == []
 
 
 @pytest.mark.parametrize("messages", [marram_pb2, etcd_pb2], ids=["marram", "etcd"])

@@ -63,6 +63,7 @@ def test_the_example_runs(path: pathlib.Path, tmp_path: pathlib.Path) -> None:
 SERVER = "$ marram serve --durability none &\nmarram ready ..."
 SECRET = "$ echo 'a long secret' > secret"
 BEFORE = {  # what a page takes for granted
+    "docs/backup-details.md": "$ marram put greeting hello --dir restored\nOK",
     "docs/console.md": SERVER,
     "docs/diskcache.md": """$ python -c 'from diskcache import Cache; c = Cache("old-cache"); \
 c["text"] = "a"; c["set"] = {1}'""",
@@ -78,7 +79,6 @@ NEEDS = {"docs/notebooks.md": "pandas", "docs/web.md": "fastapi"}  # the extra `
 ELSEWHERE = {  # pages that have a test of their own
     "docs/access.md": "below",
     "docs/adapters.md": "tests/adapters/test_page.py",
-    "docs/bucket.md": "tests/bucket/test_howtos.py",
     "docs/cluster.md": "below",
     "docs/etcd.md": "below",
     "docs/postgres.md": "below",
@@ -174,6 +174,9 @@ def test_no_example_of_the_manual_escapes_the_tests() -> None:
             if not block.language or (block.no_run and not is_excused):
                 escaping.append(f"{page}: {block.text}")
         prose = re.sub(r"(?ms)^```.*?^```$", "", (ROOT / page).read_text())
-        if page not in ("docs/bucket.md", "docs/runbooks.md"):  # whose tests read indented steps
+        if page not in (
+            "docs/backups.md",
+            "docs/runbooks.md",
+        ):  # other tests read their indented steps
             escaping += [f"{page}: {line}" for line in re.findall(r"\n\n {4}(.*)", prose)]
     assert escaping == []

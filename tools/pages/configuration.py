@@ -16,6 +16,19 @@ which options matter most.
 Options in **bold** are also keyword arguments of `marram.open()`. Its other arguments are in
 the [Python reference](api.md#open)."""
 
+PATHS = """## Paths and files
+
+A path may begin with `~`, and a relative path starts at the working directory. If `marram.toml`
+names a file of passwords, users, keys or certificates that is not there, the server looks for it
+beside `marram.toml`.
+
+These files may be saved as UTF-8, with or without a byte order mark. All but the TLS files may also
+be UTF-16.
+
+The password is the whole first line of its file. Spaces at its ends are part of it, and the server
+logs a warning about them. Clients need not send a byte order mark, but between servers it counts as
+part of the password. So give all replicas and nodes the same password file."""
+
 OF_STORE = declarations(Options)
 
 
@@ -31,7 +44,7 @@ def page() -> str:
         if not each.has_flag
     ]
     parts += ["## Only for `marram.open()`", table(["option", "default", "meaning"], rows)]
-    return "\n\n".join(parts)
+    return "\n\n".join([*parts, PATHS])
 
 
 def row(option: Declaration) -> list[str]:

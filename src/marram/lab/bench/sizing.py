@@ -76,7 +76,7 @@ def sizing(
 ) -> None:
     """Measure the memory, disk and writes a second for a number of keys.
 
-    Writes are durable, from 50 clients. See docs/memory-and-disk.md.
+    Writes are durable, from 50 clients. See docs/tuning.md.
     """
     from marram.cli.render import size_text
 
