@@ -36,7 +36,6 @@ REPORTS = ("benchmarks.md", "earlier-releases.md", "tested.md")  # about marram,
 BOOKS = ("library.md", "server-book.md", "reference.md", "internals/README.md")  # their contents
 ABOUT_ALL_PARTS = (  # so these pages have no status of their own
     "README.md",
-    "backup-details.md",
     "choosing.md",
     "errors.md",
     "glossary.md",

@@ -63,7 +63,7 @@ def test_the_example_runs(path: pathlib.Path, tmp_path: pathlib.Path) -> None:
 SERVER = "$ marram serve --durability none &\nmarram ready ..."
 SECRET = "$ echo 'a long secret' > secret"
 BEFORE = {  # what a page takes for granted
-    "docs/backup-details.md": "$ marram put greeting hello --dir restored\nOK",
+    "docs/details/backups.md": "$ marram put greeting hello --dir restored\nOK",
     "docs/console.md": SERVER,
     "docs/diskcache.md": """$ python -c 'from diskcache import Cache; c = Cache("old-cache"); \
 c["text"] = "a"; c["set"] = {1}'""",
