@@ -45,8 +45,8 @@ ABOUT_ALL_PARTS = (  # so these pages have no status of their own
     "memory-and-disk.md",
     "notebooks.md",
     "recipes.md",
-    "symptoms.md",
     "server-tutorial.md",
+    "symptoms.md",
     "tuning.md",
     "tutorial.md",
     "upgrades.md",
@@ -90,6 +90,7 @@ ONLY_NAMED = re.compile(  # their notes repeat what Redis does, or a row of devi
 def manual() -> list[str]:
     """The pages that are written for users, except generated ones, reports and contents."""
     names = {page.name for page in DOCS.glob("*.md")} - {*GENERATED, *REPORTS, *BOOKS}
+    names |= {f"details/{page.name}" for page in DOCS.glob("details/*.md")}
     return ["README.md", *(f"docs/{name}" for name in sorted(names))]
 
 
@@ -262,6 +263,7 @@ def test_each_page_has_the_status_that_the_readme_gives_it() -> None:
     }
     assert sorted(labels.items()) == sorted(listed)
     unlabelled = {page.removeprefix("docs/") for page in manual() if page not in labels}
+    unlabelled = {page for page in unlabelled if not page.startswith("details/")}  # see its guide
     assert unlabelled == set(ABOUT_ALL_PARTS), "put a label below the title, as in docs/locks.md"
 
 
