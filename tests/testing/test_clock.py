@@ -18,8 +18,8 @@ import marram
 from marram.api.queues.workers.run import Run
 from marram.testing import FakeClock
 from tests.api.queues.test_tasks import listeners, work
-from tests.api.queues.waiters import waiting
 from tests.api.queues.test_worker import on_a_loop, working
+from tests.api.queues.waiters import waiting
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S
 
