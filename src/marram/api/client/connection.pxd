@@ -18,6 +18,7 @@ cdef class Connection:
     cdef ReplyParser _parser
     cdef int _fd
     cdef bint _is_closing
+    cdef bint _is_hung_up
     cdef public bint may_finish
 
     @cython.locals(replies=list)

@@ -1,0 +1,76 @@
+"""Connections to an owner that end in the middle of a request, a reply, or connecting."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+import marram
+from marram.api.client.aio_connection import Stream
+from marram.api.client.connection import Connection, Unsent
+from marram.api.client.target import Target
+from marram.foundation.env.current import system
+from marram.foundation.env.polling import wait_readable
+from marram.foundation.protocol.resp_client import encode_command
+from tests.e2e.cluster import until
+from tests.foundation.env.test_macos import owner
+
+
+@pytest.mark.skipif(not system.DRAINS_AFTER_SHUTDOWN, reason="there the owner says that it closes")
+def test_a_long_write_that_the_owner_cuts_off_is_not_in_doubt(tmp_path):
+    async def cut_off():
+        async with owner(tmp_path) as (server, target):
+            client = await asyncio.to_thread(Connection, target, None)
+            (served,) = server.clients.connections
+            request = encode_command([b"SET", b"k", bytes(8 << 20)])
+            reply = asyncio.get_running_loop().run_in_executor(None, client.exchange, request, 1)
+            # This blocks the owner's loop, so the request's rest stays with the client.
+            assert wait_readable([served._socket.fileno()], 10)
+            served._socket.shutdown(socket.SHUT_WR)
+            served.finish()
+            with pytest.raises(Unsent):
+                await reply
+            assert server.store.last == 0
+            await server.stop()
+
+    asyncio.run(cut_off())
+
+
+def test_no_reply_is_read_after_hanging_up(tmp_path):
+    """The owner answers a hang-up with UNBLOCKED, which a call must not raise instead of Closed."""
+
+    async def hang_up():
+        async with owner(tmp_path) as (server, target):
+            client = await asyncio.to_thread(Connection, target, None)
+            client.send(encode_command([b"PING"]))
+            assert await asyncio.to_thread(wait_readable, [client.fileno()], 10)
+            client.hang_up()
+            with pytest.raises(marram.ConnectionLost):
+                client.exchange(b"", 1)
+            await server.stop()
+
+    asyncio.run(hang_up())
+
+
+def test_a_socket_that_connects_after_its_loop_has_ended_is_closed():
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    def connect():
+        has_begun.set()
+        may_end.wait(10)
+        return sock
+
+    async def leave_early():
+        target = Target("data", connector=SimpleNamespace(name="s", connect=connect))
+        connecting = asyncio.create_task(Stream.connect(target, None))
+        assert await asyncio.to_thread(has_begun.wait, 10)
+        connecting.cancel()
+
+    with socket.socket() as sock:
+        asyncio.run(leave_early())
+        may_end.set()
+        until(lambda: sock.fileno() == -1, "the socket to be closed")
