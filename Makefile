@@ -56,6 +56,7 @@ check-c: build $(VENV)/gcc/bin/gcc
 
 # The library has no dependencies, so this installs nothing and compiles nothing.
 demo: export PYTHONDONTWRITEBYTECODE =
+demo: export MARRAM_REQUIRE_COMPILED =
 demo:
 	@$(PYTHON) -c 'import sys; sys.exit("marram needs Python 3.11 or newer" if sys.version_info < (3, 11) else None)'
 	@MARRAM_PURE=1 PYTHONPATH='$(abspath src)' $(PYTHON) -u examples/demo.py
