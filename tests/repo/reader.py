@@ -33,6 +33,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.ports import free_ports
+from tests.system import is_alive
 
 ROOT = Path(__file__).parents[2]
 DEADLINE_S = 90
@@ -149,9 +150,10 @@ class Reader:
         self._type(f"jobs -pr | xargs -r kill -9; wait; echo '{_END}'")
         self._rest()
         deadline = time.monotonic() + DEADLINE_S
-        for lock in self._folder.rglob("owner.log"):
-            while lock.with_name("owner.sock").exists():
-                assert time.monotonic() < deadline, lock.read_text()
+        # owner.sock is no sign: it stays if a signal ends a process that has the store itself.
+        for log in self._folder.rglob("owner.log"):
+            while any(is_alive(int(pid)) for pid in re.findall(r"pid=(\d+)", log.read_text())):
+                assert time.monotonic() < deadline, log.read_text()
                 time.sleep(0.05)
 
     def close(self) -> None:
