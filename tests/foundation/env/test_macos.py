@@ -40,9 +40,11 @@ from marram.foundation.env import posix_env
 from marram.foundation.env.current import system
 from marram.server.node.reports.process import usage
 
-def count(path):
+def count(path, both):
     with marram.open(path, shared=True, linger_s=0.1) as db:
         db.increment(b"n")
+        both.wait()
+        both.wait()  # until then the owner has two clients, and so keeps the store
 
 if __name__ == "__main__":
     assert system.__name__.endswith("macos")
@@ -51,13 +53,14 @@ if __name__ == "__main__":
     with marram.open(path, engine="lsm", shared=True, linger_s=0.1) as db:
         db.put(b"n", b"1")
         db.checkpoint()
-        other = multiprocessing.Process(target=count, args=(path,))
+        both = multiprocessing.Barrier(2, timeout=100)
+        other = multiprocessing.Process(target=count, args=(path, both), daemon=True)
         other.start()
-        other.join()
+        both.wait()
         assert db.get(b"n") == b"2"
         assert os.stat(f"{path}/owner.sock").st_mode & 0o777 == 0o600
         owner = system.lock_holder(os.open(path, os.O_RDONLY))
-        assert owner not in (0, os.getpid())
+        assert owner not in (0, os.getpid()), owner
         os.kill(owner, signal.SIGSTOP)
         try:
             while not system.is_stopped(owner):
@@ -67,6 +70,8 @@ if __name__ == "__main__":
             print(str(error).replace(str(owner), "OWNER").rpartition(" is in use by ")[2])
         finally:
             os.kill(owner, signal.SIGCONT)
+        both.wait()
+        other.join()
 """
 
 
