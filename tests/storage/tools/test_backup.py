@@ -27,7 +27,7 @@ from marram.storage.tools import waiting
 from marram.storage.tools.backup import backup, extend
 from marram.storage.tools.restore import RestorePoint, parse_restore_point, restore, time_text
 from marram.storage.tools.series import Backup, BackupSeries, backups_in, choose, outdated
-from marram.storage.tools.verify import verify_directory
+from marram.storage.tools.verify import _Verifier, verify_directory, verify_store
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 
@@ -518,3 +518,20 @@ def test_a_backup_raises_closed_whichever_step_close_meets(tmp_path, monkeypatch
     with pytest.raises(marram.Closed):
         backup(db._store, f"{tmp_path}/copy")
     assert not (tmp_path / "copy").exists()
+
+
+def test_verify_beside_close_raises_closed_and_reports_no_damage(tmp_path, monkeypatch):
+    db = marram.open(tmp_path / "data", engine="lsm")
+    db.put(b"key", b"value")
+    db.checkpoint()
+    real = _Verifier.tables
+
+    def close_first(verifier):
+        closer = threading.Thread(target=db.close)
+        closer.start()
+        closer.join()
+        real(verifier)
+
+    monkeypatch.setattr(_Verifier, "tables", close_first)
+    with pytest.raises(marram.Closed):
+        verify_store(db._store)

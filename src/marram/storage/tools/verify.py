@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
 
-from marram.errors import Corruption, Error, Moved, UnsupportedFormat
+from marram.errors import Closed, Corruption, Error, UnsupportedFormat
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.lock import CloseNote, DirectoryLock
@@ -63,12 +63,8 @@ class Report:
 
 
 def verify_store(store: Store, progress: Progress | None = None) -> Report:
-    """Check the files of an open store. Raises Moved if it is handed over meanwhile."""
-
-    def check_not_moved() -> None:
-        if store.has_moved:
-            raise Moved
-
+    """Check the files of an open store. Raises Closed or Moved if it ends meanwhile."""
+    check_not_closed = store.group_commit.check_not_closed
     pin = None
     try:
         with store.until_closed(), store.generations.held(), store.engine.hold_files():
@@ -77,10 +73,10 @@ def verify_store(store: Store, progress: Progress | None = None) -> Report:
             limits = {log.number: log.end}
             known = store.engine.files() | store.arriving_files()
             verifier = _Verifier(store.env, store.directory, progress, limits, None, known)
-            verifier.before_read = check_not_moved
+            verifier.before_read = check_not_closed
             verifier.run()
         verifier.tables()
-        check_not_moved()  # or files that are out of reach would be reported as problems
+        check_not_closed()  # or files that are out of reach would be reported as problems
     finally:
         if pin is not None:
             store.release(pin)
@@ -106,7 +102,7 @@ def verify_locked(lock: DirectoryLock, directory: str, progress: Progress | None
 
 
 class _Verifier:
-    """One pass over a store's files. before_read: may raise Moved, which ends the pass."""
+    """One pass over a store's files. before_read: may raise Closed, which ends the pass."""
 
     def __init__(
         self,
@@ -196,7 +192,7 @@ class _Verifier:
         try:
             size = file.size()
             check(_WatchedFile(file, self.before_read))
-        except Moved:
+        except Closed:
             raise
         except (Corruption, UnsupportedFormat) as error:
             self.report.problems.append(str(error))
