@@ -74,3 +74,25 @@ def test_a_socket_that_connects_after_its_loop_has_ended_is_closed():
         asyncio.run(leave_early())
         may_end.set()
         until(lambda: sock.fileno() == -1, "the socket to be closed")
+
+
+@pytest.mark.skipif(not system.DRAINS_AFTER_SHUTDOWN, reason="there the owner says that it closes")
+def test_a_request_that_is_cut_off_after_its_first_command_is_in_doubt(tmp_path):
+    """As a transaction's commit is, which the release of its lock follows."""
+
+    async def cut_off():
+        async with owner(tmp_path) as (server, target):
+            client = await asyncio.to_thread(Connection, target, None)
+            (served,) = server.clients.connections
+            request = encode_command([b"SET", b"k", b"v"])
+            request += encode_command([b"ECHO", bytes(8 << 20)])
+            reply = asyncio.get_running_loop().run_in_executor(None, client.exchange, request, 2)
+            assert wait_readable([served._socket.fileno()], 10)
+            served.finish()
+            with pytest.raises(marram.ConnectionLost) as lost:
+                await reply
+            await server.stop()
+            assert server.store.last == 1
+            assert not isinstance(lost.value, Unsent)
+
+    asyncio.run(cut_off())
