@@ -121,7 +121,7 @@ class AnyTask:
 
     def __reduce__(self) -> str | tuple[object, ...]:
         """Pickle it by its name in its module, as the function would be, and its options."""
-        if self._options.on is not None:  # its jobs would go to a copy, which nobody commits
+        if self._options.on is not None:  # its jobs would go to a copy that is never committed
             raise InvalidType(f"the task {self.name} cannot be pickled or copied with on=")
         if self._original is not None:
             return partial(self._original.using, **self._options._asdict()), ()
