@@ -5,8 +5,12 @@ import dataclasses
 import enum
 import math
 import random
+import re
+from collections.abc import Sequence
 from datetime import date, datetime
-from typing import Annotated, Any, TypedDict
+from decimal import Decimal
+from pathlib import PurePath, PurePosixPath, PureWindowsPath
+from typing import Annotated, Any, NamedTuple, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -116,7 +120,108 @@ class Measured:
     error: float | None = dataclasses.field(compare=False)
 
 
+class Open(BaseModel, extra="allow"):
+    name: str = Field(alias="Name")
+
+
+class Stamped(NamedTuple):
+    count: int
+    when: str | date
+
+
+class Color(enum.Enum):
+    RED = "red"
+
+
+class Size(enum.StrEnum):
+    SMALL = "small"
+
+
+class Preset(enum.Enum):
+    CORNER = (1, 2)
+    BY_NUMBER = {1: "a"}  # noqa: RUF012
+
+
+class Status(enum.IntEnum):
+    OK = 200
+
+    @classmethod
+    def _missing_(cls, value):
+        member = int.__new__(cls, value)
+        member._name_, member._value_ = "UNKNOWN", value
+        return member
+
+
+class ByValue(BaseModel, use_enum_values=True):
+    color: Color | None = Color.RED
+
+
+@dataclasses.dataclass(init=False)
+class WithoutInit:
+    count: int = 0
+
+
+@dataclasses.dataclass
+class Page(list):
+    number: int
+
+    def filled(self):
+        self.append("line")
+        return self
+
+
+class Hashed:
+    """A field that changes what it is given, and keeps that in the attribute `name`."""
+
+    def __init__(self, name):
+        self.name = name
+
+    def __get__(self, instance, kind):
+        return "" if instance is None else vars(instance)[self.name]
+
+    def __set__(self, instance, value):
+        vars(instance)[self.name] = f"#{value}"
+
+
+@dataclasses.dataclass
+class Login:
+    password: str = Hashed("_password")
+    pin: str = Hashed("pin")
+
+
+FOREIGN_PATH = PureWindowsPath("c:/a") if PurePath() == PurePosixPath() else PurePosixPath("a")
+DAY = date(2026, 1, 2)
+ODD_OFFSET = datetime(1970, 1, 1, tzinfo=ZoneInfo("Africa/Monrovia"))  # -00:44:30
+Timed = msgspec.defstruct("Timed", [("when", datetime)])
+Counts = msgspec.defstruct("Counts", [("content", dict[int | str, int])])
+
 LOSSES = [
+    (*model_of(str | date, DAY), "content: date would come back as str.*PlainCodec"),
+    (*model_of(list[Annotated[str | bytes, "note"]], [b"a"]), "0: bytes would come back as str"),
+    (*model_of(Color | str, Color.RED), "Color would come back as str"),
+    (*model_of(list[int] | set[int], {1}), "set would come back as list"),
+    (*model_of(set[str | date], {DAY}), "date would come back as str"),
+    (*model_of(Stamped, Stamped(1, DAY)), "1: date would come back as str"),
+    (*model_of(dict[str, Any] | Note, Note()), "Note would come back as dict"),
+    (Note | dict, {"text": "a", "more": 1}, "dict would come back as Note"),
+    (*model_of(dict[str | None, int], {None: 1}), "NoneType would come back as str"),
+    (*model_of(dict[str, int] | dict[int, int], {1: 1}), "int would come back as str"),
+    (Counts, Counts({1: 1}), "int would come back as str"),
+    (*model_of(datetime, ODD_OFFSET), "offset"),
+    (Timed, Timed(ODD_OFFSET), "offset"),
+    (*model_of(re.Pattern, re.compile("a", re.IGNORECASE)), "flags"),
+    (Open, Open(Name="field", name="extra"), "both become"),
+    (set[tuple], {((1, 2), 3)}, "a tuple in a set"),
+    (frozenset[Sequence[int]], frozenset([(1, 2)]), "a tuple in a set"),
+    (Preset, Preset.BY_NUMBER, "could not be read"),
+    (list[int] | Preset, Preset.CORNER, "another type"),
+    (marram.PlainCodec([Status]), Status(299), "not a member"),
+    (WithoutInit, WithoutInit(), "could not be read"),
+    (Page, Page(1).filled(), "items would be lost"),
+    (Login, Login("a"), "Login.password would come back changed"),
+    (PurePath, FOREIGN_PATH, "another system"),
+    (*model_of(PurePath, FOREIGN_PATH), "another system"),
+    (dict[Decimal, int], {Decimal("NaN"): 1, Decimal("NaN"): 2}, "two keys"),
     (Account, Account(), "token: a secret"),
     (*model_of(dict[str, list[Account]], {"a": [Account()]}), "token: a secret"),
     (set[Account], {Account()}, "token: a secret"),
@@ -171,6 +276,14 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         ("msgpack", {7: 1, "7": 2, (1, 2): {3}, UUID(int=1): math.nan}),
         (Revealed, Revealed(token="abc")),
         (Private, Private()),
+        (ByValue, ByValue()),
+        (Page, Page(1)),
+        (Preset, Preset.CORNER),
+        (set[tuple[int, str]], {(1, "a")}),
+        model_of(Size | str, Size.SMALL),
+        model_of(Sequence[int] | str, (1, 2)),
+        model_of(tuple[str | date, Any], ("a", DAY)),
+        model_of(dict[str | date, Any], {"a": DAY}),
         model_of(Annotated[dict, pydantic.PlainSerializer(lambda _: {})], {"left out": 1}),
         (Renamed, {"type": "Renamed", "fullName": "a", "days": {"2026-01-02": 1}}),
         model_of(tuple[int, Any], (1, (2,)), serialization_alias="other"),
@@ -189,6 +302,44 @@ def test_a_value_that_loses_nothing_is_stored_even_if_it_comes_back_unequal(case
     codec = value_codec(case[0])
     stored = encoded(codec, case[1], "value")
     assert encoded(codec, codec.decode(stored), "value") == stored
+
+
+class Tracked:
+    __slots__ = ("revision",)
+
+
+@dataclasses.dataclass
+class Article(Tracked):
+    name: str
+
+
+def test_plain_restores_attributes_without_running_setters_again():
+    codec, article = marram.PlainCodec([Login, Article]), Article("tea")
+    article.revision = 7
+    login, found = codec.decode(codec.encode([Login("a", "1"), article]))
+    assert vars(login) == {"_password": "#a", "pin": "#1"}
+    assert (found, found.revision) == (article, 7)
+
+
+def test_plain_gives_a_model_the_private_attributes_and_extras_that_its_class_has_gained():
+    old = pydantic.create_model("Gaining", name=(str, "a"))
+
+    class Gaining(BaseModel, extra="allow"):
+        __qualname__ = "Gaining"
+        name: str
+        _visits: int = 5
+
+    found = marram.PlainCodec([Gaining]).decode(marram.PlainCodec([old]).encode(old()))
+    found.more = 1
+    assert (found._visits, found.model_dump()) == (5, {"name": "a", "more": 1})
+
+
+@for_each([float | int, int | float])
+def test_a_union_of_numbers_keeps_the_type_of_each(kind):
+    codec = value_codec(list[kind])
+    assert (
+        repr(codec.decode(codec.encode([1, 1.0, np.int64(2), np.float32(2)]))) == "[1, 1.0, 2, 2.0]"
+    )
 
 
 @dataclasses.dataclass

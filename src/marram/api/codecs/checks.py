@@ -9,9 +9,10 @@ These are losses, and raise ValueError:
 * NaN or infinity that was written as null
 * a field of a subclass that the declared class does not have
 * a key of a dict that a class of msgspec has no field for
-* a member of a union that is read as another member
+* a member of a union that is read as another member, and is then unequal
+* the flags of a regular expression, and the seconds of a time's offset from UTC
 * a field that is read from another field, whose name is its alias
-* a field that its class changes again at each read, in __post_init__() or a validator
+* a field that its class changes again at each read, in __post_init__(), a setter or a validator
 
 A dataclass's field with init=False is not read back. If it would change, that is only a warning: it
 may be a cache or a client, as in programs that work.
@@ -26,15 +27,19 @@ import dataclasses
 import json
 import re
 from collections import Counter, deque
-from collections.abc import Callable, Container, Iterator, Mapping, Set
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Set
 from contextlib import suppress
+from datetime import datetime, time, timedelta
 from enum import Enum
 from math import isfinite
 from numbers import Number
+from os import PathLike
 from types import FunctionType
 from typing import Any, Final
 
 from marram.api.codecs.codec import Codec
+from marram.api.codecs.declared import fields_with_setter
+from marram.api.codecs.expected import Expected
 from marram.api.recipes.warning import warn_once
 
 _CONVERTED_NAME: Final = re.compile(r'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
@@ -46,13 +51,13 @@ _CONTAINERS: Final = (Mapping, *_SEQUENCES)
 _GENERATED: Final = ("__create_fn__.", "<lambda>")
 """How the names of the code begin that dataclass() and namedtuple() generate."""
 _RUNS_AGAIN: Final = (
-    "because each read runs __post_init__(), __init__() and validators again. Move that code to a "
-    "function that creates the object"
+    "because each read runs __post_init__(), __init__(), setters and validators again. Move that "
+    "code to a function that creates the object"
 )
 
 
 class Changed(ValueError):
-    """A class would change a field when the value is read."""
+    """A part would come back changed. The caller adds which format would keep it."""
 
 
 def check_json(text: str) -> None:
@@ -69,16 +74,19 @@ def check_msgpack(
         raise ValueError("two keys of a dict would become the same string: use keys of one type")
 
 
-def check_model(value: Any, data: bytes, codec: Codec[Any], declared: Container[type] = ()) -> Any:
+def check_model(
+    value: Any, data: bytes, codec: Codec[Any], kind: object, declared: Container[type] = ()
+) -> Any:
     """Check the JSON that pydantic or msgspec has written for a value; return what it reads as.
 
-    declared: the classes that the codec's type names. Their objects must keep their class.
+    kind: the codec's type.
+    declared: the classes that it names. Their objects must keep their class.
     """
     found = _read_back(data, codec.decode)
-    if not _are_same(value, found):
+    if not are_same(value, found):
         _check_names(data.decode())
-        for loss in _losses(value, found, declared):
-            raise ValueError(loss)
+        for loss in _losses(value, found, declared, Expected([kind])):
+            raise Changed(loss)
         _check_changes(value, data, found, codec.encode)
     return found
 
@@ -89,7 +97,7 @@ def check_unchanged(value: Any, data: bytes, codec: Codec[Any]) -> None:
         found = codec.decode(data)
     except (ValueError, TypeError, LookupError, AttributeError) as error:
         raise Changed(f"what would be stored could not be read ({error}), {_RUNS_AGAIN}") from error
-    if not _are_same(value, found):
+    if not are_same(value, found):
         _check_changes(value, data, found, codec.encode)
 
 
@@ -99,7 +107,7 @@ def runs_own_code(kind: type) -> bool:
         return False
     methods = [getattr(kind, name) for name in ("__new__", "__init__", "__setattr__")]
     names = [each.__code__.co_qualname for each in methods if type(each) is FunctionType]
-    return hasattr(kind, "__post_init__") or not all(each.startswith(_GENERATED) for each in names)
+    return _has_hooks(kind) or not all(each.startswith(_GENERATED) for each in names)
 
 
 def changes(given: Any, found: Any, path: str = "") -> Iterator[str]:
@@ -108,7 +116,7 @@ def changes(given: Any, found: Any, path: str = "") -> Iterator[str]:
     A part that has another type is taken for one of the format's conversions, unless one is None,
     or a scalar has become a container.
     """
-    if _are_same(given, found):
+    if are_same(given, found):
         return
     if _fields_of(given) is not None or isinstance(given, _CONTAINERS):
         if _has_other_items(given, found):
@@ -119,6 +127,21 @@ def changes(given: Any, found: Any, path: str = "") -> Iterator[str]:
                 yield from changes(part, found_part, f"{path or type(given).__name__}.{place}")
     elif _is_other_value(given, found):
         yield path or "the value"
+
+
+def nested_parts(value: object) -> dict[int, object]:
+    """Return a value and its items and fields at any depth, except scalars, by their id()."""
+    found, pending = {id(value): value}, [value]
+    for part in pending:
+        if isinstance(part, dict):
+            items: Iterable[object] = part.values()
+        else:
+            items = part if isinstance(part, _SEQUENCES) else (_fields_of(part) or {}).values()
+        for item in items:
+            if type(item) not in _SCALARS and id(item) not in found:
+                found[id(item)] = item
+                pending.append(item)
+    return found
 
 
 def changed_by_its_class(path: str) -> str:
@@ -152,6 +175,12 @@ def check_unread_fields(given: Any, found: Any) -> None:
                 "field with init=False is not read from the store. Let __init__() take it, or "
                 "declare it with compare=False if it need not be stored"
             )
+
+
+def _has_hooks(kind: type) -> bool:
+    if not getattr(getattr(kind, "__dataclass_params__", None), "init", True):
+        return True  # the __init__() that it inherits may not take its fields
+    return hasattr(kind, "__post_init__") or bool(fields_with_setter(kind))
 
 
 def _read_back(data: bytes, decode: Callable[[bytes], Any]) -> Any:
@@ -216,7 +245,7 @@ def _are_equal(one: Any, other: Any) -> bool:
     return False
 
 
-def _are_same(one: Any, other: Any) -> bool:
+def are_same(one: Any, other: Any) -> bool:
     """Compare field by field, because a class's own == may skip some. False: they may differ."""
     kind = type(one)
     if kind is not type(other):
@@ -224,55 +253,80 @@ def _are_same(one: Any, other: Any) -> bool:
     if kind in _SCALARS:
         return bool(one == other)
     if kind is dict:
-        return _are_same([*one, *one.values()], [*other, *other.values()])
+        return are_same([*one, *one.values()], [*other, *other.values()])
     if kind in (list, tuple, set, frozenset) and _SCALARS.issuperset(map(type, one)):
         return bool(one == other)
     if kind in (list, tuple):
-        return len(one) == len(other) and all(map(_are_same, one, other))
+        return len(one) == len(other) and all(map(are_same, one, other))
     if (fields := _fields_of(one)) is not None:
-        return _are_same(fields, _fields_of(other))
+        return are_same(fields, _fields_of(other))
     return not isinstance(one, _CONTAINERS) and _are_equal(one, other)
 
 
-def _losses(given: Any, found: Any, declared: Container[type]) -> Iterator[str]:
+def _losses(given: Any, found: Any, declared: Container[type], expected: Expected) -> Iterator[str]:
     """Describe what `given` has lost, if it comes back as `found`."""
-    if _are_same(given, found):
+    if are_same(given, found):
         return
-    if isinstance(given, float):
-        if found is None and not isfinite(given):
-            yield f"{given} would come back as None, because JSON has only finite numbers"
-    elif type(given) is not type(found) and type(given) in declared and type(found) in declared:
-        yield (
-            f"{type(given).__name__} would come back as {type(found).__name__}: name both in a "
-            "union, and tell them apart by a Literal field"
-        )
-    elif hasattr(given, "get_secret_value"):
-        if _is_masked(given, found):
-            yield (
-                "a secret would be stored as stars: reveal it in a field_serializer, or exclude "
-                "the field"
-            )
+    if loss := _loss_of_whole(given, found, declared, expected):
+        yield loss
     elif isinstance(given, Set) and isinstance(found, Set):
-        equals = {item: item for item in found}
+        equals, of_item = {item: item for item in found}, expected.of_part(given, None)
         for item in filter(equals.__contains__, given):
-            yield from _losses(item, equals[item], declared)
+            yield from _losses(item, equals[item], declared, of_item)
         changed = found - given or {None}
         for item in given - found:
-            if all(any(_losses(item, other, declared)) for other in changed):
-                yield from _losses(item, next(iter(changed)), declared)
+            if all(any(_losses(item, other, declared, of_item)) for other in changed):
+                yield from _losses(item, next(iter(changed)), declared, of_item)
     else:
         if type(given) is type(found):
             check_unread_fields(given, found)
+        if isinstance(given, Mapping) and isinstance(found, Mapping) and len(given) == len(found):
+            for key, found_key in zip(given, found, strict=True):
+                if key not in found:
+                    yield from _losses(key, found_key, declared, expected.of_keys())
         for place, part, found_part in _parts(given, found):
             if _is_read_from_another(given, place) and not _are_equal(part, found_part):
                 yield f"{place} has an alias that is another field's name: rename that field"
             elif found_part is not dataclasses.MISSING:
-                yield from (f"{place}: {loss}" for loss in _losses(part, found_part, declared))
+                if not are_same(part, found_part):  # spares most parts the look at their types
+                    losses = _losses(part, found_part, declared, expected.of_part(given, place))
+                    yield from (f"{place}: {loss}" for loss in losses)
             elif not isinstance(given, Mapping):  # a serializer may leave out a key on purpose
                 yield (
                     f"{type(given).__name__} would come back as {type(found).__name__}, without "
                     f"{place}: declare the subclass, for example in a union"
                 )
+
+
+def _loss_of_whole(given: Any, found: Any, declared: Container[type], expected: Expected) -> str:
+    """Describe a loss that does not lie in one of the parts of `given`; "" if there is none."""
+    change = f"{type(given).__name__} would come back as {type(found).__name__}"
+    if type(given) is not type(found) and type(given) in declared and type(found) in declared:
+        return f"{change}: name both in a union, and tell them apart by a Literal field"
+    if _are_equal(given, found):
+        return ""
+    if isinstance(given, float) and found is None and not isfinite(given):
+        return f"{given} would come back as None, because JSON has only finite numbers: use None"
+    if hasattr(given, "get_secret_value") and _is_masked(given, found):
+        return (
+            "a secret would be stored as stars: reveal it in a field_serializer, or exclude "
+            "the field"
+        )
+    if found is not None and expected.tells_apart(given, found):
+        return f"{change}, because JSON does not tell these members of a union apart: declare one"
+    if isinstance(given, re.Pattern) and isinstance(found, re.Pattern):
+        return "a regular expression would lose its flags: write them into it, as in (?i)"
+    if isinstance(given, PathLike) and isinstance(found, PathLike) and str(given) == str(found):
+        return f"{given!r:.60} is a path of another system: declare its own class"
+    if _has_odd_offset(given) and type(found) is type(given) and found.tzinfo is not None:
+        return f"{given} would lose the seconds of its offset: convert it to UTC"
+    return ""
+
+
+def _has_odd_offset(value: object) -> bool:
+    """Return whether a time is not whole minutes from UTC, as in most zones before 1900."""
+    offset = value.utcoffset() if type(value) is datetime or type(value) is time else None
+    return bool(offset and offset % timedelta(minutes=1))
 
 
 def _is_masked(secret: Any, found: Any) -> bool:
@@ -337,4 +391,5 @@ def _fields_of(value: Any) -> dict[str, Any] | None:
     else:
         return None
     extras = getattr(value, "__pydantic_extra__", None) or {}
-    return {name: getattr(value, name, None) for name in names} | extras
+    # An extra may have the name of a field that has an alias. JSON then has that name twice.
+    return extras | {name: getattr(value, name, None) for name in names}

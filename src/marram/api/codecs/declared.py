@@ -13,10 +13,12 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import inspect
 import sys
 import typing
 from collections.abc import Iterable
-from types import UnionType
+from functools import lru_cache
+from types import MemberDescriptorType, UnionType
 from typing import Any, NamedTuple
 
 
@@ -67,6 +69,18 @@ def field_types(kind: Any, *, include_extras: bool = False) -> dict[str, Any]:
 
             return get_annotations(kind, format=Format.STRING)
         return dict(getattr(kind, "__annotations__", {}))
+
+
+@lru_cache(256)
+def fields_with_setter(kind: type) -> frozenset[str]:
+    """Return the fields of a dataclass that are properties, or other descriptors of the program."""
+    fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
+    members = {field.name: inspect.getattr_static(kind, field.name, None) for field in fields}
+    return frozenset(
+        name
+        for name, member in members.items()
+        if inspect.isdatadescriptor(member) and not isinstance(member, MemberDescriptorType)
+    )
 
 
 def lost_fields(old: type, new: type) -> set[str]:

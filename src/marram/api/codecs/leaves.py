@@ -7,11 +7,13 @@ Threading: pure functions; a Shape does not change once it is built.
 from __future__ import annotations
 
 import enum
+import json
 import re
 import types
 import typing
 from base64 import b64decode, b64encode
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
@@ -69,8 +71,8 @@ def leaf_of(kind: Any) -> Shape | None:
         return None
     if issubclass(kind, datetime) and hasattr(kind, "nanosecond"):
         return _text(kind, kind.isoformat, kind)
-    if issubclass(kind, PurePath):  # Path() makes an object of a subclass
-        return _text(kind, str, kind)._replace(write=lambda value: str(instance(value, kind)))
+    if issubclass(kind, PurePath):
+        return _text(kind, str, kind)._replace(write=partial(_write_path, kind))
     return _enum(kind) if issubclass(kind, enum.Enum) else None
 
 
@@ -78,6 +80,11 @@ def wrong_type(value: object, kind: type) -> ValueError:
     """Return the error for a value that is no `kind`. The repr() of a subclass may hide that."""
     real = f", but a {name_of(type(value))}" if kind in type(value).__mro__ else ""
     return ValueError(f"{value!r:.60} is no {kind.__name__}{real}")
+
+
+def through_json(written: object) -> object:
+    """Return what read() will get for a result of write(). Raises TypeError if that is not JSON."""
+    return json.loads(json.dumps(written))
 
 
 def _same(value: Any) -> Any:
@@ -138,7 +145,9 @@ def _exact(value: Any) -> float:
 ANY: Final = Shape(_same, _same, _same)
 INT: Final = _exactly(int)._replace(write=_write_int)
 FLOAT: Final = Shape(_exact, _nearest, partial(if_all, float))
-EXACT_FLOAT: Final = Shape(_exact, _exact)
+ONLY_FLOAT: Final = _exactly(float)._replace(
+    write=lambda value: _exact(instance(_builtin(value), float))
+)
 
 
 def _text(kind: type, write: Callable[[Any], str], read: Callable[[str], Any]) -> Shape:
@@ -158,6 +167,13 @@ def _write_datetime(value: Any) -> str:
     if not isinstance(value, datetime) or getattr(value, "nanosecond", 0) != 0:
         raise ValueError(f"{value!r:.60} is no datetime, and no Timestamp in whole microseconds")
     return datetime.isoformat(value)
+
+
+def _write_path(kind: type, value: object) -> str:
+    text = str(instance(value, kind))  # Path() makes an object of a subclass
+    if kind(text) != value:
+        raise ValueError(f"{value!r:.60} is a path of another system: declare its own class")
+    return text
 
 
 def _write_duration(value: timedelta) -> str:
@@ -209,8 +225,15 @@ def _enum(kind: Any) -> Shape:
 
     def write(value: Any) -> Any:
         if type(value) is not kind and newest(type(value)) is kind:
-            return read(value.value).value
-        return instance(value, kind).value
+            value = read(value.value)
+        written = instance(value, kind).value
+        if isinstance(written, tuple | list | dict):
+            written = through_json(written)
+            with suppress(ValueError):
+                if read(written) is value:
+                    return written
+            raise ValueError(f"{value!r:.60} could not be read from JSON: use a PlainCodec")
+        return written
 
     return Shape(write, read, is_text=all(type(each.value) is str for each in kind))
 

@@ -6,9 +6,9 @@
     a pydantic model    its fields, which of them were set, its extras and private attributes
     a msgspec struct    its fields by name
 
-As with pickle, validators and __init__() are not run again, except by msgspec: a struct that its
-__post_init__() would change is refused. A field that the stored object lacks gets its default, and
-one that the class has lost is ignored.
+As with pickle, validators, setters and __init__() are not run again, except by msgspec: a struct
+that its __post_init__() would change is refused. A field that the stored object lacks gets its
+default, and one that the class has lost is ignored.
 
 Not here: the values of the fields (plain.py).
 Threading: pure functions.
@@ -19,13 +19,21 @@ from __future__ import annotations
 import dataclasses
 import enum
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from copy import deepcopy
 from functools import cached_property, partial
-from types import FunctionType
+from importlib import import_module
+from types import FunctionType, MemberDescriptorType
 from typing import Any, NamedTuple
 
-from marram.api.codecs.checks import changed_by_its_class, changes
-from marram.api.codecs.declared import classes_named, is_model, is_named_tuple, newest
+from marram.api.codecs.checks import are_same, changed_by_its_class, changes
+from marram.api.codecs.declared import (
+    classes_named,
+    fields_with_setter,
+    is_model,
+    is_named_tuple,
+    newest,
+)
 from marram.errors import InvalidArgument, InvalidType
 
 
@@ -110,7 +118,11 @@ def _no_default(kind: type, name: str) -> ValueError:
 
 
 def _member_state(member: enum.Enum) -> Any:
-    return member.value if isinstance(member, enum.Flag) else member.name
+    if isinstance(member, enum.Flag):
+        return member.value
+    if type(member).__members__.get(member.name) is not member:  # _missing_() has made it
+        raise ValueError(f"{member!r:.60} is not a member of its enum: store its value")
+    return member.name
 
 
 def _member(kind: Any, state: Any) -> Any:
@@ -149,9 +161,11 @@ def _dataclass_state(value: Any) -> tuple[dict[str, Any], dict[str, Any]]:
     kind = type(value)
     names = (field.name for field in dataclasses.fields(kind))
     fields = {name: getattr(value, name) for name in names if hasattr(value, name)}
+    state = object.__getstate__(value)  # with slots, a pair of __dict__ and them
+    slots = state[1] if isinstance(state, tuple) else {}
     others = {
         name: item
-        for name, item in getattr(value, "__dict__", {}).items()
+        for name, item in (getattr(value, "__dict__", {}) | slots).items()
         if name not in fields and not isinstance(getattr(kind, name, None), cached_property)
     }
     return fields, others
@@ -160,9 +174,16 @@ def _dataclass_state(value: Any) -> tuple[dict[str, Any], dict[str, Any]]:
 def _dataclass(kind: Any, state: Any) -> Any:
     given, others = map(_fields, state)
     made = object.__new__(kind)
-    getattr(made, "__dict__", {}).update(others)
+    attributes, with_setter = getattr(made, "__dict__", {}), fields_with_setter(kind)
+    for name, item in others.items():
+        if isinstance(getattr(kind, name, None), MemberDescriptorType):
+            object.__setattr__(made, name, item)
+        else:
+            attributes[name] = item
     for field in dataclasses.fields(kind):
-        if field.name in given:
+        if field.name in with_setter and field.name in given:
+            _restore_behind_setter(made, field.name, given[field.name])
+        elif field.name in given:
             object.__setattr__(made, field.name, given[field.name])
         elif field.default is not dataclasses.MISSING:
             object.__setattr__(made, field.name, field.default)
@@ -171,6 +192,16 @@ def _dataclass(kind: Any, state: Any) -> Any:
         elif field.init:
             raise _no_default(kind, field.name)
     return made
+
+
+def _restore_behind_setter(made: object, name: str, value: object) -> None:
+    """Give a field its stored value, which its setter has already changed, as by hashing it."""
+    with suppress(AttributeError, LookupError):
+        if are_same(getattr(made, name), value):  # from another attribute, such as _name
+            return
+    object.__setattr__(made, name, value)
+    if name in getattr(made, "__dict__", {}) and any(changes(value, getattr(made, name))):
+        vars(made)[name] = value
 
 
 def _model_state(model: Any) -> tuple[Any, ...]:
@@ -191,6 +222,10 @@ def _model(kind: Any, state: Any) -> Any:
             fields[name] = field.get_default(call_default_factory=True, validated_data=fields)
         else:
             raise _no_default(kind, name)
+    if extras is None and kind.model_config.get("extra") == "allow":
+        extras = {}
+    if kind.__private_attributes__:
+        private = _with_defaults(_fields(private or {}), kind.__private_attributes__)
     made = object.__new__(kind)
     object.__setattr__(made, "__dict__", fields)
     object.__setattr__(made, "__pydantic_fields_set__", were_set)
@@ -198,3 +233,10 @@ def _model(kind: Any, state: Any) -> Any:
         if item is not None or not kind.__pydantic_root_model__:  # whose class has None for both
             object.__setattr__(made, name, None if item is None else _fields(item))
     return made
+
+
+def _with_defaults(stored: dict[str, Any], attributes: dict[str, Any]) -> dict[str, Any]:
+    """Return a model's private attributes, with those that its class has gained."""
+    undefined = import_module("pydantic_core").PydanticUndefined
+    gained = {name: each.default for name, each in attributes.items() if name not in stored}
+    return stored | {name: deepcopy(item) for name, item in gained.items() if item is not undefined}

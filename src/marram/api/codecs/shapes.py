@@ -36,7 +36,6 @@ Threading: pure functions; a Shape does not change once it is built.
 from __future__ import annotations
 
 import dataclasses
-import json
 import types
 import typing
 from collections.abc import Callable, Mapping, MutableMapping, Sequence
@@ -54,13 +53,13 @@ from marram.api.codecs.declared import (
     with_newest,
 )
 from marram.api.codecs.leaves import (
-    ANY,
-    EXACT_FLOAT,
     FLOAT,
     INT,
+    ONLY_FLOAT,
     Shape,
     instance,
     leaf_of,
+    through_json,
     wrong_type,
 )
 from marram.api.codecs.signatures import signature_of
@@ -115,8 +114,8 @@ def _container(kind: Any, known: dict[Any, Shape]) -> Shape | None:
         return _tuple(shapes)
     if origin in (dict, Mapping, MutableMapping):
         return _dict(origin, *shapes)
-    if int in parts:  # an int that no float represents exactly must be read as the int
-        shapes = [EXACT_FLOAT if shape is FLOAT else shape for shape in shapes]
+    if int in parts:  # an int stays an int
+        shapes = [ONLY_FLOAT if shape is FLOAT else shape for shape in shapes]
     union = _union(parts, shapes)
     return _optional(union, shapes[0]) if parts[1:] == (types.NoneType,) else union
 
@@ -165,10 +164,16 @@ def _as_list(kind: Any, item: Shape) -> Shape:
             raise ValueError(str(error)) from None
 
     def write(value: Any) -> Any:
-        items = list(instance(value, kind))
-        if kind is not tuple and item is ANY and any(isinstance(each, tuple) for each in items):
-            raise ValueError("a tuple in a set would come back as a list: name the items' type")
-        return as_list.write(items)
+        written = as_list.write(list(instance(value, kind)))
+        if kind is not tuple and any(isinstance(each, tuple | list | dict) for each in written):
+            items = as_list.read(through_json(written))
+            try:
+                kind(items)
+            except TypeError:
+                raise ValueError(
+                    "a tuple in a set would come back as a list: name the items' type"
+                ) from None
+        return written
 
     return Shape(write, read)
 
@@ -196,9 +201,14 @@ def _dict(kind: type, key: Shape, item: Shape) -> Shape | None:
     def each(
         given: type, convert: Callable[[Any], Any], work: Callable[[Any], Any]
     ) -> Callable[[Any], Any]:
-        return lambda value: {
-            convert(name): _at(name, work, part) for name, part in instance(value, given).items()
-        }
+        def converted(value: Any) -> dict[object, object]:
+            pairs = instance(value, given).items()
+            found = {convert(name): _at(name, work, part) for name, part in pairs}
+            if convert is name_of and len(found) < len(pairs):
+                raise ValueError('two keys would become the same string: use the format "auto"')
+            return found
+
+        return converted
 
     return Shape(each(kind, name_of, item.write), each(dict, key_of, item.read))
 
@@ -291,6 +301,7 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
     else:
         fields = [field.name for field in dataclasses.fields(kind) if field.init]
     unread = unread_fields(kind)
+    is_container = issubclass(kind, dict | list | set)
 
     def write(value: Any) -> dict[str, Any]:
         if type(value) is not kind:
@@ -298,7 +309,9 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
         written = {n: _at(n, shape.write, getattr(value, n)) for n, shape in shapes.items()}
         if unread:
             with suppress(TypeError, ValueError):  # what is not JSON is refused later
-                check_unread_fields(value, read(json.loads(json.dumps(written))))
+                check_unread_fields(value, read(through_json(written)))
+        if is_container and len(value) > len(read(through_json(written))):
+            raise ValueError(f"{kind.__name__}'s items would be lost: keep them in a field")
         return written
 
     def read(value: Any) -> Any:

@@ -48,8 +48,15 @@ from marram.foundation.native.stack import check_stack
 
 T = TypeVar("T")
 
-REFUSALS: Final = (ValueError, TypeError, LookupError, ArithmeticError, RecursionError)
-"""What a decoder raises for bytes that are not of its type."""
+REFUSALS: Final = (
+    ValueError,
+    TypeError,
+    LookupError,
+    ArithmeticError,
+    RecursionError,
+    StopIteration,
+)
+"""What a decoder raises for bytes that are not of its type. StopIteration would end a scan."""
 
 
 @dataclass(frozen=True)
@@ -70,13 +77,16 @@ class KindCodec(Codec[T]):
 def encoded(codec: Codec[Any], value: Any, what: str) -> bytes:
     """Encode a value. what: its role ("key", "job"), for the error. Raises InvalidType."""
     try:
-        return codec.encode(value)
+        data = codec.encode(value)
     except Error:
         raise
     except RecursionError:
         raise InvalidType(f"the {what} {_too_deep()}") from None
-    except (ValueError, TypeError, ArithmeticError) as error:
+    except (ValueError, TypeError, ArithmeticError, StopIteration) as error:  # see REFUSALS
         raise InvalidType(f"the {what} {value!r:.60} does not fit its format: {error}") from error
+    if data is None:  # compare_and_set() would delete the key
+        raise InvalidType(f"the codec has returned None for the {what}: return bytes")
+    return data
 
 
 def decoded(codec: Codec[Any], data: bytes, key: object) -> Any:
@@ -98,7 +108,7 @@ def decoded_many(codec: Codec[T], column: list[bytes]) -> Iterable[T]:
     """Decode one or more values. After one of REFUSALS, decoded() tells which value is wrong."""
     if isinstance(codec, KindCodec):
         return codec.decode_many(column)
-    return list(map(codec.decode, column))
+    return [codec.decode(data) for data in column]  # with map(), a StopIteration would end it
 
 
 def to_json(value: Any) -> bytes:
@@ -299,7 +309,7 @@ def _pydantic(kind: Any) -> _Functions:
     def encode(value: Any) -> bytes:
         data: bytes = dump(value)
         try:
-            check_model(value, data, codec, declared)
+            check_model(value, data, codec, kind, declared)
         except Changed as error:
             raise ValueError(f"{error}, or {_pass_format_for(value)}") from None
         return data
@@ -314,7 +324,7 @@ def _msgspec(kind: Any) -> _Functions:
     def encode(value: Any) -> bytes:
         converted = msgspec.convert(value, kind)
         data = codec.encode(converted)
-        check_keys(value, check_model(converted, data, codec))
+        check_keys(value, check_model(converted, data, codec, kind))
         return data
 
     return _Functions(encode, codec.decode)

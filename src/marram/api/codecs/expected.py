@@ -1,0 +1,76 @@
+"""The types that annotations allow for one part of a value, to tell the members of a union apart.
+
+pydantic writes a member of a union without saying which it is, and reads the first that fits. So a
+date in `str | date` comes back as a string. checks.py walks a value together with what it is read
+as, and follows the annotations with this class.
+
+Threading: frozen values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
+from types import UnionType
+from typing import Annotated, Final, Union, get_args, get_origin
+
+from marram.api.codecs.declared import field_types, has_fields, is_named_tuple, is_typed_dict
+
+_field_types: Final = lru_cache(256)(field_types)
+
+
+class Expected:
+    """The members of these annotations. One that is not a union is its own only member."""
+
+    __slots__ = ("_members",)
+
+    def __init__(self, annotations: Iterable[object]) -> None:
+        self._members = list(_members_of(annotations))
+
+    def tells_apart(self, one: object, other: object) -> bool:
+        """Return whether both values are of a member's class, but not of the same members."""
+        classes = {dict if is_typed_dict(kind) else kind for kind, _ in self._members}
+        ones, others = (classes.intersection(type(each).__mro__) for each in (one, other))
+        return bool(ones and others) and ones != others
+
+    def of_keys(self) -> Expected:
+        """Return what is expected of the keys of a mapping."""
+        return Expected(
+            parts[0] for kind, parts in self._members if parts and issubclass(kind, Mapping)
+        )
+
+    def of_part(self, whole: object, place: object) -> Expected:
+        """Return what is expected of the part of `whole` that has this name, key or index."""
+        if has_fields(type(whole)):
+            return Expected([_type_of_field(type(whole), place)])
+        return Expected(self._types_of_item(whole, place))
+
+    def _types_of_item(self, whole: object, place: object) -> Iterator[object]:
+        for kind, parts in self._members:
+            if is_typed_dict(kind):
+                yield _type_of_field(kind, place)
+            elif kind is tuple and isinstance(whole, tuple) and ... not in parts:
+                yield from (part for index, part in enumerate(parts) if index == place)
+            elif issubclass(kind, Mapping) == isinstance(whole, Mapping):
+                yield from parts[1:] if isinstance(whole, Mapping) else parts[:1]
+
+
+def _members_of(annotations: Iterable[object]) -> Iterator[tuple[type, tuple[object, ...]]]:
+    """Yield the class and the type arguments of each member."""
+    for annotation in annotations:
+        origin, parts = get_origin(annotation) or annotation, get_args(annotation)
+        if origin is Union or origin is UnionType:
+            yield from _members_of(parts)
+        elif origin is Annotated:
+            yield from _members_of(parts[:1])
+        elif isinstance(origin, type):
+            yield origin, parts
+        elif inner := getattr(origin, "__supertype__", getattr(origin, "__value__", None)):
+            yield from _members_of([inner])  # of a NewType, or of a `type` statement
+
+
+def _type_of_field(kind: type, place: object) -> object:
+    types = _field_types(kind)
+    if isinstance(place, int) and is_named_tuple(kind):
+        return dict(enumerate(types.values())).get(place)
+    return types.get(str(place))
