@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from collections import deque
 from contextlib import closing
+from dataclasses import dataclass
 from datetime import date
 
 import pytest
@@ -254,3 +256,50 @@ def test_update_refuses_a_function_that_changes_the_value_and_returns_a_part(tmp
         assert users.update("ada", lambda user: user["log"]) == [1, 2]
         assert users.update("ada", lambda log: log.append(3) or log[-2:]) == [2, 3]
         assert users.update("ada", sum) == users["ada"] == 5
+
+
+@dataclass
+class Cart:
+    lines: list
+
+
+@pytest.mark.parametrize(
+    ("value", "function"),
+    [
+        (deque([1, 2]), deque.popleft),
+        (bytearray(b"ab"), bytearray.pop),
+        ({"name": "ada"}, dict.popitem),
+        ({"orders": [{"tea": 1}]}, lambda user: user["orders"].pop()),
+        ({"profile": {}}, lambda user: user["profile"].setdefault("tags", [])),
+        (([b"a"], 1), lambda pair: pair[0].pop()),
+        (Cart(["tea"]), lambda cart: cart.lines.pop()),
+        (Cart([Cart([])]), lambda cart: cart.lines.pop()),
+    ],
+)
+def test_update_finds_the_part_at_any_depth_of_any_container(tmp_path, value, function):
+    with marram.open(tmp_path, durability="none") as db:
+        values = db.dict("values", marram.PlainCodec([Cart]))
+        values["a"] = value
+        with pytest.raises(marram.InvalidArgument, match="would replace all of it"):
+            values.update("a", function)
+        assert values["a"] == value
+
+
+def test_popitem_removes_a_key_that_its_codec_would_write_differently(tmp_path):
+    with marram.open(tmp_path, durability="none") as db:
+        db[b"agents/007"] = b"Bond"
+        agents = db.typed(marram.Codec(lambda number: b"%d" % number, int), str, "agents/")
+        assert (agents.popitem(), len(agents)) == ((7, "Bond"), 0)
+
+
+def test_a_codec_that_fails_does_not_drop_or_delete_keys(tmp_path):
+    first_word = marram.Codec(lambda words: next(iter(words)), lambda b: next(iter(b.split())))
+    with marram.open(tmp_path, durability="none") as db:
+        with pytest.raises(marram.InvalidType):  # and not StopIteration, which ends the pairs
+            db.dict("words", first_word).put_many({"a": [b"x"], "b": [], "c": [b"z"]})
+        db.put_many({b"keys/ ": b"1", b"keys/a": b"1"})
+        with pytest.raises(marram.WrongType):
+            list(db.typed(first_word, "json", "keys/"))
+        with pytest.raises(marram.InvalidType, match="returned None"):
+            db.dict("keys", marram.Codec(lambda _: None, int)).update("a", abs)
+        assert list(db) == [b"keys/ ", b"keys/a"]

@@ -64,14 +64,7 @@ class AsyncTypedMethods(TypedBase[K, V]):
 
         If the key does not exist, return `default`, or raise NotFound if none is given.
         """
-        stored_key = self._key_to_write(key)
-        while (data := await self._db.get(stored_key)) is not None:
-            value = self._value(key, data)  # decode first, so that WrongType deletes nothing
-            if await self._db.compare_and_set(stored_key, data, None):
-                return value
-        if default is MISSING:
-            raise NotFound(repr(key))
-        return default
+        return await self._pop(key, self._key_to_write(key), default)
 
     async def setdefault(self, key: K, default: V) -> V:
         """Return the value of `key`; if it is missing, atomically set it to `default` first."""
@@ -232,6 +225,15 @@ class AsyncTypedMethods(TypedBase[K, V]):
         return f"<marram.AsyncTypedDB {self._prefix!r} of {self._db!r}>"
 
     # -- private -----------------------------------------------------------------------------------
+
+    async def _pop(self, key: K, stored_key: bytes, default: Any = MISSING) -> Any:
+        while (data := await self._db.get(stored_key)) is not None:
+            value = self._value(key, data)  # decode first, so that WrongType deletes nothing
+            if await self._db.compare_and_set(stored_key, data, None):
+                return value
+        if default is MISSING:
+            raise NotFound(repr(key))
+        return default
 
     async def _update(
         self,

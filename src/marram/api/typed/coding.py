@@ -21,6 +21,7 @@ from itertools import chain, count
 from numbers import Number
 from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
 
+from marram.api.codecs.checks import nested_parts
 from marram.api.codecs.columns import column_of
 from marram.api.codecs.keys import KeyCodec, key_codec
 from marram.api.codecs.values import (
@@ -56,6 +57,7 @@ OWN_PREFIXES: Final = (b"marram-locks/", b"marram-memo/", b"marram-queues/")
 """What marram's own keys begin with, in order."""
 
 _OWN_RANGES: Final = [(prefix, after_prefix(prefix) or b"") for prefix in OWN_PREFIXES]
+_SCALARS: Final = (str, bytes, Number)
 _NO_KEY: Final = b""  # no store has it
 
 GAPS_MAX: Final = knob("typed.coding.gaps_max", 100)
@@ -176,18 +178,23 @@ class TypedBase(Copying, Generic[K, V]):
     def _updated(self, key: K, data: bytes, function: Callable[[V], V | None]) -> V:
         """Return what update() is to store. Raises InvalidArgument, WrongType."""
         value: V = self._value(key, data)
-        parts = _parts_of(value)
+        parts = {} if isinstance(value, _SCALARS) else nested_parts(value)
         returned = function(value)
         if returned is None or returned is value:
             return value
-        if isinstance(value, dict | list | set):
-            parts += _parts_of(value)
-            is_part = isinstance(returned, str | Number) or id(returned) in map(id, parts)
-            if is_part and self._data(value) != self._data(self._value(key, data)):
-                raise InvalidArgument(
-                    f"the function has changed the value of {key!r}, and also returned "
-                    f"{returned!r:.60}, which would replace all of it: return None or the new value"
-                )
+        if not parts:  # the function cannot have changed it
+            return returned
+        is_pair = isinstance(returned, tuple) and len(returned) == 2
+        is_part = (
+            isinstance(returned, _SCALARS)
+            or (is_pair and isinstance(value, dict))  # from popitem()
+            or id(returned) in parts | nested_parts(value)
+        )
+        if is_part and self._data(value) != self._data(self._value(key, data)):
+            raise InvalidArgument(
+                f"the function has changed the value of {key!r}, and also returned "
+                f"{returned!r:.60}, which would replace all of it: return None or the new value"
+            )
         return returned
 
     def _begin(self, prefix: Any) -> bytes:
@@ -286,12 +293,6 @@ class unless_server_is_older:
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
         refusals = "unknown subcommand", "no permissions to run the 'snapshot|"
         return isinstance(error, ServerError) and any(words in str(error) for words in refusals)
-
-
-def _parts_of(value: object) -> list[object]:
-    if isinstance(value, dict):
-        return [*value.values()]
-    return [*value] if isinstance(value, list | set) else []
 
 
 def without_own_keys(rows: list[Pair]) -> list[Pair]:

@@ -180,9 +180,12 @@ class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
 
     def popitem(self) -> tuple[K, V]:
         """Remove and return the first pair in key order. Raises NotFound if the view is empty."""
-        while keys := list(self.scan(limit=1, keys_only=True)):
+        bounds = self._range(None, None, None)
+        while chunks := list(chunks_of(self, self._db._key_chunks, bounds, limit=1)):
+            ((stored_key, _),) = chunks[0]  # a Codec may write its key differently, as 7 for 007
+            key = self._read_key(stored_key)
             with suppress(NotFound):  # another writer was faster
-                return keys[0], self.pop(keys[0])
+                return key, self._pop(key, stored_key)
         raise NotFound("the view is empty")
 
     def load(
