@@ -193,6 +193,7 @@ FOREIGN_PATH = PureWindowsPath("c:/a") if PurePath() == PurePosixPath() else Pur
 DAY = date(2026, 1, 2)
 ODD_OFFSET = datetime(1970, 1, 1, tzinfo=ZoneInfo("Africa/Monrovia"))  # -00:44:30
 Timed = msgspec.defstruct("Timed", [("when", datetime)])
+Upload = msgspec.defstruct("Upload", [("data", bytes), ("name", str)])
 Counts = msgspec.defstruct("Counts", [("content", dict[int | str, int])])
 
 LOSSES = [
@@ -206,6 +207,8 @@ LOSSES = [
     (Note | dict, {"text": "a", "more": 1}, "dict would come back as Note"),
     (*model_of(dict[str | None, int], {None: 1}), "NoneType would come back as str"),
     (*model_of(dict[str, int] | dict[int, int], {1: 1}), "int would come back as str"),
+    (Upload, Upload("abcd", ""), "data: str would come back as bytes"),
+    (Upload, Upload(b"", b"ab"), "name: bytes would come back as str"),
     (Counts, Counts({1: 1}), "int would come back as str"),
     (*model_of(datetime, ODD_OFFSET), "offset"),
     (Timed, Timed(ODD_OFFSET), "offset"),

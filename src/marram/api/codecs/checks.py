@@ -10,6 +10,7 @@ These are losses, and raise ValueError:
 * a field of a subclass that the declared class does not have
 * a key of a dict that a class of msgspec has no field for
 * a member of a union that is read as another member, and is then unequal
+* a string in a field of bytes, or the reverse, which msgspec takes for base 64
 * the flags of a regular expression, and the seconds of a time's offset from UTC
 * a field that is read from another field, whose name is its alias
 * a field that its class changes again at each read, in __post_init__(), a setter or a validator
@@ -312,7 +313,10 @@ def _loss_of_whole(given: Any, found: Any, declared: Container[type], expected: 
             "a secret would be stored as stars: reveal it in a field_serializer, or exclude "
             "the field"
         )
-    if found is not None and expected.tells_apart(given, found):
+    was, becomes = expected.classes_of(given), expected.classes_of(found)
+    if becomes and not was and {type(given), type(found)} == {str, bytes}:
+        return f"{change}, through base 64: give the type that the field declares"
+    if was and becomes and was != becomes and found is not None:
         return f"{change}, because JSON does not tell these members of a union apart: declare one"
     if isinstance(given, re.Pattern) and isinstance(found, re.Pattern):
         return "a regular expression would lose its flags: write them into it, as in (?i)"

@@ -27,11 +27,10 @@ class Expected:
     def __init__(self, annotations: Iterable[object]) -> None:
         self._members = list(_members_of(annotations))
 
-    def tells_apart(self, one: object, other: object) -> bool:
-        """Return whether both values are of a member's class, but not of the same members."""
+    def classes_of(self, value: object) -> set[type]:
+        """Return the members' classes of which a value is an instance. Any is not among them."""
         classes = {dict if is_typed_dict(kind) else kind for kind, _ in self._members}
-        ones, others = (classes.intersection(type(each).__mro__) for each in (one, other))
-        return bool(ones and others) and ones != others
+        return classes.intersection(type(value).__mro__)
 
     def of_keys(self) -> Expected:
         """Return what is expected of the keys of a mapping."""
