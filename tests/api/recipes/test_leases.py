@@ -55,6 +55,17 @@ class Handle:
         return self.calls[before : before + count]
 
 
+class AsyncHandle(Handle):
+    _is_async = True
+
+    def __init__(self) -> None:
+        self.loops: asyncio.Queue[object] = asyncio.Queue()
+
+    async def expire_many(self, keys: Sequence[bytes], ttl: float) -> list[bool]:
+        self.loops.put_nowait(asyncio.get_running_loop())
+        return [True] * len(keys)
+
+
 def kept(db: Any, key: bytes, ttl: float = TTL_S) -> Lease:
     lease = Lease(db, ttl)
     lease.keep(key)
@@ -92,6 +103,36 @@ def test_a_silent_or_failing_server_does_not_cost_another_handle_its_leases() ->
     held.clear()
 
 
+def test_a_renewal_that_has_failed_is_repeated_at_the_next_tick(monkeypatch) -> None:
+    monkeypatch.setattr(leases, "_TICK_MAX_S", 0.01)
+    monkeypatch.setattr(leases, "_renewer", leases._Renewer())
+    db = Handle()
+    db.error = marram.ConnectionLost("no route")
+    lease = kept(db, b"k", 3600)
+    lease._kept.renewed_ns -= 1200 * 10**9
+    assert db.wait_for(3) == [[b"k"]] * 3
+    lease.end()
+    until(lambda: not leases._renewer._has_thread.locked(), "the thread to end")
+
+
+def test_a_renewal_whose_task_is_cancelled_before_it_begins_is_repeated() -> None:
+    def cancel_the_first(loop, coroutine, **options):
+        loop.set_task_factory(None)
+        task = loop.create_task(coroutine, **options)
+        task.cancel()
+        return task
+
+    async def main() -> None:
+        db = AsyncHandle()
+        asyncio.get_running_loop().set_task_factory(cancel_the_first)
+        lease = kept(db, b"k")
+        async with asyncio.timeout(DEADLINE_S):
+            await db.loops.get()
+        lease.end()
+
+    asyncio.run(main())
+
+
 def test_a_short_lease_does_not_wait_for_the_tick_of_a_long_one(monkeypatch) -> None:
     monkeypatch.setattr(leases, "_TICK_MAX_S", 3600)
     monkeypatch.setattr(leases, "_renewer", leases._Renewer())
@@ -110,16 +151,6 @@ def test_a_short_lease_does_not_wait_for_the_tick_of_a_long_one(monkeypatch) -> 
 
 
 def test_an_asynchronous_handle_is_called_on_its_loop() -> None:
-    class AsyncHandle(Handle):
-        _is_async = True
-
-        def __init__(self) -> None:
-            self.loops: asyncio.Queue[object] = asyncio.Queue()
-
-        async def expire_many(self, keys: Sequence[bytes], ttl: float) -> list[bool]:
-            self.loops.put_nowait(asyncio.get_running_loop())
-            return [True] * len(keys)
-
     async def main() -> None:
         db = AsyncHandle()
         lease = kept(db, b"k")

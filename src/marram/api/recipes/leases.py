@@ -6,6 +6,8 @@ one call for each shard. For a blocking handle a thread of its own makes that ca
 long computation nor another silent server delays it. For an asynchronous handle a task makes it,
 which a blocked event loop delays; that is logged.
 
+* A renewal that fails or is cancelled is repeated at the next tick. Otherwise an outage of a third
+  of the TTL could hit both renewals before the expiry.
 * A lease ends when its owner, such as a job, is garbage collected: the renewer has no reference to
   the owner. That of a lock's acquire() does not (outlive_owner()).
 * A `with` block ends only in the process that entered it. A child that is forked inside the block
@@ -42,6 +44,7 @@ _logger = logging.getLogger("marram.lease")
 _RENEWALS_PER_TTL: Final = 3
 _TICKS_PER_TTL: Final = 6
 _TICK_MAX_S: Final = 1.0
+_OVERDUE: Final = -inf  # as a `renewed_ns`
 _END_S: Final = 0.1  # close() waits no longer for the thread, which a new lease may keep running
 _KEYS_AT_ONCE: Final = knob("recipes.leases.keys_at_once", 10_000)
 
@@ -142,7 +145,7 @@ class _Kept:
     loop: asyncio.AbstractEventLoop | None
     ttl: float
     key: bytes
-    renewed_ns: int | None
+    renewed_ns: float | None
     alive_ns: float
     until_ns: int | None
     asked_ns: int | None = None
@@ -243,17 +246,23 @@ class _Renewer:
             else:
                 loop.call_soon_threadsafe(self._create_task, loop, group)
         except RuntimeError:  # no room for a thread, or the loop is closed
-            _mark(group, now_ns)
+            _mark(group, _OVERDUE)
 
     def _create_task(self, loop: asyncio.AbstractEventLoop, group: list[_Kept]) -> None:
+        def ended(task: asyncio.Task[None]) -> None:
+            self._tasks.discard(task)
+            if task.cancelled():  # possibly before it has begun
+                _mark(group, _OVERDUE)
+
         _mark(group, None)
         task = loop.create_task(self._renew(group))
         self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(ended)
 
     async def _renew(self, group: list[_Kept]) -> None:
         """Renew the leases, and forget those whose key or handle is gone."""
-        db, ttl, began_ns = group[0].db, group[0].ttl, posix_env().monotonic_ns()
+        db, ttl = group[0].db, group[0].ttl
+        renewed_ns: float = posix_env().monotonic_ns()
         alive_ns = db._clock.monotonic_ns()
         try:
             for at in range(0, len(group), _KEYS_AT_ONCE):
@@ -262,17 +271,18 @@ class _Renewer:
                     alive = await done(db.expire_many([kept.key for kept in part], ttl))
                 except Closed:
                     alive = [False] * len(part)
-                except Error:
-                    continue  # the store may be unreachable; try again in the next round
+                except (Error, OSError):  # such as an unreachable server, or no free descriptor
+                    renewed_ns = _OVERDUE
+                    continue
                 for kept, is_alive in zip(part, alive, strict=True):
                     kept.alive_ns = alive_ns if is_alive else -inf
                     if not is_alive:
                         self.leases.pop(kept, None)
         finally:
-            _mark(group, began_ns)
+            _mark(group, renewed_ns)
 
 
-def _mark(group: list[_Kept], renewed_ns: int | None, asked_ns: int | None = None) -> None:
+def _mark(group: list[_Kept], renewed_ns: float | None, asked_ns: int | None = None) -> None:
     for kept in group:
         kept.renewed_ns, kept.asked_ns = renewed_ns, asked_ns
 
