@@ -5,7 +5,8 @@ ROOT/TOKEN with a TTL, whose value is its random id. The first entry holds the l
 others waits only for the one before it, so a release wakes one waiter.
 
 Tokens only grow. The next one is the last one plus one, or the time in milliseconds if that is
-higher. So they keep growing if the counter is lost, to clear() or with a server.
+higher. So they keep growing if the counter is lost, to clear() or with a server, unless more than
+one token a millisecond has taken them ahead of the clock.
 
 Not here: what a step is (steps.py), and deleting unused counters (api/locks/keys.py).
 Threading: pure functions.

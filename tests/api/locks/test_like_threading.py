@@ -42,6 +42,7 @@ def test_true_and_minus_one_wait_without_a_limit_and_other_numbers_do_not(
         for timeout in (False, 0, 1, -2, -0.5, timedelta(seconds=-1), float("-inf")):
             assert not db.lock("x").acquire(timeout)
         assert not db.lock("x", timeout=timedelta(seconds=-1)).acquire()
+        assert not db.lock("x").acquire(True, timeout=1)
         waits, keys = [], db.count()
         for waiter, given in zip(waiters, [(True,), (-1,), ()], strict=True):
             waits.append(threads.submit(waiter.acquire, *given))

@@ -8,6 +8,9 @@ Each acquire() appends an entry to the lock's queue in the store, and waits unti
   itself, so its entry ends with the object: an interrupt has then skipped the block's end.
 * A waiter that times out or is cancelled deletes its entry.
 * An entry belongs to the process that made it. In a forked child the object holds nothing.
+* A thread or task may use what another one has acquired, as after asyncio.wait_for(acquire()). If a
+  holder has lost the lock and the object has a second one, such a caller may be either of them. So
+  it is treated as the one that has lost it, and the lock stays held until both have released it.
 
 No lock can promise that its holder still has it while it works: a process may be paused for longer
 than the TTL and continue without noticing. So the protected resource should refuse a token that is
@@ -24,7 +27,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from marram.api.locks.keys import FLOOR, counter_of, is_sweep_due, read_floor, sweep
 from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, backoff, countdown, done, pause
@@ -52,18 +55,24 @@ from marram.foundation.env import posix_env
 from marram.foundation.env.forks import fork_count
 from marram.foundation.native.stack import check_stack
 
+_SHORT_WAIT_S: Final = 0.1  # too short for an entry to expire because its renewals are held up
+
 
 class _Entry:
-    """One acquisition: a place in the lock's queue. key: b"" until the store has given it one."""
+    """One acquisition: a place in the lock's queue. key: b"" until the store has given it one.
 
-    __slots__ = ("is_new_name", "key", "lease", "owner", "token")
+    is_lost: renew() has reported that it has expired.
+    is_disputed: a release() may have been meant for it, and has ended an earlier entry instead.
+    """
+
+    __slots__ = ("is_disputed", "is_lost", "is_new_name", "key", "lease", "owner", "token")
 
     def __init__(self, lease: Lease) -> None:
         self.lease = lease
         self.owner = posix_env().random_bytes(8)
         self.key = b""
         self.token = 0
-        self.is_new_name = False
+        self.is_new_name = self.is_lost = self.is_disputed = False
 
 
 class AsyncLock:
@@ -89,13 +98,13 @@ class AsyncLock:
     @property
     def key(self) -> bytes:
         """The holder's key, which exists for as long as the lock is held; b"" after release."""
-        entry = self._held.get(self._holder())
+        entry = self._entry()
         return b"" if entry is None else entry.key
 
     @property
     def token(self) -> int:
         """The fencing token: higher than that of every earlier holder; 0 while not held."""
-        entry = self._held.get(self._holder())
+        entry = self._entry()
         return 0 if entry is None else entry.token
 
     async def acquire(
@@ -108,6 +117,8 @@ class AsyncLock:
 
         Raises InvalidArgument if this thread or task already holds the lock through this object.
         """
+        if timeout_s is True and timeout is not NOT_GIVEN:  # threading's acquire(True, timeout=5)
+            timeout_s = NOT_GIVEN
         timeout = renamed("timeout", timeout, NOT_GIVEN, timeout_s)
         entry = await self._acquire(self._timeout if timeout is NOT_GIVEN else timeout)
         if entry is not None:
@@ -116,13 +127,15 @@ class AsyncLock:
 
     async def renew(self) -> None:
         """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
-        entry = self._held.get(self._holder())
-        if entry is None or not await entry.lease.renew(entry.key):
+        entry = self._entry()
+        if entry is not None:
+            entry.is_lost = not await entry.lease.renew(entry.key)
+        if entry is None or entry.is_lost:
             raise LockLost(f"lock {self.name!r} is not held any more")
 
     async def release(self) -> None:
         """Release the lock. Raises LockLost if it had expired, or was not held."""
-        await self._release(self._held.pop(self._holder(), None))
+        await self._release_for(self._holder())
 
     async def __aenter__(self) -> Self:
         if await self._acquire(self._timeout) is None:
@@ -133,12 +146,13 @@ class AsyncLock:
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         forks, caller = fork_count(), self._caller()
         if (forks, caller) not in self._entered:
-            if any(entered_in != forks for entered_in, _ in self._entered.copy()):
+            inherited = [each for count, each in self._entered.copy() if count != forks]
+            if caller in inherited or (inherited and not self._held):
                 return  # this process was forked inside the block
             caller = self._holder()  # another thread or task has entered the block
         self._entered.discard((forks, caller))
         try:
-            await self._release(self._held.pop(caller, None))
+            await self._release_for(caller)
         except Error:
             if kind is None:
                 raise
@@ -165,14 +179,29 @@ class AsyncLock:
             return None
 
     def _holder(self) -> object:
-        """Return the caller if it has acquired the lock, and otherwise the last one that has."""
+        """Return the caller if it has acquired the lock, and otherwise the first one that has."""
         caller = self._caller()
-        return caller if caller in self._held else next(reversed(list(self._held)), None)
+        return caller if caller in self._held else next(iter(self._held.copy()), None)
+
+    def _entry(self) -> _Entry | None:
+        """Return the entry that the caller may use."""
+        holder = self._holder()
+        entry = self._held.get(holder)
+        return None if entry and entry.is_disputed and holder is not self._caller() else entry
+
+    def _forget_lost(self, caller: object) -> None:
+        """After LockLost from renew(), its caller may acquire again without a release()."""
+        for holder, entry in self._held.copy().items():
+            # Before Python 3.12, wait_for() acquires in a task of its own.
+            may_be_caller = holder is caller or (hasattr(holder, "done") and holder.done())
+            if entry.is_lost and may_be_caller and (fork_count(), holder) not in self._entered:
+                self._held.pop(holder, None)
 
     async def _acquire(self, timeout: Duration | None) -> _Entry | None:
         """Return the entry that holds the lock; None at the timeout."""
         check_stack(2)
         caller = self._caller()
+        self._forget_lost(caller)
         if caller in self._held:
             raise InvalidArgument(f"lock {self.name!r} is already held by this object")
         time_left = countdown(None if timeout == -1 else timeout, self._db._clock)
@@ -192,7 +221,7 @@ class AsyncLock:
     async def _wait_for_turn(self, entry: _Entry, time_left: Callable[[], float]) -> bool:
         """Join the queue, and wait until the entry is the first; False if the time is up before."""
         found: list[bytes] = []
-        wait_s = 1.0
+        wait_s, short_left = 1.0, countdown(_SHORT_WAIT_S)
         while FIRST not in found:
             if not found:  # it has no place yet, or that has expired
                 entry.lease.end()
@@ -205,18 +234,30 @@ class AsyncLock:
                 return False
             else:
                 wait_s = min(time_left(), self._ttl_s / 3)
-                found = await self._turn(entry, wait_s, time_left)
+                found = await self._turn(entry, wait_s, time_left, short_left)
         return True
 
     async def _turn(
-        self, entry: _Entry, wait_s: float, time_left: Callable[[], float]
+        self,
+        entry: _Entry,
+        wait_s: float,
+        time_left: Callable[[], float],
+        short_left: Callable[[], float],
     ) -> list[bytes]:
-        """Run the step turn(). While the server is away, keep trying for as long as a TTL lasts."""
+        """Run the step turn(). While the server is away, keep trying for as long as a TTL lasts.
+
+        After a long wait, the turn counts only with a renewal. The entry before this one may have
+        expired because an exclusive transaction held up all writes, and its holder may still be in
+        that transaction. A write waits for its end.
+        """
         ttl_left, pause_s = countdown(self._ttl_s), backoff(0.05, 1.0)
         while True:
             try:
-                return await self._steps.run(TURN, (entry.owner, entry.token), wait_s, [AGAIN])
-            except (ConnectionLost, NotLeader):
+                found = await self._steps.run(TURN, (entry.owner, entry.token), wait_s, [AGAIN])
+                if FIRST in found and short_left() <= 0 and not await entry.lease.renew(entry.key):
+                    return []
+                return found
+            except (ConnectionLost, Locked, NotLeader, OutcomeUnknown):
                 left_s, wait_s = min(time_left(), ttl_left()), 0
                 if left_s <= 0:
                     raise
@@ -262,14 +303,23 @@ class AsyncLock:
             elif is_in_doubt:
                 await self._steps.run_pages(LEAVE, entry.owner)
 
-    async def _release(self, entry: _Entry | None) -> None:
-        if entry is None:
-            raise LockLost(f"lock {self.name!r} was lost before its release")
-        try:
-            was_held = await done(self._db.compare_and_set(entry.key, entry.owner, None))
-        finally:
-            entry.lease.end()
-        if not was_held:
+    async def _release_for(self, holder: object) -> None:
+        """Release the entry of a thread or task, which need not be the caller."""
+        held, is_own = self._held, holder is self._caller()
+        if (entry := held.get(holder)) is not None:
+            entry.lease.end()  # first: after an interrupt, nothing could end it any more
+        if entry is None or held.pop(holder, None) is None:
+            raise LockLost(f"lock {self.name!r} is not held by this object")
+        for later in () if is_own else held.copy().values():
+            later.is_disputed = True
+            self._entered.discard((fork_count(), holder))  # so that its end releases `later`
+        await self._release(entry)
+        if entry.is_disputed and not is_own:
+            raise LockLost(f"lock {self.name!r} was lost by one of this object's holders")
+
+    async def _release(self, entry: _Entry) -> None:
+        """Delete an entry whose lease has ended. Raises LockLost if it has expired."""
+        if not await done(self._db.compare_and_set(entry.key, entry.owner, None)):
             raise LockLost(f"lock {self.name!r} was lost before its release")
         if entry.is_new_name and is_sweep_due():
             with suppress(Error):  # the lock is released, and a later sweep does the rest

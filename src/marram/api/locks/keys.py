@@ -45,7 +45,7 @@ _DELETED_MAX: Final = 100  # by one sweep; etcd allows 128 changes in a commit
 
 def counter_of(name: str) -> bytes:
     """Return the key of a lock's counter. The braces keep all of its keys on one shard."""
-    return f"{LOCKS}{{{quote(name, safe='')}}}".encode()
+    return f"{LOCKS}{{{quote(name, safe='', errors='surrogatepass')}}}".encode()
 
 
 async def read_floor(db: AnyHandle) -> int:

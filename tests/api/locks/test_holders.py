@@ -1,0 +1,168 @@
+"""Whatever happens to a holder, a lock never gets a second one, and never stays without one."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
+from itertools import count
+
+import pytest
+
+import marram
+from marram.api.locks import aio_lock
+from marram.api.recipes import leases
+from tests.api.client.faces import FACES, opened
+from tests.e2e.cluster import until
+from tests.server.serving import DEADLINE_S
+from tests.system import not_on_windows
+
+ENTRIES = b"marram-locks/{x}/"
+
+
+def in_thread(function, *args):
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(function, *args).result(DEADLINE_S)
+
+
+@pytest.mark.parametrize("face", FACES)
+def test_a_holder_that_acquired_elsewhere_cannot_pass_for_the_next_one(face, tmp_path):
+    with opened(face, tmp_path, durability="none") as db:
+        lock = db.lock("x")
+        assert in_thread(lock.acquire)
+        lost = lock.token, lock.key
+        db.delete(lock.key)
+        assert in_thread(lock.acquire)
+        assert (lock.token, lock.key) == lost
+        for entries in (1, 0):  # either of the two may be the first to release
+            with pytest.raises(marram.LockLost):
+                lock.renew()
+            with pytest.raises(marram.LockLost):
+                lock.release()
+            assert (lock.token, lock.key, db.count(ENTRIES)) == (0, b"", entries)
+        assert in_thread(lock.acquire)
+        lock.release()
+
+
+def test_a_block_that_has_lost_its_lock_ends_what_an_unknown_caller_could_not_release(tmp_path):
+    with marram.open(tmp_path, durability="none") as db:
+        with pytest.raises(marram.LockLost), db.lock("x") as lock:
+            db.delete(lock.key)
+            assert in_thread(lock.acquire)
+            with pytest.raises(marram.LockLost):
+                in_thread(lock.release)
+            assert db.count(ENTRIES) == 1
+        assert db.count(ENTRIES) == 0
+
+
+@pytest.mark.parametrize("face", FACES)
+def test_a_lock_whose_loss_was_reported_can_be_acquired_again(face, tmp_path):
+    with opened(face, tmp_path, durability="none") as db:
+        lock = db.lock("x")
+        assert lock.acquire()
+        first = lock.token
+        db.delete(lock.key)
+        with pytest.raises(marram.LockLost):
+            lock.renew()
+        assert lock.acquire(False)
+        assert lock.token > first
+        lock.release()
+        assert db.count(ENTRIES) == 0
+
+
+def test_an_interrupt_anywhere_in_release_leaves_no_lock_that_is_renewed_for_ever(tmp_path):
+    def interrupt(frame, event, _):
+        is_ours = frame.f_code.co_filename == aio_lock.__file__
+        if is_ours and event in ("call", "c_return") and next(calls) == at:
+            raise KeyboardInterrupt
+
+    with marram.open(tmp_path, durability="none") as db:
+        for at in count():
+            lock, calls = db.lock(f"x{at}"), count()
+            assert lock.acquire()
+            key = lock.key
+            with suppress(KeyboardInterrupt):
+                sys.setprofile(interrupt)
+                try:
+                    lock.release()
+                finally:
+                    sys.setprofile(None)
+                break
+            if lock.token:
+                lock.release()
+            assert key not in [kept.key for kept in leases._renewer.leases.copy()]
+        assert at > 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("face", ["DB", "RemoteDB", "VisitedSharedDB"])
+def test_a_lock_does_not_pass_on_during_an_exclusive_transaction(face, tmp_path):
+    def acquire_and_read():
+        with db.lock("x", ttl=600):
+            return db.get(b"report")
+
+    with opened(face, tmp_path, durability="none") as db, ThreadPoolExecutor(1) as thread:
+        holder = db.lock("x", ttl=1)
+        assert holder.acquire()
+        waiting = thread.submit(acquire_and_read)
+        until(lambda: db.count(ENTRIES) == 2, "the waiter to join")
+        with db.transaction(exclusive=True) as t:
+            assert t.get(holder.key)
+            until(lambda: not db.count(holder.key), "the lock to expire without renewals")
+            assert not wait([waiting], 0.3).done
+            t.put(b"report", b"done")
+        assert waiting.result(DEADLINE_S) == b"done"
+
+
+def test_a_waiter_whose_place_expires_after_its_turn_has_come_joins_again(tmp_path, monkeypatch):
+    async def main():
+        async with marram.open_async(tmp_path, durability="none") as db:
+            holder, waiter = db.lock("x"), db.lock("x")
+            real_run = waiter._steps.run
+
+            async def run(_, step, *args):
+                found = await real_run(step, *args)
+                if step is aio_lock.TURN and aio_lock.FIRST in found:
+                    await db.clear()
+                return found
+
+            await holder.acquire()
+            monkeypatch.setattr(type(waiter._steps), "run", run)
+            waiting = asyncio.create_task(waiter.acquire())
+            while await db.count(ENTRIES) < 2:
+                await asyncio.sleep(0)
+            await holder.release()
+            assert await waiting
+            assert await db.contains(waiter.key)
+
+    monkeypatch.setattr(aio_lock, "_SHORT_WAIT_S", 0)
+    asyncio.run(asyncio.wait_for(main(), DEADLINE_S))
+
+
+@not_on_windows("it forks")
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_another_thread_can_end_the_block_of_a_child_that_was_forked_inside_one(tmp_path):
+    with opened("SharedDB", tmp_path, durability="none") as db:
+        with db.lock("x") as lock:
+            if not (pid := os.fork()):
+                code = 1
+                try:
+                    lock.__enter__()
+                    lock.__exit__(None)
+                    in_thread(lock.__enter__)
+                    lock.__exit__(None)  # that of the parent's block
+                    assert db.count(ENTRIES) == 1
+                    in_thread(lock.__exit__, None)
+                    code = db.count(ENTRIES)
+                finally:
+                    os._exit(code)
+        assert os.waitpid(pid, 0)[1] == 0
+
+
+def test_a_name_may_be_that_of_a_file_which_is_not_utf_8(tmp_path):
+    with marram.open(tmp_path, durability="none") as db, db.lock("caf\udce9"):
+        assert not db.lock("caf\udce9").acquire(False)
+        assert db.lock("caf\udce8").acquire(False)
