@@ -192,10 +192,12 @@ class AsyncLock:
     def _forget_lost(self, caller: object) -> None:
         """After LockLost from renew(), its caller may acquire again without a release()."""
         for holder, entry in self._held.copy().items():
-            # Before Python 3.12, wait_for() acquires in a task of its own.
-            may_be_caller = holder is caller or (hasattr(holder, "done") and holder.done())
-            if entry.is_lost and may_be_caller and (fork_count(), holder) not in self._entered:
-                self._held.pop(holder, None)
+            if entry.is_lost and (fork_count(), holder) not in self._entered:
+                import asyncio
+
+                # Before Python 3.12, wait_for() acquires in a task of its own.
+                if holder is caller or (isinstance(holder, asyncio.Task) and holder.done()):
+                    self._held.pop(holder, None)
 
     async def _acquire(self, timeout: Duration | None) -> _Entry | None:
         """Return the entry that holds the lock; None at the timeout."""
