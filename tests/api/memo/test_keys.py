@@ -7,6 +7,7 @@ import collections
 import datetime
 import decimal
 import enum
+import io
 import json
 import logging
 import math
@@ -15,6 +16,7 @@ import os
 import pickle
 import random
 import re
+import struct
 import subprocess
 import sys
 import threading
@@ -522,6 +524,86 @@ def test_a_memoized_helper_is_not_warned_of_again(db):
 # -- arguments -------------------------------------------------------------------------------------
 
 
+class Offset(datetime.tzinfo):
+    """Its repr() has only its address, which the next object may get."""
+
+    def __init__(self, hours, rules=None):
+        self.hours, self.rules = hours, rules
+
+    def utcoffset(self, _):
+        return datetime.timedelta(hours=self.hours)
+
+
+class AbridgedOffset(Offset):
+    def __repr__(self):
+        return "AbridgedOffset(...)"
+
+
+def zone_without_a_name():
+    counts = struct.pack(">6l", 0, 0, 0, 0, 1, 4)
+    return ZoneInfo.from_file(io.BytesIO(b"TZif" + bytes(16) + counts + bytes(6) + b"UTC\0"))
+
+
+class WithSlot:
+    __slots__ = ("unit",)
+
+
+@dataclass(slots=True)
+class Slotted(WithSlot):
+    size: int
+
+
+class OpenPair(Pair):
+    pass
+
+
+class OpenStruct(msgspec.Struct, dict=True):
+    size: int
+
+
+@dataclass
+class Table(dict):
+    name: str
+
+
+@dataclass
+class Column(list):
+    name: str
+
+
+def changed(value, change, *args):
+    change(value, *args)
+    return value
+
+
+HOLDERS = {
+    "a zone": lambda n: datetime.datetime(2026, 1, 2, tzinfo=Offset(n)),
+    "a zone's rules": lambda n: datetime.time(tzinfo=AbridgedOffset(0, n)),
+    "a slot": lambda n: changed(Slotted(0), setattr, "unit", n),
+    "a named tuple's attribute": lambda n: changed(OpenPair(0), setattr, "unit", n),
+    "a struct's attribute": lambda n: changed(OpenStruct(0), setattr, "unit", n),
+    "a dataclass's items": lambda n: changed(Table("a"), operator.setitem, "a", n),
+    "a dataclass's elements": lambda n: changed(Column("a"), list.append, n),
+    "default_factory": lambda n: collections.defaultdict(closed_over(n)),
+    "maxlen": lambda n: collections.deque(maxlen=n),
+}
+
+
+@pytest.mark.parametrize("holder", HOLDERS.values(), ids=HOLDERS)
+def test_all_that_a_value_holds_counts_as_an_argument_and_bound(db, holder):
+    values = [holder(n) for n in (1, 2, 1)]
+    passed = [*map(db.memoize()(identity).key, values)]
+    bound = [db.memoize()(closed_over(value)).key() for value in values]
+    for first, second, third in (passed, bound):
+        assert first == third != second
+
+
+def test_a_bound_value_that_its_name_does_not_identify_gets_a_warning(db):
+    for value in (np.frompyfunc(identity, 1, 1), zone_without_a_name(), np.dtype(("f4", 2))):
+        with pytest.warns(RuntimeWarning, match="has no key"):
+            db.memoize()(closed_over(value))
+
+
 def test_an_argument_without_a_key_is_refused_with_the_ways_out(db):
     loop = []
     loop.append(loop)
@@ -546,6 +628,11 @@ def test_an_argument_without_a_key_is_refused_with_the_ways_out(db):
         with_private(Client()),
         np.array([None]),
         np.frompyfunc(identity, 1, 1),
+        np.dtype(("f4", 2)),
+        PurePosixPath("a/b").parents,
+        zone_without_a_name(),
+        datetime.time(tzinfo=zone_without_a_name()),
+        datetime.time(tzinfo=Offset(1, Client())),
         np.array(["a"], dtype="T"),
         np.ma.array([1]),
         np.zeros(1, dtype=[("a", object)])[0],
@@ -578,6 +665,9 @@ def test_a_class_or_function_that_is_passed_counts_by_what_an_edit_changes(db, m
         "It.rate = 0.3",
         "class It(It): size = 1",
         "It.__base__.rate = 0.4",
+        "class It:\n class Model: rate = 0.1",
+        "It.Model.rate = 0.2",
+        "It.Model.outer = It",
         "def It(x): return 1",
         "def It(x): return 2",
         "It = lambda x: x",
@@ -623,6 +713,14 @@ CELLS = [
     "class Model(msgspec.Struct): words: list = msgspec.field(default_factory=lambda: [2])",
     "class Model(msgspec.Struct): size: typing.Annotated[int, msgspec.Meta(description='a')]",
     "class Model(msgspec.Struct): size: typing.Annotated[int, msgspec.Meta(description='b')]",
+    "class Model(msgspec.Struct): size: typing.Annotated[int, msgspec.Meta(gt=1)]",
+    "class Model(msgspec.Struct): size: typing.Annotated[int, msgspec.Meta(gt=2)]",
+    "class Model(pydantic.BaseModel): sizes: list[pydantic.conint(gt=1)]",
+    "class Model(pydantic.BaseModel): sizes: list[pydantic.conint(gt=2)]",
+    "class Model(typing.TypedDict): size: typing.Annotated[typing.Literal[b'a'], object()]",
+    "class Model(typing.TypedDict): size: typing.Annotated[typing.Literal[b'b'], object()]",
+    "@dataclass\nclass Model: size: int = field(metadata={'description': 'a'})",
+    "@dataclass\nclass Model: size: int = field(metadata={'description': 'b'})",
     "class Model(typing.TypedDict): size: typing.Annotated[int, 'a']",
     "class Model(typing.TypedDict): size: typing.Annotated[int, 'b']",
     "Part = enum.Enum('Part', 'A B')\n@dataclass\nclass Model: part: typing.Literal[Part.A]",
@@ -764,21 +862,54 @@ def test_ordinary_return_annotations_work_or_name_the_way_out(db):
         returning(dict[float, str])
 
 
+def connected(function):
+    @wraps(function)
+    def wrapper(*args, **kwargs):
+        return function("connection", *args, **kwargs)
+
+    return wrapper
+
+
+def authorized(function):
+    @wraps(function)
+    def wrapper(user, *args, **kwargs):
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+@pytest.mark.parametrize(
+    ("decorator", "args"), [(connected, ("tea",)), (authorized, ("ada", "connection", "tea"))]
+)
+def test_a_default_counts_behind_a_decorator_that_moves_arguments(db, decorator, args):
+    def with_default(value):
+        return decorator(lambda connection, prompt, model=value: model)
+
+    def with_keyword(value):
+        return partial(decorator(lambda connection, prompt, model=None: model), model=value)
+
+    for make in (with_default, with_keyword):
+        memoize = db.memoize(name=make.__name__)
+        assert [memoize(make(model))(*args) for model in "aba"] == [*"aba"]
+    with pytest.warns(RuntimeWarning, match=re.escape("ignore=('model',)")):
+        memoize(with_default(Client())).key(*args)
+
+
+def test_a_partials_keyword_without_a_key_gets_a_warning_beside_key(db):
+    ask = partial(lambda prompt, client: client.model, client=Client())
+    with pytest.warns(RuntimeWarning, match=re.escape("ignore=('client',)")):
+        db.memoize(name="f", key=identity)(ask)
+    db.memoize(name="f", key=identity, ignore=("client",))(ask)
+
+
 def test_arguments_that_a_decorator_changes_are_keyed_as_given(db):
-    def connected(function):
-        @wraps(function)
-        def wrapper(*args, **kwargs):
-            return function("connection", *args, **kwargs)
-
-        return wrapper
-
     def ask(connection, prompt):
         return prompt
 
     memoized = db.memoize()(connected(ask))
     assert [memoized("a"), memoized("b"), memoized(prompt="c"), memoized("a")] == [*"abca"]
     assert len(without_records(db)) == 3
-    with pytest.raises(marram.InvalidType, match=r"the decorator test_\w+ changes"):
+    with pytest.raises(marram.InvalidType, match="the decorator connected changes"):
         db.memoize(ignore=("connection",))(connected(ask))("a")
     with pytest.raises(TypeError, match="missing"):
         db.memoize(name="undecorated")(ask)("a")
@@ -857,7 +988,8 @@ def test_a_decorator_changes_only_the_keys_that_it_can_make_ambiguous(db):
     assert are_kept(passing) == are_kept(lru_cache) == [True, True, True]
     assert are_kept(db.memoize()) == [True, True, True]
     assert are_kept(run_by(Client())) == [True, True, False]
-    assert are_kept(removing) == [True, False, False]
+    assert are_kept(removing) == [False, False, False]  # the default may replace what is given
+    assert db.memoize(name="removing")(removing(search)).key("c").endswith(b"}")
 
 
 def test_an_ignored_argument_that_a_decorator_may_add_gets_one_warning(db):

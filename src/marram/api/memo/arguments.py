@@ -4,7 +4,6 @@ A bound value that does not count, or counts only by its class, is refused as an
 it is bound into a function that is passed. So is a view or a queue, whose name says nothing about
 its content. And since a program passes different values in turn, more things count:
 
-* the default_factory of a defaultdict, and the maxlen of a deque
 * the globals that a lambda reads, such as the variable of a script's loop
 * the code of any function, and the attributes of a class, such as `class Config: rate = 0.1`
 
@@ -15,7 +14,6 @@ Threading: each object by one thread at a time.
 from __future__ import annotations
 
 import dis
-from collections import defaultdict, deque
 from collections.abc import Set
 from functools import lru_cache
 from types import CellType, CodeType, FunctionType
@@ -33,8 +31,6 @@ from marram.foundation.native.stack import check_stack
 CHOSEN: Final = "key="
 """The name of what key= returns. No parameter can have it."""
 
-_SETTINGS: Final[dict[type, str]] = {defaultdict: "default_factory", deque: "maxlen"}
-
 
 class ArgumentForms(BoundForms):
     """Makes the forms of one call's arguments, and refuses a value that has none."""
@@ -44,6 +40,7 @@ class ArgumentForms(BoundForms):
         super().__init__(ignored)
         self._memoized = function
         self._warned = warned
+        self._classes: dict[int, int] = {}  # a number for each id: classes may refer to each other
 
     def json_of(self, value: Any, name: str) -> bytes:
         """Return the bytes of an argument's form. Raises InvalidType."""
@@ -58,16 +55,17 @@ class ArgumentForms(BoundForms):
         if (kind is object and self._is_quiet) or kind.__name__ == "_NoValueType":
             return NOTHING  # a default that stands for "not given"; the second is numpy's
         is_ours = any(package_of(base) == "marram" for base in kind.__mro__)
-        hides_function = kind.__name__ == "ufunc" and value.__name__.endswith("(vectorized)")
-        form = NOTHING if is_ours or hides_function else super()._other(value, path)
-        if form is NOTHING:
-            return self._unknown(value, path)
-        return [form, self.of(getattr(value, _SETTINGS[kind]), path)] if kind in _SETTINGS else form
+        form = NOTHING if is_ours else super()._other(value, path)
+        return self._unknown(value, path) if form is NOTHING else form
 
     def _fields_of(self, kind: type) -> tuple[Form, ...]:
-        attributes: list[Form] = [
-            [name, *self._if_it_has_a_key(value, "")] for name, value in attributes_of(kind).items()
-        ]
+        if id(kind) in self._classes:
+            return ("again", self._classes[id(kind)])
+        self._classes[id(kind)] = len(self._classes)
+        attributes: list[Form] = []
+        for name, value in attributes_of(kind).items():
+            nested = self._fields_of(value) if issubclass(type(value), type) else ()
+            attributes.append([name, *self._if_it_has_a_key(value, ""), *nested])
         return *super()._fields_of(kind), attributes
 
     def _unknown(self, value: Any, path: str) -> Form:

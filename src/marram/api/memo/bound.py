@@ -87,6 +87,7 @@ _BY_ITEMS: Final[dict[type, type]] = {
     defaultdict: dict,
     deque: list,
 }
+_SETTINGS: Final[dict[type, str]] = {defaultdict: "default_factory", deque: "maxlen"}
 _PATHS_MAX: Final = 3  # a warning about more parts of a value names the whole value
 
 
@@ -173,6 +174,15 @@ def _is_only_added_to(code: CodeType, name: str, cell: CellType) -> bool:
         and after.argval in ("append", "extend", "add")
         for step, after in pairwise(dis.get_instructions(code))
         if step.argval == name or (type(step.argval) is tuple and name in step.argval)
+    )
+
+
+def _hides_its_content(value: Any, class_name: str) -> bool:
+    """Return whether a value shares its attributes in _BY_ATTRIBUTES with different values."""
+    return (
+        (class_name == "ufunc" and value.__name__.endswith("(vectorized)"))  # of frompyfunc()
+        or (class_name == "dtype" and value.subdtype is not None)
+        or (class_name == "ZoneInfo" and value.key is None)  # of from_file()
     )
 
 
@@ -280,12 +290,16 @@ class BoundForms(Forms):
             name = self.of(origin, path) if isinstance(origin, type) else annotation_form(origin)
             return ["alias", name, *(self.of(part, path) for part in get_args(value))]
         if kind in _BY_ITEMS:
-            return [name_of(kind), self.of(_BY_ITEMS[kind](value), path)]
+            form = [name_of(kind), self.of(_BY_ITEMS[kind](value), path)]
+            setting = getattr(value, _SETTINGS[kind]) if kind in _SETTINGS else None
+            return form if setting is None else [*form, self.of(setting, path)]
         for base in kind.__mro__:
             package = package_of(base)
             if base.__name__ in _NOT_COUNTED.get(package, ()):
                 return NOTHING
             if (names := _BY_ATTRIBUTES.get((package, base.__name__))) is not None:
+                if _hides_its_content(value, base.__name__):
+                    return self._unknown(value, path)
                 return [
                     f"{package}.{base.__name__}",
                     *(self.of(getattr(value, name), path) for name in names),

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import re
 import typing
 from collections import ChainMap
 from collections.abc import Callable
@@ -40,8 +41,10 @@ def annotation_form(annotation: object) -> Form:
         return name_of(annotation)
     if isinstance(annotation, enum.Enum):  # in a Literal
         return [name_of(type(annotation)), annotation.name]
-    if isinstance(description := getattr(annotation, "description", None), str):  # in Annotated
-        return description
+    if not callable(annotation):  # a constraint or a description in Annotated, for example
+        description = getattr(annotation, "description", None)
+        text = re.sub(r" at 0x\w+", "", repr(annotation))  # an address differs by process
+        return [text, description if isinstance(description, str) else None]
     return str(getattr(annotation, "__qualname__", name_of(type(annotation))))
 
 
@@ -60,7 +63,7 @@ def fields_form(outer: type, form_of: Callable[[object], Form]) -> list[Form]:
     ]
 
 
-def attributes_of(kind: type) -> dict[str, object]:
+def attributes_of(kind: type) -> dict[str, Any]:
     """Return the public attributes that a class has or inherits, less methods and properties."""
     found = ChainMap(*(dict(vars(base)) for base in kind.__mro__))
     public = sorted(name for name in found if not name.startswith("_"))
@@ -79,7 +82,8 @@ def _settings(kind: Any) -> dict[str, list[object]]:
         }
     if dataclasses.is_dataclass(kind):
         return {
-            each.name: [each.default, each.default_factory] for each in dataclasses.fields(kind)
+            each.name: [each.default, each.default_factory, *each.metadata.items()]
+            for each in dataclasses.fields(kind)
         }
     if hasattr(kind, "__struct_fields__"):
         defaults = [getattr(each, "factory", each) for each in kind.__struct_defaults__]

@@ -8,9 +8,11 @@ memoize() hashes these forms into its keys, so the form of a value must never ch
     set frozenset dict          [type, the items, sorted]; the order of a dict is recorded apart
     an enum                     [type, the member's name, and its value if that has a form]
     a date, Decimal, Path ...   [type, its repr()], where that describes it fully
-    a dataclass                 [type, [[name, form], ...]] of its fields and other attributes
-    a named tuple, a struct     the same, of its fields
-    a pydantic model            the same, and its extras, private attributes and given fields
+    a time in any other zone    [type, its text, its fold, the zone's class and attributes]
+    a dataclass                 [type, [[name, form], ...]] of its fields and other attributes, and
+                                of its content if it extends dict, list or the like
+    a named tuple, a struct     the same, of its fields and other attributes
+    a pydantic model            its fields, extras, private attributes and which fields were given
     a secret of pydantic        [type, the form of the secret]
     a numpy array or scalar     [type, dtype, shape, a hash of the elements in C order]
 
@@ -32,7 +34,8 @@ import enum
 import json
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping, Set
+from collections import deque
+from collections.abc import Iterable, Mapping, Sequence, Set
 from functools import cached_property
 from hashlib import blake2b
 from types import FunctionType
@@ -47,7 +50,10 @@ NOTHING: Final[Form] = ["nothing"]
 """The form of a value that does not count. A field or variable that has it is left out."""
 
 _BY_REPR: Final = frozenset(("datetime", "decimal", "fractions", "pathlib", "uuid", "ipaddress"))
-"""Modules whose objects are fully described by their repr()."""
+"""Modules whose public classes have a repr() that describes them fully, but for a foreign zone."""
+
+_EXTENDED: Final = frozenset((dict, list, set, frozenset, deque, tuple, str, bytes, int, float))
+"""The bases that give a dataclass a content beside its attributes."""
 
 _LIBRARIES: Final = frozenset(("abc", "builtins", "msgspec", "pydantic", "typing"))
 _GENERATED: Final = frozenset(
@@ -141,7 +147,7 @@ class Forms(ABC):
         """Return what identifies a value; nothing, and no complaint, if a part has no form."""
 
     def _attribute(self, value: Any, path: str) -> Form:
-        """Return the form of a dataclass's attribute that is not a field."""
+        """Return the form of an object's attribute that is not a field."""
         return self.of(value, path)
 
     def _content(self, value: Any, kind: type, path: str) -> list[Form] | None:
@@ -164,15 +170,29 @@ class Forms(ABC):
             return [self._dataclass(value, path)]
         package = package_of(kind)
         if package in _BY_REPR:
-            return [repr(value)]
+            return self._by_repr(value, path)
         if package == "numpy":
             return _array(value, kind)
         if is_named_tuple(kind):
-            return [self._fields(zip(value._fields, value, strict=True), path)]
+            fields = self._fields(zip(value._fields, value, strict=True), path)
+            return [fields + self._other_attributes(value, (), path)]
         if hasattr(kind, "__struct_fields__"):
             names = value.__struct_fields__
-            return [self._fields(((name, getattr(value, name)) for name in names), path)]
+            fields = self._fields(((name, getattr(value, name)) for name in names), path)
+            return [fields + self._other_attributes(value, names, path)]
         return self._of_pydantic(value, kind, path)
+
+    def _by_repr(self, value: Any, path: str) -> list[Form] | None:
+        if type(value).__name__.startswith("_"):  # such as that of path.parents
+            return None
+        text, zone = repr(value), getattr(value, "tzinfo", None)
+        if zone is None or not (" at 0x" in text or "..." in text):
+            return [text]
+        # The zone's repr() is abridged, or has only an address, which the next zone may get.
+        if not hasattr(zone, "__dict__"):
+            return None
+        attributes = self._fields(_attributes(zone), f"{path}.tzinfo")
+        return [value.isoformat(), value.fold, name_of(type(zone)), attributes]
 
     def _items(self, items: Mapping[Any, Any], path: str) -> Form:
         pairs = list(items.items())
@@ -192,9 +212,16 @@ class Forms(ABC):
     def _dataclass(self, value: Any, path: str) -> Form:
         names = [field.name for field in dataclasses.fields(value) if hasattr(value, field.name)]
         found = self._fields(((name, getattr(value, name)) for name in names), path)
-        for name, item in sorted(getattr(value, "__dict__", {}).items()):
+        for base in type(value).__mro__:
+            if base in _EXTENDED and (content := base(value)):
+                found.append(["", self.of(content, path)])
+        return found + self._other_attributes(value, names, path)
+
+    def _other_attributes(self, value: object, fields: Sequence[str], path: str) -> list[Form]:
+        found: list[Form] = []
+        for name, item in _attributes(value, fields):
             is_cached = isinstance(getattr(type(value), name, None), cached_property)
-            if not (name in names or name.startswith("__") or is_cached):
+            if not (name.startswith("__") or is_cached):
                 form = self._attribute(item, f"{path}.{name}")
                 found += [] if form is NOTHING else [[name, form]]
         return found
@@ -215,6 +242,13 @@ class Forms(ABC):
             if hasattr(kind, "unicode_string"):  # a URL
                 return [str(value)]
         return None
+
+
+def _attributes(value: object, but: Sequence[str] = ()) -> list[tuple[str, object]]:
+    """Return the names and values in an object's __dict__ and slots, sorted."""
+    state = object.__getstate__(value)  # None, the __dict__, or a pair of that and the slots
+    parts = state if isinstance(state, tuple) else (state,)
+    return sorted([item for part in parts if part for item in part.items() if item[0] not in but])
 
 
 def _array(value: Any, kind: type) -> list[Form] | None:

@@ -29,7 +29,7 @@ from typing import Any, NamedTuple
 from marram.api.codecs.plain_classes import name_of
 from marram.api.memo.bound import Bound, BoundForms, bound_into
 from marram.api.memo.forms import NOTHING, Form, json_of
-from marram.api.memo.layers import decorator_name, decorators_of, layers_of
+from marram.api.memo.layers import decorator_name, decorators_of, keywords_of, layers_of
 from marram.api.recipes.warning import warn_once
 from marram.errors import InvalidArgument
 
@@ -72,10 +72,10 @@ class Identity:
             )
         if has_key:
             bound = [each for each in bound if not each.is_self]
-        # With key=, or behind a decorator that adds arguments, a call's key has no defaults.
+        # With key=, a call's key has no defaults. The keywords of a partial are among them.
         if has_key or tracks_code:
-            counted = [n for n in defaults if n not in ignore]
-            bound += [Bound(n, CellType(defaults[n]), is_quiet=True) for n in counted]
+            counted, keywords = [n for n in defaults if n not in ignore], keywords_of(function)
+            bound += [Bound(n, CellType(defaults[n]), is_quiet=n not in keywords) for n in counted]
         self.ignored = ignore - parameters.keys()  # a decorator's variable may have such a name
         self._name = name
         self._silenced = set(ignore)

@@ -10,7 +10,8 @@ keep the results for all orders, and their claims (claims.py), on one shard.
 
 * f(1), f(x=1) and f(1, y=<its default>) have the same key; 1, 1.0, True and "1" have four keys.
 * Behind a decorator that adds or changes arguments, the signature does not say which parameter gets
-  which. So ORDER also has how a call gives them, if another call could have the same DIGEST.
+  which. So ORDER also has how a call gives them, if another call could have the same DIGEST. And
+  it has the function's defaults, if the function may use one that DIGEST lacks.
 * What a release adds to a key never replaces a part of it. So a key of release 0.4 is still valid
   wherever it left nothing out, and is never read where it did.
 
@@ -22,16 +23,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Set
 from contextlib import suppress
+from functools import cached_property
 from inspect import Parameter
 from json.encoder import encode_basestring
-from types import EllipsisType, NoneType
+from types import CellType, EllipsisType, NoneType
 from typing import Any, Final
 from urllib.parse import quote
 
 from marram.api.codecs.signatures import signature_of
 from marram.api.memo.arguments import CHOSEN, ArgumentForms
-from marram.api.memo.bound import Memo
-from marram.api.memo.forms import digest_of, json_of
+from marram.api.memo.bound import Bound, BoundForms, Memo
+from marram.api.memo.forms import Form, digest_of, json_of
 from marram.api.memo.identity import Identity
 from marram.api.memo.layers import (
     Handling,
@@ -39,6 +41,7 @@ from marram.api.memo.layers import (
     decorators_of,
     function_name,
     handling_of,
+    keywords_of,
 )
 from marram.api.recipes.warning import warn_once
 from marram.errors import InvalidArgument, InvalidType
@@ -78,7 +81,9 @@ class Keys:
         self._choose = key
         self._signature = signature_of(function)
         parameters = self._signature.parameters
-        self._ignored = {path for path in ignore if path.partition(".")[0] in parameters}
+        # Beside key=, the keywords of a partial are bound values.
+        arguments = parameters.keys() - (() if key is None else keywords_of(function))
+        self._ignored = {path for path in ignore if path.partition(".")[0] in arguments}
         self._names = tuple(parameters)
         self._check()
         handlings = map(handling_of, decorators_of(function) if key is None else ())
@@ -123,6 +128,8 @@ class Keys:
         orders = [] if forms is None else forms.orders
         if self._handling and self._is_ambiguous(args, kwargs):
             orders.append([len(args), *sorted(kwargs)])
+        if self._handling and self._may_hide_a_default(args, kwargs):
+            orders += self._defaults
         return b"%b/o%b" % (key, digest_of(json_of(orders)).encode()) if orders else key
 
     def in_any_order(self, key: bytes) -> bytes | None:
@@ -205,6 +212,30 @@ class Keys:
         given = dict(zip(names, args, strict=False)) | kwargs
         counted = (given.keys() & parameters.keys()) - self._ignored
         return any(self._is_default(given[name], parameters[name]) for name in counted)
+
+    def _may_hide_a_default(self, args: Any, kwargs: Any) -> bool:
+        """Return whether a decorator can make the function use a default that the digest lacks."""
+        try:
+            given = self._signature.bind(*args, **kwargs).arguments
+        except TypeError:
+            return True
+        parameters = self._signature.parameters
+        return self._handling is Handling.CHANGES and any(
+            parameters[name].default is not Parameter.empty for name in given.keys() - self._ignored
+        )
+
+    @cached_property
+    def _defaults(self) -> list[Form]:
+        """The forms of the defaults, by which the functions of a factory may differ."""
+        forms = BoundForms(self._ignored)
+        defaults = [
+            Bound(name, CellType(each.default), is_quiet=type(each.default) is object)
+            for name, each in self._signature.parameters.items()
+            if each.default is not each.empty and name not in self._ignored
+        ]
+        variables = forms.of_own(defaults)
+        forms.warn(self.name, self._warned)
+        return [*variables, *forms.orders]
 
     def _fits(self, args: Any, kwargs: Any) -> bool:
         with suppress(TypeError):

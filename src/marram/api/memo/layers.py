@@ -75,6 +75,12 @@ def is_awaited(function: Any) -> bool:
     return False
 
 
+def keywords_of(function: object) -> set[str]:
+    """Return the names of the keyword arguments that the partials among the layers have bound."""
+    partials = [layer for layer in layers_of(function) if issubclass(type(layer), partial)]
+    return {name for layer in partials for name in layer.keywords}
+
+
 def function_name(function: Any) -> str:
     """Return the name that identifies a function in keys. Raises InvalidArgument if it has none."""
     if getattr(function, "__qualname__", "<").endswith(("<", "<lambda>")):
