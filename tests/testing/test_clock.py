@@ -99,6 +99,16 @@ def test_a_memoized_result_expires(db, clock):
     assert stamp() != first
 
 
+def test_a_memoized_result_that_has_outlasted_its_claim_is_logged(db, clock, caplog):
+    @db.memoize(ignore=("clock",))
+    def stalled():
+        clock.advance(HOUR)
+
+    stalled()
+    assert stalled.key() not in db
+    assert "raise hold=" in caplog.text
+
+
 def test_a_task_has_its_delay_its_retries_and_its_result_by_the_clock(db, clock):
     jobs, attempts = db.queue("x", backoff=HOUR / 2), []
 

@@ -1,7 +1,8 @@
 """Computing a result once, however many threads, tasks and processes ask for it.
 
 A caller that finds no result writes a claim, computes the result, and stores it. Other callers see
-the claim and wait. The claim is a lease: if its owner dies, a waiter takes over.
+the claim and wait. The claim is a lease: if its owner dies, or is a task whose event loop has
+stopped, a waiter takes over. A claim is never evicted (store/room/eviction.py).
 
     KEY          the result, encoded as the return annotation says
     KEY/claim    the id of the caller that computes it, with a TTL
@@ -25,9 +26,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
+from functools import partial
 from itertools import count
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from marram.api.codecs.values import (
     REFUSALS,
@@ -127,9 +129,10 @@ class Results:
         claim, owner = key + _CLAIM, _owner_ids.new()
         try:
             if _claim_at_once(db, key, owner, self._hold):
-                with _Computing(self, key, owner):
+                with _Computing(self, key, owner) as computing:
                     made = without_loop(self._function, self._function(*args, **kwargs))
                     result = self._encoded(made)
+                    computing.log_if_lost()
                     try:
                         _commit(db, {claim: owner}, {key: result, claim: None}, self._ttl)
                     except (StoreFull, InvalidArgument):  # there is no room, or it is too long
@@ -233,8 +236,9 @@ class Results:
         return result, False
 
     async def _compute(self, key: bytes, owner: bytes, args: Any, kwargs: Any) -> bytes:
-        with _Computing(self, key, owner):
+        with _Computing(self, key, owner) as computing:
             result = await self._encoded_result(args, kwargs)
+            computing.log_if_lost()
             try:
                 await self._do(_store_result, key, owner, result, self._ttl)
             except (StoreFull, InvalidArgument):  # there is no room for it, or it is too long
@@ -261,33 +265,46 @@ class Results:
         import asyncio
 
         self._db._load_for_threads()
-        in_thread = asyncio.to_thread(lambda: finished(work(self._db, *args)))
-        task = asyncio.get_running_loop().create_task(in_thread)
+        call = partial(copy_context().run, lambda: finished(work(self._db, *args)))
+        in_thread = asyncio.get_running_loop().run_in_executor(None, call)
         try:
-            return await asyncio.shield(task)
+            return await asyncio.shield(in_thread)
         except asyncio.CancelledError:  # the thread runs on; wait, so that cleanup comes after it
-            with suppress(Exception):
-                await task
+            while not in_thread.done():  # anyio cancels each further await, too
+                with suppress(Exception, asyncio.CancelledError):
+                    await asyncio.shield(in_thread)
             raise
 
 
 class _Computing:
     """A `with` block in which a claim is renewed, and waiting for its result is refused."""
 
-    __slots__ = ("_before", "_claim", "_lease", "_marks")
+    __slots__ = ("_before", "_claim", "_for_tasks", "_lease", "_marks")
 
     def __init__(self, results: Results, key: bytes, owner: bytes) -> None:
         self._lease = Lease(results._db, results._hold)
         self._claim = key + _CLAIM
+        self._for_tasks = results._for_tasks
         self._marks = {owner, (id(results), key)}
 
-    def __enter__(self) -> None:
-        self._lease.keep(self._claim)
+    def __enter__(self) -> Self:
+        self._lease.keep(self._claim, needs_loop=self._for_tasks)
         self._before = _computing.set(_computing.get() | self._marks)
+        return self
 
     def __exit__(self, *_: object) -> None:
-        _computing.reset(self._before)
         self._lease.end()
+        _computing.reset(self._before)
+
+    def log_if_lost(self) -> None:
+        """Explain why a result will not be stored. Call it before that deletes the claim."""
+        if self._lease.is_lost:
+            _logger.warning(
+                "memoize() has lost the claim %s, and may not store its result. Unless that was "
+                "forgotten meanwhile, the process was stalled, as by a call that keeps the GIL: "
+                "raise hold= above the longest such time",
+                self._claim.decode(),
+            )
 
 
 class _OwnerIds:

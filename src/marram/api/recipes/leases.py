@@ -71,13 +71,14 @@ class Lease:
         """Whether this process is a child that was forked inside the `with` block."""
         return self._entered_by not in (0, posix_env().pid())
 
-    def keep(self, key: bytes, until_ns: int | None = None) -> None:
+    def keep(self, key: bytes, until_ns: int | None = None, *, needs_loop: bool = False) -> None:
         """Start renewing `key`, which the caller has written with this TTL.
 
         until_ns: a time limit, by the handle's monotonic clock, after which it is not renewed.
+        needs_loop: renew it only while the caller's event loop runs, also on a blocking handle.
         """
         loop = None
-        if self._db._is_async:
+        if needs_loop or self._db._is_async:
             import asyncio
 
             loop = asyncio.get_running_loop()
@@ -133,7 +134,7 @@ def checked_ttl(ttl: Duration, what: str = "ttl") -> float:
 
 @dataclass(slots=True, eq=False)
 class _Kept:
-    """A key to renew. loop: that of an asynchronous handle. renewed_ns: None while in flight.
+    """A key to renew. loop: the event loop that it needs. renewed_ns: None while in flight.
 
     alive_ns: when the last renewal began that has succeeded; -inf once the key is gone.
     asked_ns: when its loop was asked to renew it; None once the loop has begun, or that is logged.
@@ -239,6 +240,10 @@ class _Renewer:
     def _begin(self, group: list[_Kept]) -> None:
         """Start to renew leases that have the same handle, shard, loop and TTL."""
         now_ns, loop = posix_env().monotonic_ns(), group[0].loop
+        if loop is not None and not group[0].db._is_async:
+            if not loop.is_running():
+                return
+            loop = None  # a thread renews them, even while the loop is blocked
         _mark(group, None, None if loop is None else now_ns)
         try:
             if loop is None:

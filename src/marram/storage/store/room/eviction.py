@@ -2,8 +2,8 @@
 
 In a keyspace of up to FEW keys the victim is exactly the one that the policy names. In a larger one
 some keys are sampled for each eviction, as in Redis; a pool keeps the best candidates of all
-samples. A sampled key that has expired comes first. The keys of locks and queues (recipes/), and of
-slots that are not served here, are never evicted.
+samples. A sampled key that has expired comes first. The keys of locks and queues, the claims of
+memoize(), and the keys of slots that are not served here are never chosen.
 
 A sample may consist mostly of such keys, as beside a backlog of jobs. It is then filled up by a
 *hand* that goes round the other keys in order. If the samples still find too few victims, all other
@@ -322,13 +322,23 @@ class Eviction:
 
     def _may_evict(self, key: bytes) -> bool:
         served = self.served
-        return (served is None or bool(served[slot_of(key)])) and not key.startswith(_KEPT)
+        if key.startswith(_KEPT) or _is_claim(key):
+            return False
+        return served is None or bool(served[slot_of(key)])
 
 
 def _sizes_of(engine: Engine) -> list[tuple[int, int]]:
     """Return each keyspace that has keys, and about how many."""
     sizes = [space.estimate_count() for space in engine.spaces[:DATABASES]]
     return [(keyspace, size) for keyspace, size in enumerate(sizes) if size > 0]
+
+
+def _is_claim(key: bytes) -> bool:
+    """Return whether a key is the lease on a memoized result, which is stored only if that lasts.
+
+    A function's record also ends with /claim, but has no {tag}.
+    """
+    return key.endswith(b"/claim") and key.startswith(b"marram-memo/") and b"}" in key
 
 
 def _tagged(key: bytes) -> bytes:
