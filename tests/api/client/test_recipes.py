@@ -592,7 +592,7 @@ def test_an_exception_is_not_kept(db):
 
 
 def test_who_has_no_room_for_a_thread_or_another_call_leaves_no_claim(tmp_path, monkeypatch):
-    def fail(*_: Any) -> None:
+    def fail(*_: Any, **__: Any) -> None:
         raise RecursionError
 
     with marram.open(tmp_path) as db:
