@@ -480,6 +480,16 @@ def test_a_silent_connection_is_closed_after_the_idle_timeout(tmp_path: Path) ->
         assert listener.ask(b"PING") == [b"pong", b""]  # subscribers are silent by nature
 
 
+def test_the_idle_timeout_waits_for_the_end_of_a_feed_s_copy(tmp_path: Path) -> None:
+    with serving(tmp_path, idle_timeout_s=30) as running, running.connect() as client:
+        client.ask(b"SET", b"k", b"v")
+        cursor, _ = client.ask(b"CHANGES", b"", b"SNAPSHOT", b"COUNT", b"1")
+        running.tick(31)
+        assert client.ask(b"CHANGES", cursor, b"SNAPSHOT")[1][:3] == [b"1-1", b"put", b"k"]
+        running.tick(31)
+        assert client.rest() == b""
+
+
 def test_a_half_written_request_does_not_keep_a_connection(tmp_path: Path) -> None:
     with serving(tmp_path, idle_timeout_s=30) as running, running.connect() as client:
         client.send(wire(b"SET", b"k", b"v")[:-3])

@@ -207,6 +207,19 @@ def test_a_snapshot_at_the_owner_keeps_the_store_there(data):
 
 
 @pytest.mark.slow
+def test_a_watch_s_copy_at_the_owner_keeps_the_store_there(data):
+    with shared(data) as db:
+        db.put_many({b"%d" % number: b"" for number in range(2500)})
+        with visit(data):
+            watch = db.watch(snapshot=True, timeout=0)
+            assert next(watch).kind == "delete_range"
+        assert list(db.watch(timeout=1)) == []  # time enough for the store to come back
+        assert not is_here(data)
+        assert [event.kind for event in watch] == ["put"] * 2500
+        come_back(db, data)
+
+
+@pytest.mark.slow
 def test_every_member_of_either_kind_of_handle_is_there(data):
     with shared(data) as db:
         for kind in (marram.DB, marram.RemoteDB):

@@ -142,11 +142,24 @@ def test_a_copy_that_failed_can_begin_again_on_the_same_connection() -> None:
 def test_an_abandoned_copy_releases_its_snapshot(world: World, client: Client) -> None:
     client("MSET", "a", "v", "b", "v", "c", "v")
     commit(world)
-    client("CHANGES", "", "SNAPSHOT", "COUNT", 1)
+    cursor, _ = client("CHANGES", "", "SNAPSHOT", "COUNT", 1)
     assert world.store.engine.pinned >= 0
     world.advance(1000 * world.settings.snapshot_age_s + 1)
     commit(world)
     assert world.store.engine.pinned == -1
+    assert "was not read" in client("CHANGES", cursor, "SNAPSHOT").text
+    assert keys_of(client("CHANGES", "", "SNAPSHOT")) == [b"a", b"b", b"c"]
+
+
+def test_a_copy_that_is_read_may_take_any_time(world: World, client: Client) -> None:
+    client("MSET", "a", "v", "b", "v", "c", "v")
+    commit(world)
+    reply = client("CHANGES", "", "SNAPSHOT", "COUNT", 1)
+    for key in (b"a", b"b", b"c"):
+        world.advance(1000 * world.settings.snapshot_age_s - 1)
+        commit(world)
+        reply = client("CHANGES", reply[0], "SNAPSHOT", "COUNT", 1)
+        assert keys_of(reply) == [key]
 
 
 def test_a_replica_lets_a_reader_wait_for_a_position_that_it_lacks() -> None:

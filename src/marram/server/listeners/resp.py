@@ -279,7 +279,9 @@ class RespConnection(Connection):
         session = self.session
         if session.subscriptions or session.monitoring or self.stalled & (DEFERRED | WRITES):
             return 0
-        return Connection._idle_limit_s(self)
+        limit_s = Connection._idle_limit_s(self)
+        # A feed's initial copy would start over on another connection.
+        return 0 if limit_s and self._node.feeds.is_copying(session) else limit_s
 
 
 class EpollTransport(Polled):

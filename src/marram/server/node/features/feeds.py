@@ -14,6 +14,10 @@ A request that waits for changes ends at its timeout, by CLIENT UNBLOCK, or with
 reply without events says that the reader has caught up, unless an initial copy has yet to begin. So
 the log is read on until then, a piece at a time, in turn with the other readers.
 
+An initial copy lives in its session, and would have to start over without it. So it may take any
+time, as long as the session asks for more within the age limit of snapshots. Otherwise the next
+request gets an error: a reader that is so slow would start over for ever.
+
 A store with replica_log_bytes keeps that much log for all readers. One without, such as a shared
 directory's, keeps what the connected readers have not read yet.
 
@@ -27,6 +31,7 @@ from collections.abc import Callable
 from itertools import count
 from typing import Final, NamedTuple, TypeVar
 
+from marram.commands.spec import CommandError
 from marram.errors import Error, LogGone
 from marram.foundation.coding.event import Event, FeedPosition, Scope, read_feed_position, to_fields
 from marram.foundation.knobs import knob
@@ -43,6 +48,7 @@ _INLINE_BYTES: Final = knob("node.feeds.inline_bytes", 1 << 20)
 """A feed at most this far behind the end of the log is read on the node's thread."""
 
 _HOLDER: Final = "following feeds"
+_COPY: Final = b"copy-"  # begins the cursor of an initial copy
 
 
 T = TypeVar("T")
@@ -75,13 +81,14 @@ class _Reader:
     feed: reads the log while the reader is behind; None while it is following.
     position: while it is following, the position up to which it has got all events.
     cursor: what the last reply gave, and what the next request should bring.
+    asked_ms: when the last request came.
     deferred: the pending reply, or None.
     is_reading: a background thread is reading `feed` right now.
     due: reply even without events, once it has read up to this batch; None while it may wait.
     """
 
     __slots__ = (
-        "began_ms",
+        "asked_ms",
         "cursor",
         "deferred",
         "due",
@@ -98,7 +105,7 @@ class _Reader:
         self.number: int = number
         self.request: ChangesRequest = request
         self.cursor: bytes | None = request.after  # None after an error, which ends its feed
-        self.began_ms: int = now_ms
+        self.asked_ms: int = now_ms
         self.deferred: Deferred | None = None
         self.due: int | None = None
         self.is_reading: bool = False
@@ -120,6 +127,7 @@ class Feeds:
         self._upkeep = upkeep
         self._readers: dict[Session, _Reader] = {}
         self._ahead: dict[Session, Deferred] = {}  # its last request was for a future position
+        self._lapsed: set[Session] = set()  # its copy was dropped, and it does not know yet
         self._behind: dict[_Reader, None] = {}  # with a pending reply, and reading the log
         self._following: ByPrefix[_Reader] = ByPrefix()  # with a pending reply, and caught up
         self._recent = RecentChanges(node.store)
@@ -135,11 +143,23 @@ class Feeds:
         """Whether advanced() has anything to do."""
         return self._recent.is_on or bool(self._behind)
 
+    def is_copying(self, session: Session) -> bool:
+        """Whether a session has begun an initial copy, and has not got its end yet."""
+        reader = self._readers.get(session)
+        return session in self._lapsed if reader is None else reader.is_copying
+
     def read(self, session: Session, request: ChangesRequest) -> Answer:
         """Return the next changes, or a Deferred that resolves when there are some or on timeout.
 
-        The reply is [cursor, [position, kind, key, value, number, type, ...]]. Raises LogGone.
+        The reply is [cursor, [position, kind, key, value, number, type, ...]]. Raises LogGone;
+        CommandError if the request continues a copy that was dropped.
         """
+        if session in self._lapsed and request.after.startswith(_COPY):
+            self.drop(session)
+            raise CommandError(
+                f"ERR the initial copy was not read for {self._node.settings.snapshot_age_s} "
+                "seconds, so its snapshot was dropped: begin again, and do slow work after the copy"
+            )
         reader = self._readers.get(session)
         if (
             reader is None
@@ -155,7 +175,7 @@ class Feeds:
             self._readers[session] = reader
             self._hold_log()
             self.on_change()
-        reader.request = request
+        reader.request, reader.asked_ms = request, self._node.now_ms
         if reader.feed is not None:  # a client of several shards must start over on all of them
             reader.feed.set_may_copy(request.may_copy)
         may_wait = request.wait_ms is not None and not self.is_stopping
@@ -169,6 +189,7 @@ class Feeds:
     def drop(self, session: Session) -> None:
         """End a session's feed, if it has one."""
         self._ahead.pop(session, None)
+        self._lapsed.discard(session)
         reader = self._readers.pop(session, None)
         if reader is None:
             return
@@ -214,14 +235,15 @@ class Feeds:
             self._try_reply(reader)
 
     def tick(self) -> None:
-        """Call every 100 ms. Ends initial copies that have exceeded the age limit of snapshots."""
+        """Call every 100 ms. Ends initial copies that have lain idle for too long."""
         self.advanced()
         self._hold_log()
         age_ms = 1000 * self._node.settings.snapshot_age_s
         for session, reader in list(self._readers.items()):
-            is_old = self._node.now_ms - reader.began_ms > age_ms
+            is_old = self._node.now_ms - reader.asked_ms > age_ms
             if is_old and reader.is_copying and reader.deferred is None:
                 self.drop(session)
+                self._lapsed.add(session)
 
     # -- private -----------------------------------------------------------------------------------
 
@@ -325,7 +347,7 @@ class Feeds:
         is_due = reader.due is not None and (feed.awaited or feed.has_read(reader.due))
         if isinstance(outcome, Exception) or outcome or is_due:
             # An initial copy has no position: its cursor is valid in this session only.
-            cursor = feed.position.encode() or b"copy-%d" % reader.number
+            cursor = feed.position.encode() or b"%s%d" % (_COPY, reader.number)
             self._answer(reader, outcome, cursor, feed.mark)
         elif feed.has_more():
             self._try_reply(reader)
