@@ -180,9 +180,10 @@ class _Source(FollowingSource[AsyncSource]):
             try:
                 self._sharing.store()
                 self._move_hold()
-                return self._checked(
-                    await self._source.more(wait_s, lambda: self._passed(on_quiet))
-                )
+                events = await self._source.more(wait_s, lambda: self._passed(on_quiet))
+                if not events:
+                    self._check_not_woken()
+                return events
             except Closed as error:
                 self._follow(error)
         return []

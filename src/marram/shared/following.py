@@ -17,7 +17,7 @@ from typing import Generic, TypeVar
 
 from marram.api.handles.watch import Closable, OnQuiet
 from marram.errors import Closed
-from marram.foundation.coding.event import Event, read_feed_position
+from marram.foundation.coding.event import read_feed_position
 from marram.foundation.coding.position import MarkedPosition, Position
 from marram.foundation.env import posix_env
 from marram.foundation.env.layout import OWNER_WATCH
@@ -98,11 +98,10 @@ class FollowingSource(Generic[S]):
         if self._hold is not None:
             self._hold.release()
 
-    def _checked(self, events: list[Event]) -> list[Event]:
-        """Return what the source has returned; raise Closed if _wake() has ended its wait."""
+    def _check_not_woken(self) -> None:
+        """The source has returned no event: raise Closed if _wake() has ended its wait."""
         if self._is_open:
             self._sharing.check_not_closing()
-        return events
 
     def _follow(self, error: Closed) -> None:
         """Continue after the delivered events if the store has moved; else raise the error."""

@@ -209,7 +209,10 @@ class _Source(FollowingSource[Source]):
             try:
                 self._sharing.store()
                 self._move_hold()
-                return self._checked(self._source.more(wait_s, lambda: self._passed(on_quiet)))
+                events = self._source.more(wait_s, lambda: self._passed(on_quiet))
+                if not events:  # rule events-move-without-calls
+                    self._check_not_woken()
+                return events
             except Closed as error:
                 self._follow(error)
         return []

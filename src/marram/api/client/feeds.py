@@ -290,6 +290,8 @@ class Feeds:
         self._asked = {}
         if self._copied is not None or any(feed.is_copying for feed in self._feeds.values()):
             self._refresh()  # a copy can't be continued on another connection
+        elif not self._feeds and not self._wanted:
+            self._refresh()  # an interrupt came between the last status and the start
 
     def take(self) -> list[Event]:
         """Return all events that can be delivered now. Raises LogGone."""
@@ -462,11 +464,11 @@ class Feeds:
             self._refresh()
             return
         self._timeouts.heard()
-        self._copied = None
         clearing = [feed.events.popleft() for feed in self._feeds.values()]
         for feed in self._feeds.values():
             self._advance(feed)
-        self._ready.append(clearing[0]._replace(position=self.position))
+        self._ready += [clearing[0]._replace(position=self.position)]
+        self._copied = None  # last: after an interrupt, forget() starts the copy over
 
     # -- delivery ----------------------------------------------------------------------------------
 
@@ -492,6 +494,7 @@ class Feeds:
         before, behind = self._around(feed)
         while events:
             event = events[0]
+            place = read_feed_position(event.position) if event.position else feed.place
             if event.kind in ("given", "taken"):
                 if not self._may_pass(feed, event):
                     break
@@ -500,10 +503,9 @@ class Feeds:
                 at = (
                     "" if before is None or not event.position else before + event.position + behind
                 )
-                self._ready.append(event._replace(position=at))
-            if event.position:
-                feed.place = read_feed_position(event.position)
-            events.popleft()
+                self._ready += [event._replace(position=at)]
+            feed.place = place
+            del events[0]  # rule events-move-without-calls
         self._advance(feed)
         return len(events) < count
 

@@ -192,7 +192,7 @@ class LocalSource(LocalFeed[ThreadListener]):
                 due = store.committed
             if not self._ready:
                 env.uninterrupted(self._read_next)
-            events, self._ready = self._ready, []  # no call until the return, so no interrupt
+            events, self._ready = self._ready, []  # rule events-move-without-calls
             if events:
                 return events
             on_quiet()

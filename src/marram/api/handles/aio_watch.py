@@ -48,11 +48,7 @@ class AsyncWatch(BufferedWatch[AsyncSource]):
         return self
 
     async def __anext__(self) -> Event:
-        if not self._events and self._is_open:
-            check_stack()
-            self._events += await self._source.more(self._timeout_s, self._take_source_position)
-        if not self._events or not self._is_open:
-            raise StopAsyncIteration
+        await self._peek()
         return self._hand_out()
 
     def __await__(self) -> Generator[Any, Any, Self]:
@@ -69,3 +65,12 @@ class AsyncWatch(BufferedWatch[AsyncSource]):
 
     async def __aexit__(self, *exc: object) -> None:
         self.close()
+
+    async def _peek(self) -> Event:
+        """See Watch._peek(). Raises StopAsyncIteration."""
+        if not self._events and self._is_open:
+            check_stack()
+            self._events += await self._source.more(self._timeout_s, self._take_source_position)
+        if not self._events or not self._is_open:
+            raise StopAsyncIteration
+        return self._events[0]

@@ -261,24 +261,29 @@ class TypedBase(Copying, Generic[K, V]):
             return self._keys.decode_all(keys, size)
         return decoded_many(self._keys, [key[size:] for key in keys])
 
-    def _read_event(self, event: Event) -> TypedEvent[K, V] | None:
-        """Decode an event; None if it is about a collection, or about marram's own keys."""
+    def _read_event(self, event: Event, is_copy: bool) -> TypedEvent[K, V] | None:
+        """Decode an event; None if it is about a collection, or about marram's own keys.
+
+        is_copy: it belongs to an initial copy.
+        """
         if event.kind != "delete_range":
             if self._hides(event.key):
                 return None
         elif not gaps(bounds := (b"", event.key, event.value), self._hidden_in(bounds)):
             return None
-        key = value = None
-        if event.kind == "put" and event.type == "string":
+        kind, key, value = event.kind, None, None
+        if kind == "put" and event.type != "string" and event.value and not is_copy:
+            kind = "delete"  # a whole collection, as from RENAME, may have replaced a string
+        if kind == "put" and event.type == "string":
             key, value = self._read_pair((event.key, event.value or b""))
-        elif event.kind in ("put", "edit"):
+        elif kind in ("put", "edit"):
             return None
-        elif event.kind != "delete_range":
+        elif kind != "delete_range":
             try:
                 key = self._read_key(event.key)
             except WrongType:  # these events don't say the type, but the view never had this key
                 return None
-        return TypedEvent(event.kind, key, value, event.position, event)
+        return TypedEvent(kind, key, value, event.position, event)
 
 
 class unless_server_is_older:

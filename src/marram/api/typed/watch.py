@@ -1,5 +1,8 @@
 """The iterators that watch() of a typed view returns: a handle's watch, with its events decoded.
 
+An event that does not fit the view raises WrongType once. The position stays before it, so a watch
+that resumes there gets it again. Iterating on skips it.
+
 Not here: what an event becomes (coding.py).
 Threading: as the watch inside.
 """
@@ -7,7 +10,7 @@ Threading: as the watch inside.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator
-from typing import TYPE_CHECKING, Any, Generic, Self
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from marram.api.typed.coding import K, TypedEvent, V
 from marram.foundation.coding.event import Event
@@ -16,21 +19,42 @@ if TYPE_CHECKING:
     from marram.api.handles.aio_watch import AsyncWatch
     from marram.api.handles.watch import Watch
 
+W = TypeVar("W", bound="Watch | AsyncWatch")
 
-class TypedWatch(Generic[K, V]):
-    """An iterator over a view's changes as they are committed. close() or `with` ends it."""
 
-    __slots__ = ("_read", "_watch")
+class _Decoding(Generic[W, K, V]):
+    """Base of both iterators."""
 
-    def __init__(self, watch: Watch, read: Callable[[Event], TypedEvent[K, V] | None]) -> None:
+    __slots__ = ("_read", "_refused", "_watch")
+
+    def __init__(self, watch: W, read: Callable[[Event, bool], TypedEvent[K, V] | None]) -> None:
         """Use watch() of a view."""
         self._watch = watch
         self._read = read
+        self._refused: Event | None = None  # the last event whose decoding has raised
 
     @property
     def position(self) -> str:
         """Where watch(after=...) resumes; see Watch.position."""
         return self._watch.position
+
+    def _hand_out(self, event: Event) -> TypedEvent[K, V] | None:
+        """Decode the watch's next event, and only then pass it. Returns None for one to skip."""
+        decoded = None
+        if event is not self._refused:
+            try:
+                decoded = self._read(event, not self.position)
+            except Exception:  # a codec of the user may raise anything
+                self._refused = event
+                raise
+        self._watch._hand_out()
+        return decoded
+
+
+class TypedWatch(_Decoding["Watch", K, V]):
+    """An iterator over a view's changes as they are committed. close() or `with` ends it."""
+
+    __slots__ = ()
 
     def close(self) -> None:
         """End the iteration, also for a reader that waits for the next event; idempotent."""
@@ -40,7 +64,7 @@ class TypedWatch(Generic[K, V]):
         return self
 
     def __next__(self) -> TypedEvent[K, V]:
-        while (event := self._read(next(self._watch))) is None:
+        while (event := self._hand_out(self._watch._peek())) is None:
             pass
         return event
 
@@ -51,20 +75,10 @@ class TypedWatch(Generic[K, V]):
         self.close()
 
 
-class AsyncTypedWatch(Generic[K, V]):
+class AsyncTypedWatch(_Decoding["AsyncWatch", K, V]):
     """Like TypedWatch, for `async for`. `await` and `async with` start it, and raise LogGone."""
 
-    __slots__ = ("_read", "_watch")
-
-    def __init__(self, watch: AsyncWatch, read: Callable[[Event], TypedEvent[K, V] | None]) -> None:
-        """Use watch() of a view."""
-        self._watch = watch
-        self._read = read
-
-    @property
-    def position(self) -> str:
-        """Where watch(after=...) resumes; see Watch.position."""
-        return self._watch.position
+    __slots__ = ()
 
     def close(self) -> Awaitable[None]:
         """End the iteration at once; idempotent. Awaiting the result is optional."""
@@ -74,7 +88,7 @@ class AsyncTypedWatch(Generic[K, V]):
         return self
 
     async def __anext__(self) -> TypedEvent[K, V]:
-        while (event := self._read(await anext(self._watch))) is None:
+        while (event := self._hand_out(await self._watch._peek())) is None:
             pass
         return event
 
