@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 import marram
+from tests.api.client.faces import visit, wait_ended
 from tests.server.serving import DEADLINE_S
 
 
@@ -66,3 +67,27 @@ def test_the_client_can_first_be_imported_in_an_exit_handler():
     assert (
         subprocess.run([sys.executable, "-c", code], capture_output=True, check=True).stderr == b""
     )
+
+
+OUTLIVES_MAIN = """
+import asyncio, sys, threading, marram
+
+async def work():
+    async with marram.open_async(sys.argv[1], shared=True) as db:
+        opened.set()
+        threading.main_thread().join()
+        print(await db.keyspace(1).increment(b"n"))
+
+opened = threading.Event()
+threading.Thread(target=asyncio.run, args=[work()]).start()
+opened.wait()
+"""
+
+
+@pytest.mark.slow
+def test_a_loop_that_outlives_the_main_thread_connects_to_the_owner(tmp_path):
+    with visit(tmp_path):
+        command = [sys.executable, "-c", OUTLIVES_MAIN, tmp_path]
+        done = subprocess.run(command, capture_output=True, timeout=DEADLINE_S, check=True)
+    wait_ended(tmp_path)
+    assert done.stdout.split() == [b"1"], done.stderr
