@@ -17,7 +17,7 @@ import os
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from marram.api.aio_handle import AsyncHandle
 from marram.api.client.aio_remote import AsyncRemoteDB
@@ -26,7 +26,7 @@ from marram.api.embedded.preloading import load_watches
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_readers import AsyncReader
 from marram.api.handles.conditional import Outcome, Values
-from marram.api.handles.scans import AsyncChunks, Pair, Scan
+from marram.api.handles.scans import AsyncChunks, Pair, Scan, async_fetched
 from marram.api.handles.writes import Limits, Write
 from marram.commands.call import Call
 from marram.errors import Closed, Moved
@@ -161,7 +161,7 @@ class AsyncForwarding(AsyncRemoteDB):
         await self._forward(lambda db: db._commit_batch(writes, acks), acks)
 
     def _chunks(self, wanted: Scan, at_least: Position | None) -> AsyncChunks:
-        return _AsyncChunksOfSide(self, wanted, at_least)
+        return async_fetched(_AsyncChunksOfSide(self, wanted, at_least))
 
     async def _get_many(self, keys: list[bytes], at_least: Position | None) -> list[bytes | None]:
         return await self._forward(lambda db: db._get_many(keys, at_least))
@@ -298,16 +298,11 @@ class _AsyncChunksOfSide:
         self._at_least = at_least
         self._rest: AsyncChunks | None = None
 
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> list[Pair]:
-        if self._rest is not None:
-            return await anext(self._rest)
-        first = await self._db._forward(self._begin)
-        if first is None:
-            raise StopAsyncIteration
-        return first
+    async def fetch(self) -> list[Pair] | None:
+        """Return the next chunk; None at the end."""
+        if self._rest is None:
+            return await self._db._forward(self._begin)
+        return await anext(self._rest, None)
 
     async def _begin(self, db: AsyncHandle) -> list[Pair] | None:
         chunks = db._chunks(self._wanted, self._at_least)

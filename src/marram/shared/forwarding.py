@@ -18,7 +18,7 @@ import os
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from marram.api.client.remote import RemoteDB
 from marram.api.embedded.db import DB
@@ -27,7 +27,7 @@ from marram.api.handle import Handle
 from marram.api.handles.acks import Acks
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.readers import Reader
-from marram.api.handles.scans import Chunks, Pair, Scan
+from marram.api.handles.scans import Chunks, Pair, Scan, fetched
 from marram.api.handles.writes import Limits, Write
 from marram.commands.call import Call
 from marram.errors import Closed, Moved
@@ -158,7 +158,7 @@ class Forwarding(RemoteDB):
         self._forward(lambda db: db._commit_batch(writes, acks), acks)
 
     def _chunks(self, wanted: Scan, at_least: Position | None) -> Chunks:
-        return _ChunksOfSide(self, wanted, at_least)
+        return fetched(_ChunksOfSide(self, wanted, at_least))
 
     def _get_many(self, keys: list[bytes], at_least: Position | None) -> list[bytes | None]:
         return self._forward(lambda db: db._get_many(keys, at_least))
@@ -291,16 +291,11 @@ class _ChunksOfSide:
         self._at_least = at_least
         self._rest: Chunks | None = None
 
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> list[Pair]:
-        if self._rest is not None:
-            return next(self._rest)
-        first = self._db._forward(self._begin)
-        if first is None:
-            raise StopIteration
-        return first
+    def fetch(self) -> list[Pair] | None:
+        """Return the next chunk; None at the end."""
+        if self._rest is None:
+            return self._db._forward(self._begin)
+        return next(self._rest, None)
 
     def _begin(self, db: Handle) -> list[Pair] | None:
         chunks = db._chunks(self._wanted, self._at_least)

@@ -5,6 +5,8 @@ own; those of parked calls are used again. Snapshots live on the shared stream, 
 streams once it has as many as a server allows. If a snapshot is dropped without close(), SNAPSHOT
 CLOSE is sent without waiting for the reply. A snapshot with the write lock has a stream to itself,
 because the server holds back the writes of other tasks, and all that follows them on their stream.
+For that reason, reads and their snapshots go to streams without writes while this process has such
+a lock: its holder may be waiting for them.
 
 When the route turns to another node, the shared stream is retired: it gets no new calls, but the
 requests and snapshots of other tasks finish on it. The first call after that closes it.
@@ -48,6 +50,8 @@ T = TypeVar("T")
 _SNAPSHOTS = 16  # the default limit of a server for one connection
 _PARKING = 64  # the most idle streams that are kept for parked calls
 
+_with_lock: set[Stream] = set()  # of all handles: one's lock holds back the writes of the others
+
 
 class SharedConnection:
     """The connection to one shard and keyspace. It is reopened after it has broken.
@@ -61,6 +65,7 @@ class SharedConnection:
         "_locking",
         "_more",
         "_parking",
+        "_reading",
         "_retired",
         "_stream",
         "_streams",
@@ -85,6 +90,7 @@ class SharedConnection:
         self._more: list[Stream] = []  # for more snapshots than one connection may have
         self._locking: list[Stream] = []  # for snapshots with the write lock, one at a time each
         self._parking: list[Stream] = []  # those that no parked call uses at present
+        self._reading: SharedConnection | None = None  # see _for_reads()
         self._retired: list[Stream] = []
         self._connecting: asyncio.Task[Stream] | None = None  # of the shared stream
         # All that shut() ends. It may run on another thread, so these are replaced, not changed.
@@ -121,6 +127,15 @@ class SharedConnection:
         await asyncio.wait([connecting])
         self.check()
         return connecting.result()
+
+    def _for_reads(self) -> SharedConnection:
+        """Return the connection on which a read does not wait for a lock of this process."""
+        if not _with_lock or self.route.target.address not in [s.address for s in {*_with_lock}]:
+            return self
+        if self._reading is None:
+            self._reading = SharedConnection(self.shards, self.route, self.keyspace, self.timeout_s)
+        self.check()  # shut() may have come before it could see that one
+        return self._reading
 
     async def _stream_for_snapshot(self) -> Stream:
         """Return a stream with room for one more snapshot, and count that. Raises as stream()."""
@@ -161,7 +176,8 @@ class SharedConnection:
             return await self.run_alone(call)
         if isinstance(call, Parking):
             return await self._park(call)
-        stream = await self.stream()
+        connection = self if call.writes else self._for_reads()
+        stream = await connection.stream()
         was_used = stream.was_used
         try:
             return await run_on(stream, call)
@@ -173,7 +189,7 @@ class SharedConnection:
             if not was_used or isinstance(error.__cause__, TimeoutError):
                 raise
             self.check()
-        return await run_on(await self.stream(), call)
+        return await run_on(await connection.stream(), call)
 
     async def run_alone(self, call: Call[T]) -> T:
         """See Transport."""
@@ -184,10 +200,15 @@ class SharedConnection:
             stream.close()
             await stream.wait_closed()
 
-    async def open_snapshot(self, lock: LockWait | None = None) -> StreamSnapshot:
+    async def open_snapshot(
+        self, lock: LockWait | None = None, *, commits: bool = False
+    ) -> StreamSnapshot:
         """See Transport."""
         while True:
-            stream = await (self._stream_for_lock(lock) if lock else self._stream_for_snapshot())
+            if lock:
+                stream = await self._stream_for_lock(lock)
+            else:
+                stream = await (self if commits else self._for_reads())._stream_for_snapshot()
             was_used = stream.was_used
             call = with_slots(calls.open_snapshot(lock), is_clustered=stream.topology is not None)
             opening = asyncio.ensure_future(run_on(stream, call))
@@ -237,6 +258,9 @@ class SharedConnection:
                 connecting.get_loop().call_soon_threadsafe(connecting.cancel)
         for stream in self._streams:
             stream.shut()
+        _with_lock.difference_update(self._locking)
+        if self._reading is not None:
+            self._reading.shut()
 
     async def wait_closed(self) -> None:
         """See Transport."""
@@ -245,6 +269,8 @@ class SharedConnection:
             await asyncio.wait(connects)  # if one has failed, that is no error of ours
         for stream in self._streams:
             await stream.wait_closed()
+        if self._reading is not None:
+            await self._reading.wait_closed()
 
     # -- private -----------------------------------------------------------------------------------
 
@@ -407,8 +433,17 @@ class _LockingSnapshot(StreamSnapshot):
 
     __slots__ = ()
 
+    def __init__(self, stream: Stream, part: Part[Opened]) -> None:
+        super().__init__(stream, part)
+        _with_lock.add(stream)
+
+    def _ended(self) -> None:
+        _with_lock.discard(self._stream)
+        super()._ended()
+
     def _forget(self) -> None:
         """Close the stream. It must not be used again before the server has released the lock."""
+        _with_lock.discard(self._stream)
         self.closed = True
         self._stream.close_soon()
 

@@ -133,8 +133,13 @@ class Transport(Protocol):
         """Run a call that may take long, without delaying other calls. Raises as run()."""
         ...
 
-    async def open_snapshot(self, lock: LockWait | None = None) -> SnapshotConnection:
-        """Open a snapshot. lock: with the write lock. Raises as run()."""
+    async def open_snapshot(
+        self, lock: LockWait | None = None, *, commits: bool = False
+    ) -> SnapshotConnection:
+        """Open a snapshot. lock: with the write lock. commits: for an optimistic transaction.
+
+        Raises as run().
+        """
         ...
 
     async def dedicated(self) -> DedicatedConnection:

@@ -6,11 +6,12 @@ A snapshot that is dropped without close() closes its connection, so the server 
 
 Not here: taking and returning connections (pool.py), which commands are sent (calls.py), and to
 which shard (router.py).
-Threading: a pool from any thread; a connection that it hands out by one thread at a time.
+Threading: a pool and a snapshot from any thread; a dedicated connection by one thread at a time.
 """
 
 from __future__ import annotations
 
+import threading
 import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -55,7 +56,9 @@ class Pool(Connections):
         """Same as run(): here every call has a connection to itself."""
         return await self.run(call)
 
-    async def open_snapshot(self, lock: LockWait | None = None) -> PoolSnapshot:
+    async def open_snapshot(
+        self, lock: LockWait | None = None, *, commits: bool = False
+    ) -> PoolSnapshot:
         """See Transport."""
         while True:
             snapshot = PoolSnapshot(self)
@@ -183,19 +186,27 @@ class DedicatedSocket:
 
 
 class LeasedConnection:
-    """A connection lent to one caller. It is closed with this object, unless it was returned."""
+    """A connection lent to one caller. It is closed with this object, unless it was returned.
 
-    __slots__ = ("_connection", "_pool", "topology", "was_used")
+    Threads take turns on it, or they would get each other's replies.
+    """
+
+    __slots__ = ("_connection", "_pool", "_turn", "topology", "was_used")
 
     def __init__(self, pool: Pool) -> None:
         """Raises ConnectionLost, Closed."""
         self._pool = pool
+        self._turn = threading.RLock()
         self._connection: Connection | None = None
         self._connection, self.was_used = pool.lend()
         self.topology: Topology | None = self._connection.topology
 
     async def run(self, call: Call[T]) -> T:
         """See SnapshotConnection. Also raises Forked if it belongs to the parent process."""
+        with self._turn:
+            return self._run(call)
+
+    def _run(self, call: Call[T]) -> T:
         connection = self.check()
         if not call.commands:
             return call.read([])
@@ -244,25 +255,27 @@ class PoolSnapshot(LeasedConnection):
 
     async def end(self, call: Call[None]) -> None:
         """See SnapshotConnection. If the server refuses the call, the snapshot stays open."""
-        try:
-            await self.run(call)
-        except Conflict:
+        with self._turn:
+            try:
+                self._run(call)
+            except Conflict:
+                self._give_back()
+                raise
             self._give_back()
-            raise
-        self._give_back()
 
     async def close(self) -> None:
         """See SnapshotConnection."""
-        connection = self._connection
-        if connection is None:
-            return
-        try:
-            await self.run(calls.close_snapshot(self.opened))
-        except (*LOST, Closed):
-            connection.close()  # the server forgets the snapshot with the connection
-            self._connection = None
-        else:
-            self._give_back()
+        with self._turn:
+            connection = self._connection
+            if connection is None:
+                return
+            try:
+                self._run(calls.close_snapshot(self.opened))
+            except (*LOST, Closed):
+                connection.close()  # the server forgets the snapshot with the connection
+                self._connection = None
+            else:
+                self._give_back()
 
     def _give_back(self) -> None:
         connection, self._connection = self._connection, None

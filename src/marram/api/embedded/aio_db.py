@@ -34,7 +34,7 @@ from marram.api.handles.acks import Acks
 from marram.api.handles.aio_readers import AsyncReader
 from marram.api.handles.awaitables import Opening
 from marram.api.handles.conditional import Outcome, Values
-from marram.api.handles.scans import AsyncChunks, Chunks, Pair, Scan
+from marram.api.handles.scans import AsyncChunks, Chunks, Fetched, Pair, Scan
 from marram.api.handles.watch import parse_after
 from marram.api.handles.writes import Limits, ReadsAndWrites, Write
 from marram.commands.call import Call
@@ -204,15 +204,9 @@ class _LocalChunks(_AsyncWrapper):
         super().__init__(store, committer)
         self._lists = lists
 
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> list[Pair]:
-        """Return the next chunk. This suspends only if a commit has to be awaited."""
-        found = await self._read(next, self._lists, None)
-        if found is None:
-            raise StopAsyncIteration
-        return found
+    async def fetch(self) -> list[Pair] | None:
+        """Return the next chunk; None at the end. It suspends only to await a commit."""
+        return await self._read(next, self._lists, None)
 
 
 class AsyncDB(_AsyncWrapper, AsyncHandle):
@@ -368,7 +362,8 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
         await self._write(self._db._commit_batch, writes, None)
 
     def _chunks(self, wanted: Scan, at_least: Position | None) -> AsyncChunks:
-        return _LocalChunks(self._store, self._committer, self._db._chunks(wanted, at_least))
+        lists = self._db._chunks(wanted, at_least)
+        return Fetched(_LocalChunks(self._store, self._committer, lists))
 
     def _watch_source(
         self, prefix: bytes, after: str | Position | None, *, copies: bool
@@ -472,7 +467,7 @@ class _LocalReader(_AsyncWrapper, AsyncReader):
         return self._reader.get_many(keys)
 
     def chunks(self, wanted: Scan) -> AsyncChunks:
-        return _LocalChunks(self._store, self._committer, self._reader.chunks(wanted))
+        return Fetched(_LocalChunks(self._store, self._committer, self._reader.chunks(wanted)))
 
     async def commit(self, done: ReadsAndWrites) -> None:
         reader = self._reader

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Iterator
 from itertools import chain
 from typing import Final, NamedTuple, Protocol, Self
 
+from marram.errors import InvalidArgument
 from marram.foundation.arguments import checked_count, scan_bounds, to_bytes
 from marram.foundation.knobs import knob
 
@@ -117,21 +118,49 @@ class Fetching(Protocol):
 
 
 class Fetched:
-    """The AsyncChunks of such a source, which is released at its end."""
+    """The AsyncChunks of such a source, which is released at its end.
 
-    __slots__ = ("_source",)
+    A fetch begins only if the one before has ended by itself. Beside a running one it could repeat
+    rows, and after a cancelled one it could skip some.
+    """
+
+    __slots__ = ("_is_fetching", "_source")
 
     def __init__(self, source: Fetching) -> None:
         self._source: Fetching | None = source
+        self._is_fetching = False
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> list[Pair]:
         while self._source is not None:
-            found = await self._source.fetch()
+            if self._is_fetching:
+                raise InvalidArgument(
+                    "another task is reading this scan, or was cancelled while it did: "
+                    "give each task a scan of its own"
+                )
+            self._is_fetching = True
+            try:
+                found = await self._source.fetch()
+            except Exception:
+                self._is_fetching = False
+                raise
+            self._is_fetching = False
             if found:
                 return found
             if found is None:
                 self._source = None
         raise StopAsyncIteration
+
+
+class _BlockingFetching(Protocol):
+    def fetch(self) -> list[Pair] | None: ...
+
+
+def fetched(source: _BlockingFetching) -> Chunks:
+    """Like Fetched, for a source that blocks, and has no empty chunks."""
+    return iter(source.fetch, None)
+
+
+async_fetched: Final = Fetched

@@ -1,0 +1,105 @@
+"""Calls that overlap, or are cancelled, take neither each other's replies nor each other's rows."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+
+import marram
+from tests.api.client.faces import LINGER_S, url_of, visit, wait_ended
+from tests.api.embedded.test_aio import run
+from tests.server.serving import Running, config_for
+
+ROWS = [(b"%04d" % number, b"%d" % number) for number in range(1500)]  # more than one chunk
+
+
+@pytest.fixture(
+    scope="module",
+    params=["directory", "alone", pytest.param("owner", marks=pytest.mark.slow), "server"],
+)
+def place(request, tmp_path_factory):
+    """The arguments of open() for a store that has ROWS."""
+    directory, options = tmp_path_factory.mktemp("place") / "data", {}
+    with ExitStack() as opened:
+        if request.param == "server":
+            directory = url_of(opened.enter_context(Running(config_for(directory.parent))))
+        elif request.param != "directory":
+            options = {"shared": True, "linger": LINGER_S}
+        with marram.open(directory, **options) as db:
+            db.put_many(ROWS)
+        if request.param == "owner":
+            opened.callback(wait_ended, directory)
+            opened.enter_context(visit(directory))
+        yield {"directory": directory, **options}
+
+
+def test_threads_can_share_a_snapshot(place):
+    together = threading.Barrier(4)
+
+    def read(first):
+        together.wait()
+        return [(key, snapshot.get(key)) for key, _ in ROWS[first : first + 100]]
+
+    with marram.open(**place) as db, db.snapshot() as snapshot, ThreadPoolExecutor(4) as pool:
+        assert [row for rows in pool.map(read, range(0, 400, 100)) for row in rows] == ROWS[:400]
+
+
+def with_waiting_scan(place, check):
+    """Call check(scan, its first step) while that step waits, for a sync or for a server."""
+
+    async def main():
+        async with marram.open_async(**place) as db:
+            write = asyncio.ensure_future(db.put(*ROWS[0]))
+            scan = db.scan(stop=b"a")
+            first = asyncio.ensure_future(anext(scan))
+            await asyncio.sleep(0)
+            await check(scan, first)
+            await write
+
+    run(main)
+
+
+def test_a_scan_does_not_go_on_after_a_cancelled_step(place):
+    async def check(scan, first):
+        assert first.cancel()
+        await asyncio.wait([first])
+        with pytest.raises(marram.InvalidArgument, match="cancelled"):
+            await anext(scan)
+
+    with_waiting_scan(place, check)
+
+
+def test_a_scan_refuses_a_second_task_and_goes_on_for_the_first(place):
+    async def check(scan, first):
+        with pytest.raises(marram.InvalidArgument, match="another task"):
+            await anext(scan)
+        assert [await first, *[row async for row in scan]] == ROWS
+
+    with_waiting_scan(place, check)
+
+
+@pytest.mark.parametrize("keyspace", [0, 1])
+def test_reads_pass_the_writes_that_wait_for_an_exclusive_transaction(place, keyspace):
+    async def main():
+        async with marram.open_async(**place) as first:
+            db = first.keyspace(keyspace)
+            await db.hash(b"hash").put(b"field", b"value")
+            await db.put(b"written", b"before")
+            async with first.transaction(exclusive=True):
+                writes = asyncio.gather(
+                    db.put(b"written", b"after"), db.run(write), return_exceptions=True
+                )
+                await asyncio.sleep(0)
+                assert await db.hash(b"hash").get(b"field") == b"value"
+                assert [row async for row in db.scan(b"written")] == [(b"written", b"before")]
+                assert await db.get_many([b"written"]) == [b"before"]
+            assert await writes == [None, None]
+
+    async def write(t):
+        t.put(b"other", b"")
+
+    run(main)
