@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import shutil
 import threading
@@ -13,6 +14,9 @@ from typing import Final
 import pytest
 
 import marram
+from marram.api.client.sync import handle
+from marram.api.client.target import Target
+from marram.shared.connect import OwnerConnector
 from tests.api.client.faces import LINGER_S, open_shared, wait_ended
 from tests.depth import drawn
 from tests.shared.test_processes import kill, owner_of, until
@@ -100,15 +104,44 @@ def test_an_owner_of_0_2_0_that_cannot_be_reached_ends_too(tmp_path: Path) -> No
     os.close(turn)
 
 
+def link_to_one_of_two(tmp_path: Path) -> Path:
+    for name in ("one", "two"):
+        with marram.open(tmp_path / name) as db:
+            db.put(b"k", name.encode())
+    link = tmp_path / "data"
+    link.symlink_to("one")
+    return link
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("becomes", ["two", "nothing"])
+def test_a_handle_keeps_its_directory_when_a_link_to_that_changes(
+    tmp_path: Path, becomes: str
+) -> None:
+    link = link_to_one_of_two(tmp_path)
+    connector = OwnerConnector(str(tmp_path / "one"), {}, LINGER_S, 0)
+    with marram.open(link, shared=True, linger=LINGER_S) as db:
+        link.unlink()
+        link.symlink_to(becomes)
+        with handle(Target("one", connector=connector), None) as visitor:
+            assert visitor.get(b"k") == db.get(b"k") == b"one"
+            db.keyspace(1).put(b"k", b"on a new connection")
+            assert visitor.keyspace(1).get(b"k") == b"on a new connection"
+    wait_ended(tmp_path / "one")
+
+
+def test_a_backup_is_made_beside_the_link_that_was_opened(tmp_path: Path) -> None:
+    (tmp_path / "disk" / "store").mkdir(parents=True)
+    (tmp_path / "data").symlink_to("disk/store")
+    with marram.open(tmp_path / "data", shared=True) as db, copy.copy(db) as same:
+        same.backup("copy")
+    assert (tmp_path / "copy").is_dir()
+
+
 @pytest.mark.slow
 def test_a_connection_to_another_directory_is_not_used_again(tmp_path: Path) -> None:
     """What it answers would be remembered as a value of the directory that is there now."""
-    link = tmp_path / "data"
-    for name in ("one", "two"):
-        (tmp_path / name).mkdir()
-        with marram.open(tmp_path / name) as db:
-            db.put(b"k", name.encode())
-    link.symlink_to("one")
+    link = link_to_one_of_two(tmp_path)
     with open_shared(tmp_path) as db, marram.open(tmp_path / "two", shared=True):
         assert db.get(b"k") == b"one"
         before, _ = db._home.take(writes=False, fresh=False)

@@ -88,7 +88,7 @@ class AsyncForwarding(AsyncRemoteDB):
         name: a plain name makes it beside the shared directory; anything else is a path.
         target: the same as `name`. progress: as for checkpoint().
         """
-        path = backup_path(self._sharing.name, name, target)
+        path = backup_path(self._sharing.path, name, target)
         with refusing_backup():
             return await self._on_either(
                 lambda db: db.backup(path, progress), lambda db: db.backup(path)
@@ -103,7 +103,7 @@ class AsyncForwarding(AsyncRemoteDB):
             return self._sharing.local_stats(db._store)
 
         figures = await self._on_either(here, lambda db: db.stats())
-        return {**figures, "directory": self._sharing.name}
+        return {**figures, "directory": self._sharing.path}
 
     async def ping(self) -> None:
         async def here(db: AsyncDB) -> None:
@@ -121,7 +121,7 @@ class AsyncForwarding(AsyncRemoteDB):
         sharing = self._sharing
         state = "alone" if sharing.is_alone else "with other processes"
         state = "closed" if sharing.is_closing else state
-        return f"<marram.AsyncSharedDB {sharing.name!r} keyspace {self._number} {state}>"
+        return f"<marram.AsyncSharedDB {sharing.path!r} keyspace {self._number} {state}>"
 
     # -- primitives --------------------------------------------------------------------------------
 

@@ -89,7 +89,7 @@ class Forwarding(RemoteDB):
         name: a plain name makes it beside the shared directory; anything else is a path.
         target: the same as `name`. progress: as for checkpoint().
         """
-        path = backup_path(self._sharing.name, name, target)
+        path = backup_path(self._sharing.path, name, target)
         with refusing_backup():
             return self._on_either(lambda db: db.backup(path, progress), lambda db: db.backup(path))
 
@@ -102,7 +102,7 @@ class Forwarding(RemoteDB):
             return self._sharing.local_stats(db._store)
 
         figures = self._on_either(here, lambda db: db.stats())
-        return {**figures, "directory": self._sharing.name}
+        return {**figures, "directory": self._sharing.path}
 
     def ping(self) -> None:
         def here(db: DB) -> None:
@@ -120,7 +120,7 @@ class Forwarding(RemoteDB):
         sharing = self._sharing
         state = "alone" if sharing.is_alone else "with other processes"
         state = "closed" if sharing.is_closing else state
-        return f"<marram.SharedDB {sharing.name!r} keyspace {self._number} {state}>"
+        return f"<marram.SharedDB {sharing.path!r} keyspace {self._number} {state}>"
 
     # -- primitives --------------------------------------------------------------------------------
 

@@ -348,7 +348,7 @@ class LocalHost:
                     return
                 arguments = {"waits_for": waits_for.fd, "hand_back_s": hand_back_s}
                 launch_owner(
-                    self._directory,
+                    self._real_path,
                     self._listener,
                     tells,
                     self._linger_s,

@@ -12,6 +12,7 @@ A move pauses the calls, and a job that visits every minute should not cause two
 So each hand-over asks the owner to stay for twice the time since the previous one.
 
 All handles of a process on one directory share one store. It is closed with the last of them.
+Symbolic links are followed once, by open(). Else a handle's connections could lead to two stores.
 
 With `backup_to`, the process uploads while it has the store (backup_plans.py). One that cannot,
 such as a forked child whose parent has used S3, leaves the store to a background owner.
@@ -49,6 +50,7 @@ from marram.foundation.env import new_env, posix_env
 from marram.foundation.env.forks import in_child, notice_fork
 from marram.foundation.env.green import is_patched
 from marram.foundation.env.layout import OWNER_BACKUP, OWNER_LOG, OWNER_SOCKET, VERSION
+from marram.foundation.env.paths import resolved
 from marram.foundation.env.presence import Presence
 from marram.foundation.env.processes import is_log_held
 from marram.foundation.env.resource import Resource
@@ -129,6 +131,7 @@ class Sharing(OwnerConnector, Resource):
 
     It is also their client's connector, which raises Moved if the store is in this process.
 
+    path: the directory as open() was given it; `name` is the same without symbolic links.
     plan: of its own `backup_to`. The connector's `backup` may be that of another open() here.
     restore_from, may_create: what open() was given for a store that is missing.
     """
@@ -147,6 +150,7 @@ class Sharing(OwnerConnector, Resource):
     ) -> None:
         """Nothing is opened before find()."""
         notice_fork()
+        self.path, directory = directory, resolved(directory)
         load_for_store(directory, options.get("engine"))
         if plan is not None:
             load_for_buckets()
@@ -160,9 +164,7 @@ class Sharing(OwnerConnector, Resource):
         self._parts: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
         self.limits: Options = options_from(options)
         self._was_client = False
-        self._directory = _directories.setdefault(
-            os.path.realpath(directory), _Directory(directory)
-        )
+        self._directory = _directories.setdefault(directory, _Directory(directory))
         self._checked: ref[LocalHost] | None = None  # the last one whose options were checked
         self.presence = self._directory.presence
         with self._directory.lock:
@@ -342,7 +344,7 @@ class Sharing(OwnerConnector, Resource):
 
     def __reduce__(self) -> Any:
         arguments = self.name, self.options, self.linger_s, self.near_bytes, self.plan
-        kept = ("_given", "_agreed", "restore_from", "may_create")
+        kept = ("_given", "_agreed", "path", "restore_from", "may_create")
         return Sharing, arguments, {name: getattr(self, name) for name in kept}
 
     # -- as a connector --------------------------------------------------------------------------
