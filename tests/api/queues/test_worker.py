@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import multiprocessing
 import os
@@ -17,14 +18,16 @@ from functools import partial, wraps
 import pytest
 
 import marram
+from marram.api.queues import clean_ups
 from marram.api.queues.outages import Outage
 from marram.api.queues.workers.slots import Slots
 from marram.api.recipes.stepping import Stepper
 from marram.commands.queue_steps import DONE, DONE_AND_TAKE, READY, TAKE, UNTAKE
 from marram.foundation.env import stop_signals
 from marram.testing import FakeClock
+from tests.api.client.faces import url_of
 from tests.e2e.cluster import until
-from tests.server.serving import DEADLINE_S
+from tests.server.serving import DEADLINE_S, serving
 from tests.system import IS_WINDOWS, not_on_windows
 
 
@@ -526,12 +529,31 @@ def test_the_initializer_runs_once_on_each_thread_before_its_first_job(db):
 
 
 @pytest.mark.parametrize("same_thread", [False, True])
-def test_an_initializer_that_raises_ends_the_run_and_uses_no_attempt(db, same_thread):
+@pytest.mark.parametrize("kind", [ZeroDivisionError, asyncio.CancelledError])
+def test_an_initializer_that_raises_ends_the_run_and_uses_no_attempt(db, same_thread, kind):
+    def initialize():
+        raise kind
+
     jobs = db.queue("x")
     jobs.put(1)
-    with pytest.raises(ZeroDivisionError):
-        marram.Worker({jobs: print}, initializer=lambda: 1 / 0, same_thread=same_thread).run()
+    with pytest.raises(kind):
+        marram.Worker({jobs: print}, initializer=initialize, same_thread=same_thread).run()
     assert jobs.take().attempt == 1
+
+
+def test_a_job_is_not_done_if_its_decorated_handler_yields(db):
+    def generator(job):
+        yield
+
+    async def async_generator(job):
+        yield
+
+    for handler in (generator, async_generator):
+        jobs = db.queue(handler.__name__, attempts=1)
+        jobs.put(1)
+        decorated = wraps(handler)(lambda job, call=handler: call(job))
+        marram.Worker({jobs: decorated}).run(until_empty=True)
+        assert states(jobs) == [("dead", 1, "InvalidType: the handler yields, so it has not run")]
 
 
 # -- on the caller's thread ------------------------------------------------------------------------
@@ -822,6 +844,71 @@ def test_a_run_that_is_cancelled_at_any_turn_of_the_loop_leaves_no_job_taken(tmp
                 assert (await jobs.counts()).taken == 0
 
     asyncio.run(main())
+
+
+async def cancel_at_each_turn(task):
+    """As a cancel scope of anyio does."""
+    while not task.done():
+        task.cancel()
+        await asyncio.sleep(0)
+    assert task.cancelled()
+
+
+@pytest.mark.parametrize("is_served", [False, True])
+def test_repeated_cancellations_cost_no_job_an_attempt(tmp_path, is_served):
+    async def hang(job):
+        await asyncio.Event().wait()
+
+    async def own_loop(jobs):
+        async for job in jobs:
+            async with job:
+                await hang(job)
+
+    async def worker(jobs):
+        await marram.AsyncWorker({jobs: hang}).run(signals=False)
+
+    async def main(opening):
+        async with opening as db, asyncio.timeout(DEADLINE_S):
+            for serve, turns in itertools.product([own_loop, worker], range(0, 16, 2)):
+                jobs = db.queue(f"{serve.__name__}{turns}", attempts=1)
+                running = asyncio.create_task(serve(jobs))
+                for _ in range(5):  # so it waits for a job by now, as a rule
+                    await jobs.counts()
+                putting = asyncio.create_task(jobs.put(1))
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                await cancel_at_each_turn(running)
+                await putting
+                assert await jobs.counts() == (1, 0, 0, 0)
+
+    if is_served:
+        with serving(tmp_path, durability="none") as server:
+            asyncio.run(main(marram.connect_async(url_of(server))))
+    else:
+        asyncio.run(main(marram.open_async(tmp_path, durability="none")))
+
+
+def test_a_clean_up_that_hangs_delays_a_cancellation_only_for_a_while(tmp_path, monkeypatch):
+    async def main(db):
+        jobs, has_begun = db.queue("x"), asyncio.Event()
+        await jobs.put(1)
+
+        async def silent(*_):
+            await asyncio.Event().wait()
+
+        async def handle(job):
+            monkeypatch.setattr(Stepper, "run", silent)
+            has_begun.set()
+            await silent()
+
+        running = asyncio.create_task(marram.AsyncWorker({jobs: handle}).run(signals=False))
+        await has_begun.wait()
+        await cancel_at_each_turn(running)
+        while len(asyncio.all_tasks()) > 1:
+            await asyncio.sleep(0)
+
+    monkeypatch.setattr(clean_ups, "_PATIENCE_S", 0.05)
+    on_a_loop(tmp_path, main)
 
 
 def test_schedules_fire_while_the_last_job_of_a_process_runs(db):

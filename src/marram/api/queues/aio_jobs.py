@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Generic, Self, TypeVar
 
+from marram.api.queues.clean_ups import uncancelled
 from marram.api.queues.deliveries import Delivery
 from marram.api.recipes.coroutines import AnyTransaction
 from marram.former_names import former_module
@@ -92,7 +93,8 @@ class AsyncJob(Generic[V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, *_: object
     ) -> None:
-        await self._delivery.leave(error)
+        leaving = self._delivery.leave(error)
+        await (leaving if error is None else uncancelled(leaving, is_async=True))
 
     def __repr__(self) -> str:
         return f"<marram.AsyncJob {self.id} attempt {self.attempt}: {self.value!r:.60}>"

@@ -22,6 +22,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from marram.api.codecs.values import Codec, decoded
+from marram.api.queues.clean_ups import uncancelled
 from marram.api.queues.deliveries import ATTEMPTS, DONE_TEXT, Delivery, Terms, log_lost
 from marram.api.queues.ids import new_holder
 from marram.api.queues.outages import Outage, is_away, logger
@@ -198,5 +199,5 @@ class Claims:
                 self._in_doubt.add(holder)
                 self._requeue_at_ns = 0
                 with suppress(Error):  # the next _requeue() tries again
-                    await self.undo()
+                    await uncancelled(self.undo(), terms.db._is_async)
             raise

@@ -104,6 +104,8 @@ def _checked(given: AsyncQueue[T]) -> AsyncQueue[T]:
 class _Tasks(Shell):
     """The Shell for an event loop."""
 
+    is_async = True
+
     def __init__(self) -> None:
         self._own: list[asyncio.Future[None]] = []
         self._handlers: set[asyncio.Task[BaseException | None]] = set()

@@ -27,6 +27,7 @@ from logging import INFO
 from typing import Final
 
 from marram.api.queues.claims import Claimed
+from marram.api.queues.clean_ups import uncancelled
 from marram.api.queues.deliveries import DONE_TEXT, Delivery
 from marram.api.queues.outages import Outage, logger
 from marram.api.queues.workers.plan import Plan
@@ -85,7 +86,7 @@ class Run:
             while not self._tick():
                 await self._shell.sleep(_TICK_S)
         finally:
-            await self._end()
+            await uncancelled(self._end(), self._shell.is_async)
         if self._failure is not None:
             raise self._failure
 
@@ -141,8 +142,10 @@ class Run:
         async def guarded() -> None:
             try:
                 await work()
-            except (Exception, SystemExit) as error:
-                if not self._is_over:
+            except KeyboardInterrupt:  # it reaches the caller of run() by itself
+                raise
+            except BaseException as error:
+                if not self._slots.is_closed:  # from then on, the run cancels its coroutines
                     self._failure = self._failure or error
                     self._plan.stop()
 

@@ -39,6 +39,8 @@ class Inbox(Protocol, Generic[T]):
 class Shell(Protocol):
     """Threads or tasks."""
 
+    is_async: bool = False
+
     def start(self, name: str, work: Work) -> None:
         """Run a coroutine in the background."""
         ...

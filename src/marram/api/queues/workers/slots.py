@@ -56,14 +56,17 @@ class Slot:
 
 
 class Slots:
-    """The slots of one run. started: how many handlers have been called."""
+    """The slots of one run.
+
+    started: how many handlers have been called. is_closed: whether close() has been called.
+    """
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
         self._lock = threading.Lock()  # guards all below, and the slots' states and jobs
         self._all: list[Slot] = []
         self._counts = [0] * len(State)
-        self._is_closed = False
+        self.is_closed = False
         self.started = 0
 
     @property
@@ -91,7 +94,7 @@ class Slots:
     @property
     def is_stopping(self) -> bool:
         """Whether a stop has been requested, or the run is ending."""
-        return self._is_closed or self._plan.stop_at_ns is not None
+        return self.is_closed or self._plan.stop_at_ns is not None
 
     @property
     def may_start(self) -> bool:
@@ -158,7 +161,7 @@ class Slots:
     def close(self) -> list[tuple[Slot, Delivery[object]]]:
         """Start no more jobs. Return those that still run, for the caller to end."""
         with self._lock:
-            self._is_closed = True
+            self.is_closed = True
             abandoned = self.running()
             for slot, _ in abandoned:
                 self._move(slot, State.ABANDONED)

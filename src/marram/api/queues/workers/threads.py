@@ -17,7 +17,7 @@ import sys
 import threading
 import traceback
 from contextlib import suppress
-from inspect import isawaitable
+from inspect import GEN_CREATED, getgeneratorstate, isasyncgen, isawaitable, isgenerator
 from typing import Final, Generic, TypeVar
 
 from marram.api.queues.deliveries import Delivery
@@ -76,8 +76,8 @@ class Threads(Shell):
         forks, failure = fork_count(), None
         try:
             returned = route.run(job)
-            if returned is not None and isawaitable(returned):
-                raise InvalidType("the handler has returned an awaitable: use marram.AsyncWorker")
+            if returned is not None:
+                _check_has_run(returned)
         except BaseException as error:  # sys.exit() and a cancellation fail only this job
             failure = error
         if fork_count() != forks:
@@ -158,3 +158,13 @@ class SameThread(Threads):
         if self._plan.owns_process and not self._has_left.is_set():
             exit_child(failure)
         self._outcome.put_nowait(failure)
+
+
+def _check_has_run(returned: object) -> None:
+    """Raise InvalidType if a handler has only returned its work. A decorator can hide that."""
+    if isawaitable(returned):
+        raise InvalidType("the handler has returned an awaitable: use marram.AsyncWorker")
+    if isasyncgen(returned) or (
+        isgenerator(returned) and getgeneratorstate(returned) == GEN_CREATED
+    ):
+        raise InvalidType("the handler yields, so it has not run")
