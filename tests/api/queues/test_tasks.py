@@ -146,11 +146,20 @@ def test_wrong_arguments_are_refused_by_enqueue(jobs):
     assert not any(jobs.counts())
 
 
-def test_a_decorated_task_gets_its_arguments_by_place(jobs):
-    doubled = jobs.task(wraps(echo)(lambda *args: 2 * echo(*args)))
-    result = doubled.enqueue(value=2)
+def test_a_decorator_gets_the_arguments_of_a_task_as_they_were_given(jobs):
+    def wipe(path, depth=1, dry_run=False, **options): ...
+
+    task = jobs.task(wraps(wipe)(lambda *args, **kwargs: (args, kwargs)))
+    calls = [
+        (("a", 2, True), {}),
+        (("a", 2), {"dry_run": True}),
+        (("a",), {"dry_run": True}),
+        (("a",), {"depth": 2, "force": True}),
+        ((), {"path": "a", "depth": 2}),
+    ]
+    results = [task.enqueue(*args, **kwargs) for args, kwargs in calls]
     work(jobs)
-    assert result.get() == 4
+    assert [result.get() for result in results] == calls
 
 
 def test_a_job_that_this_worker_cannot_call_waits_for_a_newer_one(db, jobs, caplog):
@@ -159,6 +168,7 @@ def test_a_job_that_this_worker_cannot_call_waits_for_a_newer_one(db, jobs, capl
         {"task": "os.system", "args": ["true"]},
         {"task": "echo", "kwargs": {"value": 1, "newer": 2}},
         {"task": "echo", "args": "a"},
+        {"task": "echo", "args": [1], "by_place": "a"},
         {"task": "echo", "args": [{"$base64": 1}]},
         {"task": []},
         "plain",

@@ -6,6 +6,7 @@
 Each argument and result is encoded by its annotation; without one that has a codec, as "auto". An
 encoding that is JSON stands as it is, and any other as {"$base64":"..."}. If all of a call's
 arguments have names, they are stored by these, so a waiting job survives a change of their order.
+A decorator can tell which were given by keyword, so the worker passes those by keyword again.
 
 Not here: which functions a queue has (registry.py), and the keys (docs/formats/queue.md).
 Threading: any thread.
@@ -21,7 +22,7 @@ from contextlib import suppress
 from functools import cached_property
 from inspect import BoundArguments, Parameter
 from types import NoneType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from marram.api.codecs.plain import NotPlain
 from marram.api.codecs.shapes import shape_of
@@ -34,6 +35,15 @@ _RETURN: Final = "return"  # which no parameter can be called
 _BY_PLACE: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 _BY_NAME: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 _dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
+
+
+class Call(NamedTuple):
+    """The decoded value of a task's job. arguments: all of `args` and `kwargs`, by parameter."""
+
+    function: Function
+    arguments: Mapping[str, object]
+    args: Sequence[object]
+    kwargs: Mapping[str, object]
 
 
 class Function:
@@ -62,18 +72,23 @@ class Function:
     def encode_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
         """Return a job's value. Raises InvalidType."""
         bound = self._bind(args, kwargs, self._write)
-        if all(self._signature.parameters[name].kind in _BY_NAME for name in bound.arguments):
-            args, kwargs = (), bound.arguments
-        else:
-            args, kwargs = bound.args, bound.kwargs
-        return _dumps({"task": self.name, "args": args, "kwargs": kwargs}).encode()
+        stored: dict[str, object] = {"task": self.name, "args": (), "kwargs": bound.arguments}
+        if any(self._signature.parameters[name].kind not in _BY_NAME for name in bound.arguments):
+            stored.update(args=bound.args, kwargs=bound.kwargs)
+        if len(args) < len(bound.args):
+            stored["by_place"] = len(args)
+        return _dumps(stored).encode()
 
-    def decode_call(self, stored: Mapping[str, Any]) -> BoundArguments:
-        """Return the arguments in a job's JSON. Raises one of REFUSALS."""
+    def decode_call(self, stored: Mapping[str, Any]) -> Call:
+        """Return the call in a job's JSON. Raises one of REFUSALS."""
         args, kwargs = stored.get("args", []), stored.get("kwargs", {})
         if not (isinstance(args, list) and isinstance(kwargs, dict)):
             raise ValueError('"args" must be an array, and "kwargs" an object')
-        return self._bind(args, kwargs, self._read)
+        bound = self._bind(args, kwargs, self._read)
+        args, kwargs = bound.args, bound.kwargs
+        by_place = stored.get("by_place", len(args))
+        named = dict(zip(list(bound.arguments)[by_place:], args[by_place:], strict=False))
+        return Call(self, bound.arguments, args[:by_place], named | kwargs)
 
     def encode_result(self, value: object) -> bytes:
         """Return a result record. Raises InvalidType."""

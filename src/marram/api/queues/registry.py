@@ -14,19 +14,12 @@ import inspect
 import json
 from collections.abc import Awaitable, Callable
 from math import ceil
-from typing import Any, NamedTuple
+from typing import Any
 
-from marram.api.queues.calls import Function
+from marram.api.queues.calls import Call, Function
 from marram.api.queues.deliveries import Delivery, delay_ms
 from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.arguments import Duration, to_seconds
-
-
-class Call(NamedTuple):
-    """The decoded value of a task's job."""
-
-    function: Function
-    arguments: inspect.BoundArguments
 
 
 class Registry:
@@ -67,19 +60,18 @@ class Registry:
             raise ValueError("it is not a call of a task")
         if name not in self._functions:
             raise ValueError(f"this worker has no task {name!r:.200}")
-        function = self._functions[name]
-        return Call(function, function.decode_call(stored))
+        return self._functions[name].decode_call(stored)
 
     def run(self, as_job: Callable[[Delivery[Any]], object], job: Delivery[Any]) -> object:
         """Call a job's task, and give the job its result. as_job: Job or AsyncJob."""
-        function, arguments = job.value
-        job.value, job.task, job.keep_ms = arguments.arguments, function.name, function.keep_ms
+        function, arguments, args, kwargs = job.value
+        job.value, job.task, job.keep_ms = arguments, function.name, function.keep_ms
         first = []
         if function.takes_job:
             first.append(as_job(job))
             if function.returns_none:  # so the task can complete its job itself
                 job.record = function.encode_result(None)
-        value = function.call(*first, *arguments.args, **arguments.kwargs)
+        value = function.call(*first, *args, **kwargs)
         if self._is_async:
             return _record_awaited(function, job, value)
         _record(function, job, value)
