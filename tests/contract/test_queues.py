@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import socket
 import threading
@@ -48,6 +49,14 @@ def test_put_many_adds_all_jobs_in_their_order_or_none(db):
         jobs.put_many([5, 6], HOUR, plain(t))
     assert jobs.put_many([]) == []
     assert jobs.counts() == (5, 2, 0, 0)
+
+
+def test_jobs_keep_their_order_when_the_number_in_their_ids_starts_over(db, monkeypatch):
+    monkeypatch.setattr("marram.api.queues.ids._numbers", itertools.count(10**6 - 10))
+    monkeypatch.setattr("marram.api.queues.ids._restarts_ms", {})
+    jobs = queue(db, "x", int)
+    jobs.put_many(range(20), ahead=HOUR)
+    assert values(jobs) == list(range(20))
 
 
 def test_a_released_job_keeps_its_attempts_and_its_old_worker_is_fenced_off(db):

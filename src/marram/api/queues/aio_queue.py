@@ -36,7 +36,7 @@ from marram.api.queues.aio_jobs import AsyncJob
 from marram.api.queues.claims import Claims
 from marram.api.queues.deliveries import Terms, delay_ms
 from marram.api.queues.entries import Counts, Entry, read_entries
-from marram.api.queues.ids import checked_attempts, checked_id, new_id
+from marram.api.queues.ids import checked_attempts, checked_id, new_id, stamp
 from marram.api.recipes.coroutines import (
     AnyHandle,
     Writer,
@@ -316,13 +316,15 @@ class AsyncQueue(Generic[V]):
         self, value: V, delay: Duration, attempts: int | None, unique: str | None, ahead: Duration
     ) -> tuple[bytes, int, bytes]:
         """Return a job's id, when it is due or 0, and its bytes. Raises InvalidArgument."""
-        now_ms, wait_ms, ahead_s = self._db._wall_ms(), delay_ms(delay), to_seconds(ahead, "ahead")
+        wait_ms, ahead_s = delay_ms(delay), to_seconds(ahead, "ahead")
         if not abs(ahead_s) < 10**9:
             raise InvalidArgument(f"ahead must be a number of seconds below 10**9, not {ahead!r}")
         if unique is not None and not isinstance(unique, str):
             raise InvalidType(f'unique must be a str such as "doc/7", not {unique!r}')
         attempts = checked_attempts(attempts) or self._terms.attempts
-        id_ = new_id(max(0, now_ms - int(ahead_s * 1000)), now_ms + wait_ms, unique, attempts)
+        now_ms, number = stamp(self._db._wall_ms)
+        time_ms = max(0, now_ms - int(ahead_s * 1000))
+        id_ = new_id(time_ms, number, now_ms + wait_ms, unique, attempts)
         return id_, wait_ms and now_ms + wait_ms, encoded(self._values, value, "job")
 
     async def _write(self, pairs: list[tuple[bytes, bytes]], on: Writer | None) -> None:

@@ -7,6 +7,7 @@ Threading: any thread.
 from __future__ import annotations
 
 from binascii import hexlify
+from collections.abc import Callable
 from hashlib import blake2b
 from itertools import count
 from math import ceil
@@ -18,16 +19,29 @@ from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.env import posix_env
 
 _numbers: Final = count()
+_restarts_ms: Final[dict[int, int]] = {}  # one item for a million jobs
 _HOST: Final = posix_env().hostname().encode("utf-8", "replace")[:255]
 
 
-def new_id(time_ms: int, due_ms: int, unique: str | None, attempts: int | None) -> bytes:
+def stamp(wall_ms: Callable[[], int]) -> tuple[int, int]:
+    """Return the time and the number of a new job, which sort after those of the last one."""
+    restarts, number = divmod(next(_numbers), 10**6)
+    now_ms = wall_ms()
+    # In the millisecond in which the numbers start over, the low ones count for the next.
+    if restarts and now_ms == _restarts_ms.setdefault(restarts, now_ms):
+        now_ms += 1
+    return now_ms, number
+
+
+def new_id(
+    time_ms: int, number: int, due_ms: int, unique: str | None, attempts: int | None
+) -> bytes:
     """Return a job id that no other job has.
 
-    time_ms: its place in the order of the queue. due_ms: when it is first due.
+    time_ms, number: its place in the order of the queue. due_ms: when it is first due.
     """
     random = hexlify(posix_env().random_bytes(6))
-    id_ = b"%015d-%06d-%s" % (time_ms, next(_numbers) % 10**6, random)
+    id_ = b"%015d-%06d-%s" % (time_ms, number, random)
     if due_ms != time_ms:
         id_ += b"-o%d" % (due_ms - time_ms)
     if unique is not None:

@@ -18,7 +18,7 @@ from typing import Final
 from urllib.parse import quote
 
 from marram.api.queues.deliveries import Terms
-from marram.api.queues.ids import new_id
+from marram.api.queues.ids import new_id, stamp
 from marram.api.queues.outages import Outage, logger
 from marram.commands.queue_steps import FIRE, ID_BYTES
 from marram.commands.steps import FOR_EVER_MS
@@ -81,8 +81,8 @@ class Schedule:
         return sleep_limit_s(self.terms.db._clock, max(0, self._next_ms - now_ms) / 1000)
 
     async def _fire(self) -> None:
-        now_ms = self.terms.db._wall_ms()
-        id_ = new_id(now_ms, now_ms, None, self.terms.attempts)
+        now_ms, number = stamp(self.terms.db._wall_ms)
+        id_ = new_id(now_ms, number, now_ms, None, self.terms.attempts)
         found = await self.terms.steps.run(FIRE, (self._key, self._stored_ms, id_, self._data))
         self._stored_ms = int(found[0])
         self._count_from(self._stored_ms)
