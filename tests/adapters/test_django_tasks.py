@@ -16,7 +16,7 @@ import weakref
 from collections.abc import Iterator
 from contextlib import closing
 from contextvars import Context
-from datetime import timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -212,6 +212,42 @@ def test_a_receiver_of_task_started_that_raises_fails_the_task_with_its_error(ap
     result.refresh()
     assert result.status == "FAILED"
     assert [error.exception_class for error in result.errors] == [PermissionError]
+
+
+def test_receivers_get_no_connection_that_was_idle(
+    app: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def receive(**_: Any) -> None:
+        seen.append("signal")
+
+    seen: list[str] = []
+    monkeypatch.setattr(
+        "marram.adapters.django_tasks.close_old_connections", lambda: seen.append("close")
+    )
+    signals = import_module(f"{TASKS}.signals")
+    signals.task_started.connect(receive)  # weakly, so until this test ends
+    signals.task_finished.connect(receive)
+    app.add.enqueue(1)
+    assert app.add.get_backend().work("default", 30.0)
+    assert seen == ["close", "signal", "close", "signal"]
+
+
+@pytest.mark.parametrize("wrong", [{"keep": 0}, {"keep": "60"}, {"attempts": 0}])
+def test_a_wrong_option_is_refused_before_a_task_runs(app: Any, place: str, wrong: Any) -> None:
+    with pytest.raises(marram.InvalidArgument, match=next(iter(wrong))):
+        type(app.add.get_backend())("default", {"OPTIONS": {"location": place, **wrong}})
+
+
+def test_a_local_run_after_holds_across_a_change_of_the_clocks(app: Any) -> None:
+    with override_settings(USE_TZ=False, TIME_ZONE="Europe/Berlin"):
+        year = datetime.now().year + 1
+        times = [datetime(year, 1, 15, 12), datetime(year, 7, 15, 12)]
+        for run_after in times:
+            app.add.using(run_after=run_after).enqueue(1)
+        due = [
+            entry.due_at.timestamp() for entry in app.add.get_backend().queue("default").entries()
+        ]
+        assert due == pytest.approx([each.timestamp() for each in times], abs=60)
 
 
 def test_a_task_that_cannot_be_imported_waits_for_a_newer_worker(

@@ -30,7 +30,6 @@ import json
 import logging
 import os
 import socket
-import traceback
 from collections.abc import Sequence
 from contextlib import suppress
 from copy import deepcopy
@@ -80,7 +79,10 @@ class MarramBackend(BaseTaskBackend):
         super().__init__(alias, params)
         options = dict(self.options)
         self._keep_s = options.pop("keep", _WEEK_S)
+        self._keep_ms = hosting.checked_keep_ms(self._keep_s)
         self._attempts = options.pop("attempts", 3)
+        if self._attempts < 1:
+            raise marram.InvalidArgument(f"attempts must be at least 1, not {self._attempts!r}")
         self._schedules = options.pop("schedules", {})
         self._terms = {
             "lease": options.pop("lease", 30.0),
@@ -95,7 +97,8 @@ class MarramBackend(BaseTaskBackend):
         self.validate_task(task)
         now = timezone.now()
         result = self._new_result(task, args, kwargs, now)
-        delay = 0.0 if task.run_after is None else (task.run_after - now).total_seconds()
+        # Without USE_TZ both are local times, whose difference ignores daylight saving time.
+        delay = 0.0 if task.run_after is None else task.run_after.timestamp() - now.timestamp()
         queue, ahead_s = self._jobs(task.queue_name), task.priority * _PRIORITY_STEP_S
         _set(result, id=queue.put(_written(result), max(0.0, delay), ahead=ahead_s))
         _signals.task_enqueued.send(type(self), task_result=result)
@@ -189,6 +192,7 @@ class MarramBackend(BaseTaskBackend):
         if deaths < self._attempts:
             self._start(job, result)
         try:
+            close_old_connections()  # before the signals, whose receivers may use the database
             if deaths >= self._attempts:
                 raise RuntimeError("its workers died")
             _signals.task_started.send(type(self), task_result=result)
@@ -223,7 +227,7 @@ class MarramBackend(BaseTaskBackend):
         if _is_former(job):
             is_stored = hosting.complete(job, lambda: self._location.db.run(end_former))
         else:
-            hosting.set_result(job, result.task.module_path, _written(result), self._keep_s)
+            hosting.set_result(job, result.task.module_path, _written(result), self._keep_ms)
             is_stored = hosting.complete(job, job.done)
         if is_stored:
             _signals.task_finished.send(type(self), task_result=result)
@@ -237,7 +241,6 @@ def _call(result: Any) -> Any:
     """Call the task's function, and return its value as it will be stored."""
     context = [_base.TaskContext(task_result=result)] if result.task.takes_context else []
     args, kwargs = deepcopy((result.args, result.kwargs))  # the result stores them once more
-    close_old_connections()
     try:
         value = result.task.call(*context, *args, **kwargs)
         return json.loads(json.dumps(_base.normalize_json(value)))
@@ -259,7 +262,7 @@ def _error(error: BaseException) -> Any:
     kind = type(error)
     return _base.TaskError(
         exception_class_path=f"{kind.__module__}.{kind.__qualname__}",
-        traceback="".join(traceback.format_exception(error)),
+        traceback=hosting.traceback_of(error),
     )
 
 

@@ -11,6 +11,7 @@ Each test takes a fixture `site`, which has
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import threading
 
@@ -54,6 +55,19 @@ def test_any_exception_fails_only_its_job(site, same_thread):
     for kind, id_ in zip(kinds, failing, strict=True):
         assert f"{kind.__name__}: as planned" in site.failure(id_)
         assert "in fail_here" in site.failure(id_)
+
+
+def test_an_exception_that_cannot_be_formatted_fails_only_its_job(site, monkeypatch):
+    class Reply(Exception):
+        def __getattr__(self, name):
+            return {"status": 500}[name]
+
+    monkeypatch.setattr(logging.Formatter, "formatException", lambda *_: "")
+    failing, fine = site.put(raising(Reply)), site.put(int)
+    site.worker().run(until_empty=True)
+    assert site.is_done(fine)
+    assert "Reply: as planned" in site.failure(failing)
+    assert "in fail_here" in site.failure(failing)
 
 
 @pytest.mark.parametrize(

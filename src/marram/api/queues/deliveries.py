@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from traceback import format_exception
+from traceback import format_exception, format_tb
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from marram.api.handles.job_steps import JobSteps
@@ -202,7 +202,7 @@ class Delivery(Generic[V]):
         """Retry the job after an exception of its handler."""
         is_cancelled = self.is_overdue and not isinstance(error, Exception)
         reason = self._late_reason() if is_cancelled else reason_of(error)
-        await self.retry(None, reason, "".join(format_exception(error)))
+        await self.retry(None, reason, traceback_of(error))
 
     async def release(self, delay: Duration = 0) -> None:
         """See Job. Its handler has not killed this worker, so the job is no longer suspect."""
@@ -334,6 +334,14 @@ def reason_of(error: BaseException) -> str:
     except Exception:  # a faulty __str__() must not end the worker
         text = ""
     return f"{type(error).__name__}: {text}" if text else type(error).__name__
+
+
+def traceback_of(error: BaseException) -> str:
+    """Return an exception's traceback as text."""
+    try:
+        return "".join(format_exception(error))
+    except Exception:  # as for a class whose __getattr__() raises KeyError
+        return "".join(format_tb(error.__traceback__)) + reason_of(error)
 
 
 def _text(reason: str) -> bytes:

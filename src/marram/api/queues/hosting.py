@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
+from marram.api.queues import deliveries
 from marram.api.queues.outages import Outage, is_away
 from marram.api.queues.queue import Job, Queue
 from marram.api.queues.results import Found, look_up
@@ -20,6 +21,8 @@ from marram.api.recipes.coroutines import countdown, done, finished
 from marram.errors import Error
 from marram.foundation.arguments import Duration, check_seconds
 from marram.foundation.env import posix_env
+
+traceback_of = deliveries.traceback_of
 
 
 def find(queue: Queue[bytes], job_id: str) -> Found | None:
@@ -49,11 +52,15 @@ def update(job: Job[bytes], value: bytes) -> None:
         terms.db.compare_and_set(terms.keys.job + job.id.encode(), job.value, value)
 
 
-def set_result(job: Job[bytes], task: str, record: bytes, keep: Duration | None) -> None:
-    """Make the job's completion store a result. keep: None for no limit."""
+def checked_keep_ms(keep: Duration | None) -> int:
+    """Return how long a result is kept. keep: None for no limit. Raises InvalidArgument."""
+    return check_seconds(10**9 - 1 if keep is None else keep, "keep")
+
+
+def set_result(job: Job[bytes], task: str, record: bytes, keep_ms: int) -> None:
+    """Make the job's completion store a result."""
     delivery = job._delivery
-    delivery.task, delivery.record = task, record
-    delivery.keep_ms = check_seconds(10**9 - 1 if keep is None else keep, "keep")
+    delivery.task, delivery.record, delivery.keep_ms = task, record, keep_ms
 
 
 def complete(job: Job[bytes], commit: Callable[[], object]) -> bool:
