@@ -888,6 +888,27 @@ def test_repeated_cancellations_cost_no_job_an_attempt(tmp_path, is_served):
         asyncio.run(main(marram.open_async(tmp_path, durability="none")))
 
 
+def test_a_claim_is_undone_also_if_the_server_runs_it_after_the_undo(db, monkeypatch):
+    run, overtaken = Stepper.run, []
+
+    async def reorder(self, step, *args):
+        if step is TAKE:
+            overtaken.append(args)
+            raise KeyboardInterrupt
+        found = await run(self, step, *args)
+        if step is UNTAKE and overtaken:
+            await run(self, TAKE, *overtaken.pop())
+        return found
+
+    jobs = db.queue("x")
+    jobs.put(1)
+    with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):
+        patched.setattr(Stepper, "run", reorder)
+        jobs.take()
+    assert (jobs.counts(), overtaken) == ((1, 0, 0, 0), [])
+    assert jobs.take().attempt == 1
+
+
 def test_a_clean_up_that_hangs_delays_a_cancellation_only_for_a_while(tmp_path, monkeypatch):
     async def main(db):
         jobs, has_begun = db.queue("x"), asyncio.Event()
