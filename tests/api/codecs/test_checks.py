@@ -7,15 +7,17 @@ import math
 import random
 import re
 from collections.abc import Sequence
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
 from decimal import Decimal
+from fractions import Fraction
 from pathlib import PurePath, PurePosixPath, PureWindowsPath
-from typing import Annotated, Any, NamedTuple, TypedDict
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgspec
 import numpy as np
+import pandas as pd
 import pydantic
 import pytest
 from pydantic import BaseModel, Field, SecretBytes, SecretStr
@@ -189,6 +191,36 @@ class Login:
     pin: str = Hashed("pin")
 
 
+@dataclasses.dataclass
+class Toggled:
+    content: Any
+
+    def __post_init__(self):
+        is_text = isinstance(self.content, str)
+        self.content = len(self.content) if is_text else str(self.content)
+
+
+class Quantity(np.ndarray):
+    def of(self, unit):
+        self.unit = unit
+        return self
+
+
+class Rounded(BaseModel):
+    price: Annotated[float, pydantic.PlainSerializer(round)] = 1.25
+    when: datetime = datetime(2026, 1, 2, 3, 4, 5, 6)
+
+    @pydantic.field_serializer("when")
+    def in_minutes(self, when):
+        return when.isoformat(timespec="minutes")
+
+
+def unchecked(kind, value):
+    """Like model_of(), for a value that was assigned, and so not validated."""
+    model = pydantic.create_model("Model", content=kind)
+    return model, model.model_construct(content=value)
+
+
 FOREIGN_PATH = PureWindowsPath("c:/a") if PurePath() == PurePosixPath() else PurePosixPath("a")
 DAY = date(2026, 1, 2)
 ODD_OFFSET = datetime(1970, 1, 1, tzinfo=ZoneInfo("Africa/Monrovia"))  # -00:44:30
@@ -200,6 +232,7 @@ LOSSES = [
     (*model_of(str | date, DAY), "content: date would come back as str.*PlainCodec"),
     (*model_of(list[Annotated[str | bytes, "note"]], [b"a"]), "0: bytes would come back as str"),
     (*model_of(Color | str, Color.RED), "Color would come back as str"),
+    (*model_of(Literal["red"] | Color, Color.RED), "Color would come back as str"),
     (*model_of(list[int] | set[int], {1}), "set would come back as list"),
     (*model_of(set[str | date], {DAY}), "date would come back as str"),
     (*model_of(Stamped, Stamped(1, DAY)), "1: date would come back as str"),
@@ -210,9 +243,18 @@ LOSSES = [
     (Upload, Upload("abcd", ""), "data: str would come back as bytes"),
     (Upload, Upload(b"", b"ab"), "name: bytes would come back as str"),
     (Counts, Counts({1: 1}), "int would come back as str"),
-    (*model_of(datetime, ODD_OFFSET), "offset"),
-    (Timed, Timed(ODD_OFFSET), "offset"),
-    (*model_of(re.Pattern, re.compile("a", re.IGNORECASE)), "flags"),
+    (*model_of(datetime, ODD_OFFSET), "Monrovia.* would come back as datetime"),
+    (Timed, Timed(ODD_OFFSET), "Monrovia.* would come back as datetime"),
+    (*model_of(re.Pattern, re.compile("a", re.IGNORECASE)), r"IGNORECASE\) would come back as"),
+    (*model_of(datetime, pd.Timestamp(7)), "content: Timestamp.* would come back as datetime"),
+    (*model_of(dict[datetime, int], {pd.Timestamp(7): 1}), "Timestamp.* would come back as"),
+    (*model_of(set[datetime], {pd.Timestamp(7), pd.Timestamp(7007)}), "Timestamp.* would come"),
+    (*unchecked(timedelta, pd.Timedelta(1500)), "Timedelta.* would come back as"),
+    (*unchecked(float, 2**53 + 1), "9007199254740993 would come back as"),
+    (*unchecked(float, Fraction(1, 3)), "would come back as 0.333"),
+    (Toggled, Toggled(123), "Toggled.content would come back changed"),
+    (Note | Toggled, Toggled("abc"), "Toggled.content would come back changed"),
+    ("numpy", np.zeros(2).view(Quantity).of("km"), "its unit would be lost"),
     (Open, Open(Name="field", name="extra"), "both become"),
     (set[tuple], {((1, 2), 3)}, "a tuple in a set"),
     (frozenset[Sequence[int]], frozenset([(1, 2)]), "a tuple in a set"),
@@ -223,7 +265,7 @@ LOSSES = [
     (Page, Page(1).filled(), "items would be lost"),
     (Login, Login("a"), "Login.password would come back changed"),
     (PurePath, FOREIGN_PATH, "another system"),
-    (*model_of(PurePath, FOREIGN_PATH), "another system"),
+    (*model_of(PurePath, FOREIGN_PATH), r"Path\('.*'\) would come back as Pure"),
     (dict[Decimal, int], {Decimal("NaN"): 1, Decimal("NaN"): 2}, "two keys"),
     (Account, Account(), "token: a secret"),
     (*model_of(dict[str, list[Account]], {"a": [Account()]}), "token: a secret"),
@@ -279,6 +321,13 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         ("msgpack", {7: 1, "7": 2, (1, 2): {3}, UUID(int=1): math.nan}),
         (Revealed, Revealed(token="abc")),
         (Private, Private()),
+        (Rounded, Rounded()),
+        (Timed, Timed("2026-01-02T03:04:05")),
+        ("numpy", np.zeros(2).view(Quantity)),
+        model_of(object, DAY),
+        model_of(datetime, pd.Timestamp(7000)),
+        model_of(complex, complex(math.nan, 1)),
+        unchecked(float, Decimal("9.95")),
         (ByValue, ByValue()),
         (Page, Page(1)),
         (Preset, Preset.CORNER),
@@ -366,6 +415,73 @@ def test_a_field_that_init_does_not_take_warns_once_if_it_would_come_back_change
     with pytest.warns(RuntimeWarning, match=r"Order.state .*init=False") as warned:
         encoded(codec, [order], "value"), encoded(codec, [order], "value")
     assert [each.filename for each in warned] == [__file__]
+
+
+@dataclasses.dataclass
+class Basket:
+    owner: str
+
+    def __post_init__(self):
+        self.lines, self.client, self._seen = [], object(), []
+
+
+@dataclasses.dataclass
+class Signed:
+    lines: dataclasses.InitVar[list | None] = None
+
+    def __post_init__(self, lines):
+        self.lines = lines
+
+
+class Tagged(Stamped):
+    """Unlike a named tuple itself, it takes attributes."""
+
+
+class OpenStruct(msgspec.Struct, dict=True):
+    owner: str
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Basket, Basket("ada")),
+        (Point, Point()),
+        (Signed, Signed()),
+        (marram.PlainCodec([Tagged]), Tagged(1, "now")),
+        (marram.PlainCodec([OpenStruct]), OpenStruct("ada")),
+    ],
+)
+def test_an_attribute_that_is_no_field_warns_if_it_would_come_back_changed(kind, value):
+    codec, value._seen = value_codec(kind), ["private"]
+    encoded(codec, value, "value")
+    value.lines = ["tea"]
+    with pytest.warns(RuntimeWarning, match=rf"{type(value).__name__}.lines is not a field"):
+        encoded(codec, value, "value")
+
+
+def test_plain_gives_a_new_field_what_was_stored_as_an_attribute_or_an_extra():
+    def read_as(new, value):
+        return marram.PlainCodec([new]).decode(marram.PlainCodec([type(value)]).encode(value))
+
+    point = dataclasses.make_dataclass("Point", [("x", float)])(0.0)
+    point.label = "home"
+    labelled = dataclasses.make_dataclass("Point", [("x", float), ("label", str, "")])
+    assert read_as(labelled, point) == labelled(0.0, "home")
+    person = pydantic.create_model("Person", __base__=Open)
+    nicknamed = pydantic.create_model("Person", __base__=Open, nick=(str, ""))
+    found = read_as(nicknamed, person(Name="Ada", nick="ada", age=36))
+    assert (found.nick, found.model_extra) == ("ada", {"age": 36})
+
+
+@for_each([dataclasses.make_dataclass, NamedTuple, lambda name, some: TypedDict(name, dict(some))])
+def test_a_union_reads_its_own_member_after_an_earlier_one_has_lost_a_field(define):
+    old, new = define("Said", [("text", str), ("to", str)]), define("Said", [("text", str)])
+    call = define("Call", [("text", str), ("tool", str)])
+    stored = value_codec(list[old | call]).encode([old(text="a", to="b"), call(text="c", tool="d")])
+    found = value_codec(list[new | call]).decode(stored)
+    assert found == [new(text="a"), call(text="c", tool="d")]
+    with pytest.raises(ValueError, match="name its own first"):  # as 0.5.0 would misread it
+        value_codec(new | call).encode(found[1])
 
 
 class Labelled(enum.Enum):

@@ -17,9 +17,11 @@ from collections.abc import Iterable
 from functools import lru_cache
 from importlib import import_module
 from math import prod
+from numbers import Real
 from typing import Any, Final, get_args, get_origin
 
 from marram.api.codecs.columns import are_alike, arrays_of
+from marram.api.codecs.declared import other_attributes
 from marram.errors import Unsupported
 
 _PLAIN_KINDS: Final = "biufcmMSU"  # numpy's letters for numbers, times and fixed-width strings
@@ -32,6 +34,12 @@ def is_array(kind: Any) -> bool:
     origin = get_origin(kind) or kind
     is_numpy = str(getattr(origin, "__module__", "")).partition(".")[0] == "numpy"
     return is_numpy and getattr(origin, "__name__", "") in ("ndarray", "NDArray")
+
+
+def python_number(value: Any) -> Any:
+    """Return one of numpy's numbers as an int or float; anything else as it is."""
+    is_number = isinstance(value, Real) and hasattr(value, "dtype") and value.dtype.kind in "iuf"
+    return value.item() if is_number else value
 
 
 class Arrays:
@@ -51,6 +59,9 @@ class Arrays:
         """Return the bytes of an array."""
         if not isinstance(array, self._numpy.ndarray) or hasattr(array, "mask"):
             raise ValueError(f"it is of type {type(array).__name__}, not a plain numpy array")
+        # Those of numpy's own subclasses, such as a memmap's filename, are not part of the value.
+        if not type(array).__module__.startswith("numpy") and (lost := other_attributes(array)):
+            raise ValueError(f"its {min(lost)} would be lost: convert it with numpy.asarray()")
         data: bytes = self._header(array.dtype, array.shape) + array.tobytes()
         return data
 

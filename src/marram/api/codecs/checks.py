@@ -11,12 +11,13 @@ These are losses, and raise ValueError:
 * a key of a dict that a class of msgspec has no field for
 * a member of a union that is read as another member, and is then unequal
 * a string in a field of bytes, or the reverse, which msgspec takes for base 64
-* the flags of a regular expression, and the seconds of a time's offset from UTC
+* a time, a number or another value of the standard library that pydantic or msgspec does not read
+  back equal, such as a regular expression with flags. The program's own serializers may change it
 * a field that is read from another field, whose name is its alias
 * a field that its class changes again at each read, in __post_init__(), a setter or a validator
 
-A dataclass's field with init=False is not read back. If it would change, that is only a warning: it
-may be a cache or a client, as in programs that work.
+A dataclass's field with init=False is not read back, nor is an attribute that is no field. If one
+would change, that is only a warning: it may be a cache or a client, as in programs that work.
 
 Not here: what shapes.py and plain.py check while they encode.
 Threading: pure functions.
@@ -27,19 +28,20 @@ from __future__ import annotations
 import dataclasses
 import json
 import re
+import sys
 from collections import Counter, deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Set
 from contextlib import suppress
-from datetime import datetime, time, timedelta
+from datetime import datetime
 from enum import Enum
+from itertools import chain
 from math import isfinite
 from numbers import Number
-from os import PathLike
 from types import FunctionType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from marram.api.codecs.codec import Codec
-from marram.api.codecs.declared import fields_with_setter
+from marram.api.codecs.declared import fields_with_setter, other_attributes
 from marram.api.codecs.expected import Expected
 from marram.api.recipes.warning import warn_once
 
@@ -61,6 +63,19 @@ class Changed(ValueError):
     """A part would come back changed. The caller adds which format would keep it."""
 
 
+class Model(NamedTuple):
+    """A type that pydantic or msgspec writes.
+
+    round_trip: writes and reads one part as the given class, without the program's serializers.
+    declared: the classes that the type names. Their objects must keep their class.
+    """
+
+    kind: object
+    codec: Codec[Any]
+    round_trip: Callable[[object, type], object]
+    declared: Container[type] = ()
+
+
 def check_json(text: str) -> None:
     """Check what the json module has written."""
     if _CONVERTED_NAME.search(text):  # HOT: for a small dict, a third of the time of a walk
@@ -75,20 +90,14 @@ def check_msgpack(
         raise ValueError("two keys of a dict would become the same string: use keys of one type")
 
 
-def check_model(
-    value: Any, data: bytes, codec: Codec[Any], kind: object, declared: Container[type] = ()
-) -> Any:
-    """Check the JSON that pydantic or msgspec has written for a value; return what it reads as.
-
-    kind: the codec's type.
-    declared: the classes that it names. Their objects must keep their class.
-    """
-    found = _read_back(data, codec.decode)
+def check_model(value: Any, data: bytes, model: Model) -> Any:
+    """Check the JSON that pydantic or msgspec has written for a value; return what it reads as."""
+    found = _read_back(data, model.codec.decode)
     if not are_same(value, found):
         _check_names(data.decode())
-        for loss in _losses(value, found, declared, Expected([kind])):
+        for loss in _losses(value, found, model, Expected([model.kind])):
             raise Changed(loss)
-        _check_changes(value, data, found, codec.encode)
+        _check_changes(value, data, found, model.codec)
     return found
 
 
@@ -99,7 +108,7 @@ def check_unchanged(value: Any, data: bytes, codec: Codec[Any]) -> None:
     except (ValueError, TypeError, LookupError, AttributeError) as error:
         raise Changed(f"what would be stored could not be read ({error}), {_RUNS_AGAIN}") from error
     if not are_same(value, found):
-        _check_changes(value, data, found, codec.encode)
+        _check_changes(value, data, found, codec)
 
 
 def runs_own_code(kind: type) -> bool:
@@ -111,21 +120,24 @@ def runs_own_code(kind: type) -> bool:
     return _has_hooks(kind) or not all(each.startswith(_GENERATED) for each in names)
 
 
-def changes(given: Any, found: Any, path: str = "") -> Iterator[str]:
+def changes(given: Any, found: Any, path: str = "", *, converts: bool = True) -> Iterator[str]:
     """Yield the paths of the parts that have other values in `found`.
 
-    A part that has another type is taken for one of the format's conversions, unless one is None,
-    or a scalar has become a container.
+    converts: take a part that has another type for one of the format's conversions, unless one is
+    None, or a scalar has become a container.
     """
     if are_same(given, found):
         return
-    if _fields_of(given) is not None or isinstance(given, _CONTAINERS):
+    if not converts and type(given) is not type(found):
+        yield path or "the value"
+    elif _fields_of(given) is not None or isinstance(given, _CONTAINERS):
         if _has_other_items(given, found):
             yield path or "the value"
         skipped = _fields_without_init(given)
         for place, part, found_part in () if isinstance(given, Set) else _parts(given, found):
             if place not in skipped and found_part is not dataclasses.MISSING:
-                yield from changes(part, found_part, f"{path or type(given).__name__}.{place}")
+                part_path = f"{path or type(given).__name__}.{place}"
+                yield from changes(part, found_part, part_path, converts=converts)
     elif _is_other_value(given, found):
         yield path or "the value"
 
@@ -136,8 +148,11 @@ def nested_parts(value: object) -> dict[int, object]:
     for part in pending:
         if isinstance(part, dict):
             items: Iterable[object] = part.values()
-        else:
-            items = part if isinstance(part, _SEQUENCES) else (_fields_of(part) or {}).values()
+        elif isinstance(part, _SEQUENCES):
+            items = part
+        else:  # the attributes of a class or a function lead to the whole program
+            attributes = {} if callable(part) else getattr(part, "__dict__", {})
+            items = (_fields_of(part) or attributes).values()
         for item in items:
             if type(item) not in _SCALARS and id(item) not in found:
                 found[id(item)] = item
@@ -178,6 +193,20 @@ def check_unread_fields(given: Any, found: Any) -> None:
             )
 
 
+def check_attributes(given: object, found: object) -> None:
+    """Like check_unread_fields(), for other_attributes(). One without ==, as a lock, is no data."""
+    for name in other_attributes(given, _fields_of(given) or ()):
+        item = getattr(given, name)
+        equals: object = type(item).__eq__
+        kept = getattr(found, name, dataclasses.MISSING)
+        is_data = equals is not object.__eq__
+        if is_data and not _are_equal(item, kept) and _content(item) != _content(kept):
+            warn_once(
+                f"{type(given).__qualname__}.{name} is not a field, so it is not stored. Declare "
+                "it as one, or begin its name with _ if it need not be stored"
+            )
+
+
 def _has_hooks(kind: type) -> bool:
     if not getattr(getattr(kind, "__dataclass_params__", None), "init", True):
         return True  # the __init__() that it inherits may not take its fields
@@ -191,11 +220,14 @@ def _read_back(data: bytes, decode: Callable[[bytes], Any]) -> Any:
         raise ValueError(f"what would be stored could not be read: {error}") from error
 
 
-def _check_changes(value: Any, data: bytes, found: Any, encode: Callable[[Any], bytes]) -> None:
-    with suppress(TypeError, ValueError):
-        if encode(found) == data:  # then only the format has converted something
+def _check_changes(value: Any, data: bytes, found: Any, codec: Codec[Any]) -> None:
+    again = found
+    with suppress(TypeError, ValueError, LookupError, AttributeError):
+        if (rewritten := codec.encode(found)) == data:  # only the format has converted something
             return
-    for path in changes(value, found):  # there may be none: a set may have another order
+        again = codec.decode(rewritten)  # the format converts nothing a second time
+    # There may be none: a set may have another order.
+    for path in chain(changes(value, found), changes(found, again, converts=False)):
         raise Changed(changed_by_its_class(path))
 
 
@@ -264,33 +296,33 @@ def are_same(one: Any, other: Any) -> bool:
     return not isinstance(one, _CONTAINERS) and _are_equal(one, other)
 
 
-def _losses(given: Any, found: Any, declared: Container[type], expected: Expected) -> Iterator[str]:
+def _losses(given: Any, found: Any, model: Model, expected: Expected) -> Iterator[str]:
     """Describe what `given` has lost, if it comes back as `found`."""
     if are_same(given, found):
         return
-    if loss := _loss_of_whole(given, found, declared, expected):
+    if loss := _loss_of_whole(given, found, model, expected):
         yield loss
     elif isinstance(given, Set) and isinstance(found, Set):
         equals, of_item = {item: item for item in found}, expected.of_part(given, None)
         for item in filter(equals.__contains__, given):
-            yield from _losses(item, equals[item], declared, of_item)
+            yield from _losses(item, equals[item], model, of_item)
         changed = found - given or {None}
         for item in given - found:
-            if all(any(_losses(item, other, declared, of_item)) for other in changed):
-                yield from _losses(item, next(iter(changed)), declared, of_item)
+            if all(any(_losses(item, other, model, of_item)) for other in changed):
+                yield from _losses(item, next(iter(changed)), model, of_item)
     else:
         if type(given) is type(found):
             check_unread_fields(given, found)
         if isinstance(given, Mapping) and isinstance(found, Mapping) and len(given) == len(found):
             for key, found_key in zip(given, found, strict=True):
                 if key not in found:
-                    yield from _losses(key, found_key, declared, expected.of_keys())
+                    yield from _losses(key, found_key, model, expected.of_keys())
         for place, part, found_part in _parts(given, found):
             if _is_read_from_another(given, place) and not _are_equal(part, found_part):
                 yield f"{place} has an alias that is another field's name: rename that field"
             elif found_part is not dataclasses.MISSING:
                 if not are_same(part, found_part):  # spares most parts the look at their types
-                    losses = _losses(part, found_part, declared, expected.of_part(given, place))
+                    losses = _losses(part, found_part, model, expected.of_part(given, place))
                     yield from (f"{place}: {loss}" for loss in losses)
             elif not isinstance(given, Mapping):  # a serializer may leave out a key on purpose
                 yield (
@@ -299,10 +331,11 @@ def _losses(given: Any, found: Any, declared: Container[type], expected: Expecte
                 )
 
 
-def _loss_of_whole(given: Any, found: Any, declared: Container[type], expected: Expected) -> str:
+def _loss_of_whole(given: Any, found: Any, model: Model, expected: Expected) -> str:
     """Describe a loss that does not lie in one of the parts of `given`; "" if there is none."""
     change = f"{type(given).__name__} would come back as {type(found).__name__}"
-    if type(given) is not type(found) and type(given) in declared and type(found) in declared:
+    are_declared = type(given) in model.declared and type(found) in model.declared
+    if are_declared and type(given) is not type(found):
         return f"{change}: name both in a union, and tell them apart by a Literal field"
     if _are_equal(given, found):
         return ""
@@ -318,19 +351,35 @@ def _loss_of_whole(given: Any, found: Any, declared: Container[type], expected: 
         return f"{change}, through base 64: give the type that the field declares"
     if was and becomes and was != becomes and found is not None:
         return f"{change}, because JSON does not tell these members of a union apart: declare one"
-    if isinstance(given, re.Pattern) and isinstance(found, re.Pattern):
-        return "a regular expression would lose its flags: write them into it, as in (?i)"
-    if isinstance(given, PathLike) and isinstance(found, PathLike) and str(given) == str(found):
-        return f"{given!r:.60} is a path of another system: declare its own class"
-    if _has_odd_offset(given) and type(found) is type(given) and found.tzinfo is not None:
-        return f"{given} would lose the seconds of its offset: convert it to UTC"
+    kind = type(found)
+    is_alike = (was & becomes) - {object} or isinstance(given, Number if kind is float else kind)
+    is_checked = is_alike and _is_standard(found) and _survives(found, kind, model)
+    if is_checked and not _survives(given, kind, model):
+        return f"{given!r:.100} would come back as {found!r:.100}: convert it first"
     return ""
 
 
-def _has_odd_offset(value: object) -> bool:
-    """Return whether a time is not whole minutes from UTC, as in most zones before 1900."""
-    offset = value.utcoffset() if type(value) is datetime or type(value) is time else None
-    return bool(offset and offset % timedelta(minutes=1))
+def _is_standard(value: object) -> bool:
+    """Return whether a value is of the standard library, and has no parts."""
+    package = type(value).__module__.partition(".")[0]
+    has_parts = isinstance(value, _CONTAINERS) or _fields_of(value) is not None
+    return package in sys.stdlib_module_names and not has_parts
+
+
+def _survives(value: object, kind: type, model: Model) -> bool:
+    """Return whether the library keeps a value when no code of the program takes part."""
+    try:
+        return _is_kept(value, model.round_trip(value, kind))
+    except (ValueError, TypeError, RuntimeError):  # the last is pydantic's for an unknown class
+        return False
+
+
+def _is_kept(given: Any, found: Any) -> bool:
+    """Return whether two values are equal, or the same instant, or numbers with the same digits."""
+    if isinstance(given, datetime) and isinstance(found, datetime):  # == fails in a repeated hour
+        return (given.utcoffset() is None) == (found.utcoffset() is None) and not given - found
+    are_numbers = isinstance(given, Number) and isinstance(found, Number)
+    return _are_equal(given, found) or (are_numbers and str(given) == str(found))
 
 
 def _is_masked(secret: Any, found: Any) -> bool:

@@ -83,6 +83,16 @@ def fields_with_setter(kind: type) -> frozenset[str]:
     )
 
 
+def other_attributes(value: object, fields: Iterable[str] = ()) -> list[str]:
+    """Return an object's public attributes that are neither fields nor cached properties."""
+    kind, attributes = type(value), getattr(value, "__dict__", {})
+    return [
+        name
+        for name in attributes.keys() - fields
+        if not name.startswith("_") and not hasattr(getattr(kind, name, None), "__get__")
+    ]
+
+
 def lost_fields(old: type, new: type) -> set[str]:
     """Return the fields of `old` that `new` lacks; of an enum, the members."""
 

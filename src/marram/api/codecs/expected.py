@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from types import UnionType
-from typing import Annotated, Final, Union, get_args, get_origin
+from typing import Annotated, Final, Literal, Union, get_args, get_origin
 
 from marram.api.codecs.declared import field_types, has_fields, is_named_tuple, is_typed_dict
 
@@ -62,6 +62,8 @@ def _members_of(annotations: Iterable[object]) -> Iterator[tuple[type, tuple[obj
             yield from _members_of(parts)
         elif origin is Annotated:
             yield from _members_of(parts[:1])
+        elif origin is Literal:
+            yield from _members_of(map(type, parts))
         elif isinstance(origin, type):
             yield origin, parts
         elif inner := getattr(origin, "__supertype__", getattr(origin, "__value__", None)):

@@ -17,12 +17,11 @@ from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
-from numbers import Real
 from pathlib import PurePath
 from typing import Any, Final, NamedTuple
 from uuid import UUID  # noqa: TID251 - only the type
 
-from marram.api.codecs.arrays import Arrays, is_array
+from marram.api.codecs.arrays import Arrays, is_array, python_number
 from marram.api.codecs.columns import if_all
 from marram.api.codecs.declared import newest
 from marram.api.codecs.plain_classes import name_of
@@ -37,6 +36,7 @@ class Shape(NamedTuple):
     read_column: a shortcut for read_all(), which returns None where it does not apply.
     load_column: the same for load_all().
     is_text: write() always returns a string, which can be a name in a JSON object.
+    fields: of a class, the names that read() does not ignore.
     """
 
     write: Callable[[Any], Any]
@@ -44,6 +44,7 @@ class Shape(NamedTuple):
     read_column: Callable[[list[Any]], list[Any] | None] = lambda column: None
     load_column: Callable[[list[bytes]], list[Any] | None] = lambda texts: None
     is_text: bool = False
+    fields: frozenset[str] | None = None
 
     def read_all(self, column: list[Any]) -> list[Any]:
         """Read many values. This may return `column` itself if none needs a conversion."""
@@ -107,14 +108,8 @@ def _exactly(kind: type) -> Shape:
     return Shape(check, check, partial(if_all, kind))
 
 
-def _builtin(value: Any) -> Any:
-    """Return one of numpy's numbers as an int or float; anything else as it is."""
-    is_number = isinstance(value, Real) and hasattr(value, "dtype") and value.dtype.kind in "iuf"
-    return value.item() if is_number else value
-
-
 def _write_int(value: Any) -> Any:
-    return value if type(value) is int else INT.read(_builtin(value))
+    return value if type(value) is int else INT.read(python_number(value))
 
 
 def _write_str(value: Any) -> Any:
@@ -135,7 +130,7 @@ def _exact(value: Any) -> float:
     """Return a number as a float. Raises ValueError if that would change its value."""
     if type(value) is float:
         return value
-    value = _builtin(value)
+    value = python_number(value)
     found = _nearest(value)
     if type(value) is int and found != value:
         raise ValueError(f"no float has the value {value}")
@@ -146,7 +141,7 @@ ANY: Final = Shape(_same, _same, _same)
 INT: Final = _exactly(int)._replace(write=_write_int)
 FLOAT: Final = Shape(_exact, _nearest, partial(if_all, float))
 ONLY_FLOAT: Final = _exactly(float)._replace(
-    write=lambda value: _exact(instance(_builtin(value), float))
+    write=lambda value: _exact(instance(python_number(value), float))
 )
 
 

@@ -26,13 +26,14 @@ from importlib import import_module
 from types import FunctionType, MemberDescriptorType
 from typing import Any, NamedTuple
 
-from marram.api.codecs.checks import are_same, changed_by_its_class, changes
+from marram.api.codecs.checks import are_same, changed_by_its_class, changes, check_attributes
 from marram.api.codecs.declared import (
     classes_named,
     fields_with_setter,
     is_model,
     is_named_tuple,
     newest,
+    other_attributes,
 )
 from marram.errors import InvalidArgument, InvalidType
 
@@ -134,6 +135,7 @@ def _member(kind: Any, state: Any) -> Any:
 
 
 def _tuple_state(value: Any) -> dict[str, Any]:
+    check_attributes(value, ())
     return dict(zip(value._fields, value, strict=True))
 
 
@@ -146,8 +148,10 @@ def _tuple(kind: Any, state: Any) -> Any:
 
 
 def _struct_state(value: Any) -> dict[str, Any]:
-    if hasattr(value, "__post_init__"):  # msgspec runs it for every new object, also for a copy
-        for path in changes(value, deepcopy(value)):
+    if hasattr(value, "__post_init__") or other_attributes(value):
+        found = deepcopy(value)  # msgspec makes a copy as it reads: from the fields
+        check_attributes(value, found)
+        for path in changes(value, found):
             raise ValueError(changed_by_its_class(path))
     return {name: getattr(value, name) for name in value.__struct_fields__}
 
@@ -173,6 +177,7 @@ def _dataclass_state(value: Any) -> tuple[dict[str, Any], dict[str, Any]]:
 
 def _dataclass(kind: Any, state: Any) -> Any:
     given, others = map(_fields, state)
+    given = others | given  # an attribute may have become a field
     made = object.__new__(kind)
     attributes, with_setter = getattr(made, "__dict__", {}), fields_with_setter(kind)
     for name, item in others.items():
@@ -218,6 +223,8 @@ def _model(kind: Any, state: Any) -> Any:
     for name, field in kind.model_fields.items():
         if name in given:
             fields[name] = given[name]
+        elif extras and name in _fields(extras):  # it has become a field
+            fields[name] = extras.pop(name)
         elif not field.is_required():
             fields[name] = field.get_default(call_default_factory=True, validated_data=fields)
         else:

@@ -43,13 +43,14 @@ from contextlib import suppress
 from itertools import chain, islice
 from typing import Any, Final
 
-from marram.api.codecs.checks import check_unread_fields, unread_fields
+from marram.api.codecs.checks import check_attributes, check_unread_fields, unread_fields
 from marram.api.codecs.columns import if_all
 from marram.api.codecs.declared import (
     is_named_tuple,
     is_typed_dict,
     lost_fields,
     newest,
+    other_attributes,
     with_newest,
 )
 from marram.api.codecs.leaves import (
@@ -236,7 +237,7 @@ def _typed_dict(kind: Any, known: dict[Any, Shape]) -> Shape:
             n: _at(n, shapes[n].read, part) for n, part in checked(value).items() if n in shapes
         }
 
-    known[kind] = Shape(write, read)
+    known[kind] = Shape(write, read, fields=kind.__required_keys__ | kind.__optional_keys__)
     shapes.update({name: _shape(hint, known) for name, hint in _hints(kind).items()})
     # The class itself cannot see NotRequired in an annotation that is still a string.
     for name, hint in typing.get_type_hints(kind, include_extras=True).items():
@@ -275,7 +276,18 @@ def _union(parts: Sequence[Any], shapes: list[Shape]) -> Shape:
             return tagged
         raise ValueError(f"{value!r:.60} would come back as another type: name its own first")
 
-    return Shape(write, lambda value: first(readers, value)[1])
+    def read(value: Any) -> Any:
+        index, found = first(readers, value)
+        fields = shapes[index].fields
+        if fields is not None and not fields.issuperset(value):
+            # The class has lost a field, and so may now fit what a later member has written.
+            for shape in shapes[index + 1 :]:
+                if shape.fields is not None and shape.fields.issuperset(value):
+                    with suppress(ValueError):
+                        return shape.read(value)
+        return found
+
+    return Shape(write, read)
 
 
 def _optional(union: Shape, item: Shape) -> Shape:
@@ -307,9 +319,11 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
         if type(value) is not kind:
             _check_redefined(value, kind, fields)
         written = {n: _at(n, shape.write, getattr(value, n)) for n, shape in shapes.items()}
-        if unread:
+        if unread or other_attributes(value, fields):
             with suppress(TypeError, ValueError):  # what is not JSON is refused later
-                check_unread_fields(value, read(through_json(written)))
+                found = read(through_json(written))
+                check_unread_fields(value, found)
+                check_attributes(value, found)
         if is_container and len(value) > len(read(through_json(written))):
             raise ValueError(f"{kind.__name__}'s items would be lost: keep them in a field")
         return written
@@ -342,7 +356,7 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
     parameters = signature_of(kind).parameters.values()
     places = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
     is_positional = bool(fields) and places == fields
-    known[kind] = shape = Shape(write, read, read_column, load_column)
+    known[kind] = shape = Shape(write, read, read_column, load_column, fields=frozenset(fields))
     hints = _hints(kind)
     for name, hint in hints.items():
         if isinstance(hint, dataclasses.InitVar) and not hasattr(kind, name):

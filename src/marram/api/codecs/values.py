@@ -24,13 +24,14 @@ import json
 import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from functools import partial
+from functools import lru_cache, partial
 from importlib import import_module
 from typing import Any, Final, NamedTuple, TypeVar, get_args
 
 from marram.api.codecs.arrays import Arrays, is_array
 from marram.api.codecs.checks import (
     Changed,
+    Model,
     check_json,
     check_keys,
     check_model,
@@ -300,16 +301,15 @@ def _pydantic(kind: Any) -> _Functions:
         )
     adapter = pydantic.TypeAdapter(kind)
     decode = partial(adapter.validate_json, by_alias=True, by_name=True)
-    declared = classes_in([kind])
 
     # Write the fields' own names: a model may use other aliases for input than for output.
     dump = partial(adapter.dump_json, by_alias=False, round_trip=True, warnings="error")
-    codec = Codec[Any](dump, decode)
+    model = Model(kind, Codec(dump, decode), _through_pydantic, classes_in([kind]))
 
     def encode(value: Any) -> bytes:
         data: bytes = dump(value)
         try:
-            check_model(value, data, codec, kind, declared)
+            check_model(value, data, model)
         except Changed as error:
             raise ValueError(f"{error}, or {_pass_format_for(value)}") from None
         return data
@@ -317,14 +317,25 @@ def _pydantic(kind: Any) -> _Functions:
     return _Functions(encode, decode)
 
 
+def _through_pydantic(part: object, kind: type) -> object:
+    adapter = _adapter_of(kind)
+    return adapter.validate_json(adapter.dump_json(part, warnings=False))
+
+
+@lru_cache(64)
+def _adapter_of(kind: type) -> Any:
+    return import_module("pydantic").TypeAdapter(kind)
+
+
 def _msgspec(kind: Any) -> _Functions:
     msgspec = import_module("msgspec")
     codec = Codec[Any](msgspec.json.encode, msgspec.json.Decoder(kind).decode)
+    model = Model(kind, codec, lambda part, to: msgspec.json.decode(codec.encode(part), type=to))
 
     def encode(value: Any) -> bytes:
         converted = msgspec.convert(value, kind)
         data = codec.encode(converted)
-        check_keys(value, check_model(converted, data, codec, kind))
+        check_keys(value, check_model(converted, data, model))
         return data
 
     return _Functions(encode, codec.decode)
