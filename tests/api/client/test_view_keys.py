@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import pickle
+import sqlite3
 from collections import deque
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import date
+from types import SimpleNamespace
 
+import numpy as np
 import pytest
 
 import marram
@@ -274,15 +278,35 @@ class Cart:
         (([b"a"], 1), lambda pair: pair[0].pop()),
         (Cart(["tea"]), lambda cart: cart.lines.pop()),
         (Cart([Cart([])]), lambda cart: cart.lines.pop()),
+        (SimpleNamespace(lines=[["tea"]]), lambda cart: cart.lines.pop()),
+        ({"a": 1, "b": 2}, lambda user: (user.pop("a"), user.pop("b"), user.update(c=3))),
     ],
 )
 def test_update_finds_the_part_at_any_depth_of_any_container(tmp_path, value, function):
     with marram.open(tmp_path, durability="none") as db:
-        values = db.dict("values", marram.PlainCodec([Cart]))
+        values = db.dict("values", marram.Codec(pickle.dumps, pickle.loads))
         values["a"] = value
         with pytest.raises(marram.InvalidArgument, match="would replace all of it"):
             values.update("a", function)
         assert values["a"] == value
+
+
+def test_update_takes_the_keys_of_a_row_as_a_dict_does(tmp_path):
+    with marram.open(tmp_path, durability="none") as db, closing(sqlite3.connect("")) as other:
+        other.row_factory, settings = sqlite3.Row, db.dict("settings")
+        settings.update(other.execute("select 'DE' as country, 'en' as language").fetchone())
+        assert dict(settings) == {"country": "DE", "language": "en"}
+
+
+def test_increment_neither_wraps_nor_rounds_with_numpys_narrow_numbers(db):
+    sums = view(db, "sums/")
+    sums.put_many({"size": 2 * 10**9, "price": 123456789.25})
+    assert sums.increment("size", np.int32(2 * 10**8)) == 22 * 10**8
+    assert sums.increment("price", np.float32(1)) == 123456790.25
+    levels = db.dict("levels")
+    levels = Blocking(db._loop, levels) if isinstance(db, Blocking) else levels
+    levels.put("red", np.uint8(200))
+    assert levels.increment("red", 100) == 300
 
 
 def test_popitem_removes_a_key_that_its_codec_would_write_differently(tmp_path):

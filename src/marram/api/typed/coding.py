@@ -21,6 +21,7 @@ from itertools import chain, count
 from numbers import Number
 from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
 
+from marram.api.codecs.arrays import python_number
 from marram.api.codecs.checks import nested_parts
 from marram.api.codecs.columns import column_of
 from marram.api.codecs.keys import KeyCodec, key_codec
@@ -148,9 +149,12 @@ class TypedBase(Copying, Generic[K, V]):
         return self._key_to_write(key), encoded(self._values, value, "value")
 
     def _pairs(self, items: Mapping[K, V] | Iterable[tuple[K, V]]) -> Iterator[Pair]:
-        # Not only a Mapping has items(): so does a Series of pandas.
-        pairs = items_of(items.items() if hasattr(items, "items") else items)
-        return map(self._pair, pairs, count(1))
+        pairs: object = items
+        if hasattr(items, "items"):  # not only a Mapping: also a Series of pandas
+            pairs = items.items()
+        elif hasattr(items, "keys") and hasattr(items, "__getitem__"):  # such as a row of sqlite3
+            pairs = ((key, items[key]) for key in items.keys())  # noqa: SIM118 - it iterates values
+        return map(self._pair, items_of(pairs), count(1))
 
     def _put(self, key: K, value: V, ttl: Duration | None, keep_ttl: bool) -> None:
         """Call a put() that is not awaited. That of a batch has no `keep_ttl`."""
@@ -171,7 +175,7 @@ class TypedBase(Copying, Generic[K, V]):
         is_decimal = self._has_values_of(Decimal)
         number = self._value(key, data, Decimal(0) if is_decimal else 0)
         try:
-            return self._data(number + by)
+            return self._data(python_number(number) + python_number(by))  # numpy's would wrap
         except TypeError as error:
             raise InvalidType(f"{by!r} cannot be added to {key!r}: {error}") from None
 
@@ -184,10 +188,9 @@ class TypedBase(Copying, Generic[K, V]):
             return value
         if not parts:  # the function cannot have changed it
             return returned
-        is_pair = isinstance(returned, tuple) and len(returned) == 2
         is_part = (
             isinstance(returned, _SCALARS)
-            or (is_pair and isinstance(value, dict))  # from popitem()
+            or (type(returned) is tuple and isinstance(value, dict))  # popitem(), or several calls
             or id(returned) in parts | nested_parts(value)
         )
         if is_part and self._data(value) != self._data(self._value(key, data)):
