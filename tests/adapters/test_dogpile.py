@@ -10,12 +10,14 @@ import pytest
 
 pytest.importorskip("dogpile.cache")
 
-from dogpile.cache import register_backend
+from dogpile.cache import make_region, register_backend
 from dogpile.testing.fixtures import (
     _GenericBackendTestSuite,
     _GenericMutexTestSuite,
     _GenericSerializerTestSuite,
 )
+
+import marram
 
 register_backend("marram", "marram.adapters.dogpile", "MarramBackend")
 
@@ -41,3 +43,18 @@ class TestLocks(_GenericMutexTestSuite, _GenericBackendTestSuite):
     config_args: ClassVar = {
         "arguments": {"directory": f"{DIRECTORY}/cache", "distributed_lock": True}
     }
+
+
+def test_a_thread_that_has_lost_the_mutex_does_not_release_it_for_the_next_one(tmp_path):
+    arguments = {"directory": str(tmp_path), "distributed_lock": True}
+    backend = make_region().configure("marram", arguments=arguments).backend
+    mutex = backend.get_mutex("k")
+    assert mutex.acquire(False)
+    with backend._location.db as db:
+        db.clear()
+        assert mutex.acquire(False)
+        with pytest.raises(marram.LockLost):
+            mutex.release()
+        assert backend.get_mutex("k").locked()
+        mutex.release()
+        assert not mutex.locked()

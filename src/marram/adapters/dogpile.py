@@ -9,17 +9,19 @@
 All other arguments go to marram.open(), or to marram.connect(). The region's serializer encodes the
 values; its default is pickle.
 
-Threading: any thread may use a backend; a mutex belongs to one thread at a time.
+Threading: any thread may use a backend; threads share a mutex, and one may release it for another.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from dogpile.cache.api import NO_VALUE, BytesBackend, CacheMutex
 
 from marram.adapters.location import Location
+from marram.api.locks.lock import Lock
 
 PREFIX = "dogpile/"
 
@@ -67,21 +69,20 @@ class MarramMutex(CacheMutex):
         self._location = location
         self._name = PREFIX + key
         self._ttl = ttl
-        self._held: Any = None
+        self._held: deque[Lock] = deque()  # several if a holder has lost its lock unawares
 
     def acquire(self, wait: bool = True) -> bool:
         lock = self._location.db.lock(self._name, self._ttl)
         if not lock.acquire(None if wait else 0.0):
             return False
-        self._held = lock
+        self._held.append(lock)
         return True
 
     def release(self) -> None:
-        held, self._held = self._held, None
-        held.release()
+        self._held.popleft().release()  # the lost one first, whichever holder is calling
 
     def locked(self) -> bool:
-        if self._held is not None:
+        if self._held:
             return True
         if not self.acquire(wait=False):  # the only way to find out is to take it briefly
             return True
