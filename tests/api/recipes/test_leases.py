@@ -115,6 +115,17 @@ def test_a_renewal_that_has_failed_is_repeated_at_the_next_tick(monkeypatch) -> 
     until(lambda: not leases._renewer._has_thread.locked(), "the thread to end")
 
 
+def test_a_lease_is_renewed_although_no_more_threads_can_be_started(monkeypatch) -> None:
+    def start(thread):
+        raise RuntimeError("can't start new thread")
+
+    db = Handle()
+    lease = kept(db, b"k")
+    monkeypatch.setattr(threading.Thread, "start", start)
+    assert db.wait_for(3) == [[b"k"]] * 3
+    lease.end()
+
+
 def test_a_renewal_whose_task_is_cancelled_before_it_begins_is_repeated() -> None:
     def cancel_the_first(loop, coroutine, **options):
         loop.set_task_factory(None)

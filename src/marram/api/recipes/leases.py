@@ -6,6 +6,7 @@ one call for each shard. For a blocking handle a thread of its own makes that ca
 long computation nor another silent server delays it. For an asynchronous handle a task makes it,
 which a blocked event loop delays; that is logged.
 
+* If no thread can be started, the one that keeps the time makes the call.
 * A renewal that fails or is cancelled is repeated at the next tick. Otherwise an outage of a third
   of the TTL could hit both renewals before the expiry.
 * A lease ends when its owner, such as a job, is garbage collected: the renewer has no reference to
@@ -247,11 +248,17 @@ class _Renewer:
         _mark(group, None, None if loop is None else now_ns)
         try:
             if loop is None:
-                posix_env().start("marram-lease", lambda: finished(self._renew(group)))
+                self._start_thread(group)
             else:
                 loop.call_soon_threadsafe(self._create_task, loop, group)
-        except RuntimeError:  # no room for a thread, or the loop is closed
+        except RuntimeError:  # the loop is closed, or the call itself needs a thread
             _mark(group, _OVERDUE)
+
+    def _start_thread(self, group: list[_Kept]) -> None:
+        try:
+            posix_env().start("marram-lease", lambda: finished(self._renew(group)))
+        except RuntimeError:  # no room for a thread, or the interpreter is about to exit
+            finished(self._renew(group))
 
     def _create_task(self, loop: asyncio.AbstractEventLoop, group: list[_Kept]) -> None:
         def ended(task: asyncio.Task[None]) -> None:
