@@ -53,6 +53,20 @@ def turn(t: Keys, root: bytes, owner: bytes, token: int) -> Result:
     return [FIRST] if before is None else Wait(before, t.left_ms([before])[0])
 
 
+def give_up(t: Keys, root: bytes, owner: bytes, token: int) -> Result:
+    """Delete the entry of a waiter whose time is up: []. If it holds the lock by now: [FIRST].
+
+    So the first entry always becomes a holder. Otherwise callers that don't wait would refuse each
+    other a free lock, each because of the entry of the one before it.
+    """
+    found = turn(t, root, owner, token)
+    if not isinstance(found, Wait):
+        return found
+    t.get(found.key)  # rule steps-rely-on-get
+    t.delete(entry_of(root, token))
+    return []
+
+
 def leave(t: Keys, root: bytes, owner: bytes, start: bytes) -> Result:
     """Delete the entry of an owner that does not know its token, because a reply was lost.
 
@@ -78,10 +92,12 @@ def _append(t: Keys, root: bytes, owner: bytes, ttl_ms: int, last: int) -> Resul
 
 _OWNER: Final = Text(1, 64)
 _TTL: Final = Number(1, FOR_EVER_MS)
+_TOKEN: Final = Number(1, 2**63 - 1)
 
 JOIN: Final = Step("join", join, _OWNER, _TTL)
 BEGIN: Final = Step("begin", begin, _OWNER, _TTL, Text(1, 64, is_key=True))
-TURN: Final = Step("turn", turn, _OWNER, Number(1, 2**63 - 1), writes=False)
+TURN: Final = Step("turn", turn, _OWNER, _TOKEN, writes=False)
+GIVE_UP: Final = Step("give-up", give_up, _OWNER, _TOKEN)
 LEAVE: Final = Step("leave", leave, _OWNER, Text(0, 1024))
 
-STEPS: Final = (JOIN, BEGIN, TURN, LEAVE)
+STEPS: Final = (JOIN, BEGIN, TURN, GIVE_UP, LEAVE)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+import weakref
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from itertools import count
@@ -14,6 +15,8 @@ import pytest
 import marram
 from marram.api.locks import aio_lock
 from marram.api.recipes import leases
+from marram.api.recipes.coroutines import done
+from marram.api.recipes.stepping import Stepper
 from tests.api.client.faces import FACES, opened
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S
@@ -166,3 +169,83 @@ def test_a_name_may_be_that_of_a_file_which_is_not_utf_8(tmp_path):
     with marram.open(tmp_path, durability="none") as db, db.lock("caf\udce9"):
         assert not db.lock("caf\udce9").acquire(False)
         assert db.lock("caf\udce8").acquire(False)
+
+
+@pytest.mark.parametrize("face", FACES)
+def test_another_thread_can_acquire_again_after_a_reported_loss(face, tmp_path):
+    with opened(face, tmp_path, durability="none") as db:
+        lock = db.lock("x")
+        for _ in range(2):
+            assert in_thread(lock.acquire, False)
+            db.delete(lock.key)
+            with pytest.raises(marram.LockLost):
+                lock.renew()
+        assert in_thread(lock.acquire, False)
+        lock.renew()
+        lock.release()
+        assert (lock.token, db.count(ENTRIES)) == (0, 0)
+
+
+def test_a_thread_that_has_lost_the_lock_does_not_release_it_for_the_next_one(tmp_path):
+    with marram.open(tmp_path, durability="none") as db:
+        lock = db.lock("x")
+        assert lock.acquire()
+        db.delete(lock.key)
+        with pytest.raises(marram.LockLost):
+            in_thread(lock.renew)
+        assert in_thread(lock.acquire)
+        with pytest.raises(marram.LockLost):
+            lock.release()
+        assert db.count(ENTRIES) == 1
+        in_thread(lock.release)
+        assert db.count(ENTRIES) == 0
+
+
+@pytest.mark.parametrize("face", FACES)
+def test_renew_reports_a_loss_although_the_next_holder_has_the_same_token(face, tmp_path):
+    with opened(face, tmp_path, durability="none") as db:
+        locks = db.lock("x"), db.lock("x")
+        for lock in locks:
+            db.clear()
+            db.put(b"marram-locks/{x}", b"%d" % 10**14)  # as if the clock had not moved
+            assert lock.acquire(False)
+        assert locks[0].token == locks[1].token
+        with pytest.raises(marram.LockLost):
+            locks[0].renew()
+        locks[1].renew()
+
+
+@pytest.mark.parametrize("has_steps", [True, False])
+@pytest.mark.parametrize("face", FACES)
+def test_a_caller_that_gives_up_does_not_make_a_free_lock_look_taken(
+    face, has_steps, tmp_path, monkeypatch
+):
+    """The holder releases just after the waiter's last look, and a third caller tries then."""
+
+    async def run(steps, step, *args):
+        found = await real_run(steps, step, *args)
+        if step is aio_lock.TURN and not third:
+            third.append(aio_lock.AsyncLock(steps.db, "x", 30))
+            await done(steps.db.delete(holder_key))
+            answers.append(await third[0].acquire(False))
+        return found
+
+    async def in_transaction(steps, step, args, _):
+        return await steps.in_transaction(lambda t: steps._noting(step, t, args))
+
+    real_run, third, answers = Stepper.run, [], []
+    with opened(face, tmp_path, durability="none") as db:
+        holder = db.lock("x")
+        assert holder.acquire()
+        holder_key = holder.key
+        monkeypatch.setattr(Stepper, "run", run)
+        if not has_steps:
+            monkeypatch.setattr(Stepper, "run_once", in_transaction)
+        answers.append(db.lock("x").acquire(False))
+        assert (answers, db.count(ENTRIES)) == ([False, True], 1)
+
+
+def test_locks_can_be_kept_in_a_weak_dictionary(tmp_path):
+    with marram.open(tmp_path, durability="none") as db:
+        lock = db.lock("x")
+        assert weakref.WeakValueDictionary(x=lock)["x"] is lock

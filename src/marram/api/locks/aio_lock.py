@@ -11,6 +11,7 @@ Each acquire() appends an entry to the lock's queue in the store, and waits unti
 * A thread or task may use what another one has acquired, as after asyncio.wait_for(acquire()). If a
   holder has lost the lock and the object has a second one, such a caller may be either of them. So
   it is treated as the one that has lost it, and the lock stays held until both have released it.
+  That is not so if renew() had reported the loss before the second acquire() began.
 
 No lock can promise that its holder still has it while it works: a process may be paused for longer
 than the TTL and continue without noticing. So the protected resource should refuse a token that is
@@ -29,12 +30,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Self
 
-from marram.api.locks.keys import FLOOR, counter_of, is_sweep_due, read_floor, sweep
+from marram.api.locks.keys import FLOOR, counter_of, is_sweep_due, read_floor, read_newest, sweep
 from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, backoff, countdown, done, pause
 from marram.api.recipes.leases import Lease, checked_ttl
 from marram.api.recipes.retry import run
 from marram.api.recipes.stepping import Stepper
-from marram.commands.lock_steps import BEGIN, FIRST, JOIN, LEAVE, TURN, entry_of
+from marram.commands.lock_steps import BEGIN, FIRST, GIVE_UP, JOIN, LEAVE, TURN, entry_of
 from marram.commands.steps import AGAIN
 from marram.errors import (
     ConnectionLost,
@@ -62,17 +63,27 @@ class _Entry:
     """One acquisition: a place in the lock's queue. key: b"" until the store has given it one.
 
     is_lost: renew() has reported that it has expired.
+    is_replaced: acquire() was called after that, so only its own thread or task still refers to it.
     is_disputed: a release() may have been meant for it, and has ended an earlier entry instead.
     """
 
-    __slots__ = ("is_disputed", "is_lost", "is_new_name", "key", "lease", "owner", "token")
+    __slots__ = (
+        "is_disputed",
+        "is_lost",
+        "is_new_name",
+        "is_replaced",
+        "key",
+        "lease",
+        "owner",
+        "token",
+    )
 
     def __init__(self, lease: Lease) -> None:
         self.lease = lease
         self.owner = posix_env().random_bytes(8)
         self.key = b""
         self.token = 0
-        self.is_new_name = self.is_lost = self.is_disputed = False
+        self.is_new_name = self.is_lost = self.is_replaced = self.is_disputed = False
 
 
 class AsyncLock:
@@ -129,7 +140,9 @@ class AsyncLock:
         """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
         entry = self._entry()
         if entry is not None:
-            entry.is_lost = not await entry.lease.renew(entry.key)
+            # After clear(), the next holder can have the same token, and so the same key.
+            is_ours = await read_newest(self._db, entry.key) == entry.owner
+            entry.is_lost = not (is_ours and await entry.lease.renew(entry.key))
         if entry is None or entry.is_lost:
             raise LockLost(f"lock {self.name!r} is not held any more")
 
@@ -181,7 +194,11 @@ class AsyncLock:
     def _holder(self) -> object:
         """Return the caller if it has acquired the lock, and otherwise the first one that has."""
         caller = self._caller()
-        return caller if caller in self._held else next(iter(self._held.copy()), None)
+        return caller if caller in self._held else next(iter(self._current()), None)
+
+    def _current(self) -> dict[object, _Entry]:
+        """Return the entries that a caller without one of its own may refer to."""
+        return {holder: each for holder, each in self._held.copy().items() if not each.is_replaced}
 
     def _entry(self) -> _Entry | None:
         """Return the entry that the caller may use."""
@@ -189,21 +206,19 @@ class AsyncLock:
         entry = self._held.get(holder)
         return None if entry and entry.is_disputed and holder is not self._caller() else entry
 
-    def _forget_lost(self, caller: object) -> None:
-        """After LockLost from renew(), its caller may acquire again without a release()."""
+    def _replace_lost(self, caller: object) -> None:
+        """After LockLost from renew(), the lock may be acquired again without a release()."""
         for holder, entry in self._held.copy().items():
             if entry.is_lost and (fork_count(), holder) not in self._entered:
-                import asyncio
-
-                # Before Python 3.12, wait_for() acquires in a task of its own.
-                if holder is caller or (isinstance(holder, asyncio.Task) and holder.done()):
+                entry.is_replaced = True
+                if holder is caller:
                     self._held.pop(holder, None)
 
     async def _acquire(self, timeout: Duration | None) -> _Entry | None:
         """Return the entry that holds the lock; None at the timeout."""
         check_stack(2)
         caller = self._caller()
-        self._forget_lost(caller)
+        self._replace_lost(caller)
         if caller in self._held:
             raise InvalidArgument(f"lock {self.name!r} is already held by this object")
         time_left = countdown(None if timeout == -1 else timeout, self._db._clock)
@@ -217,7 +232,7 @@ class AsyncLock:
             is_refused = isinstance(error, Error) and not isinstance(error, OutcomeUnknown)
             await self._leave(entry, not is_refused)
             raise
-        await self._leave(entry, False)
+        entry.lease.end()
         return None
 
     async def _wait_for_turn(self, entry: _Entry, time_left: Callable[[], float]) -> bool:
@@ -232,7 +247,7 @@ class AsyncLock:
                 entry.token = int(found[0])
                 entry.key = entry_of(self._steps.root, entry.token)
                 entry.lease.keep(entry.key)
-            elif wait_s <= 0:
+            elif wait_s <= 0 and await self._give_up(entry):
                 return False
             else:
                 wait_s = min(time_left(), self._ttl_s / 3)
@@ -264,6 +279,12 @@ class AsyncLock:
                 if left_s <= 0:
                     raise
                 await pause(self._db, min(left_s, pause_s()))
+
+    async def _give_up(self, entry: _Entry) -> bool:
+        """Leave the queue, unless the entry's turn has just come; return whether it has left."""
+        with suppress(Error):  # otherwise the entry expires
+            return FIRST not in await self._steps.run(GIVE_UP, (entry.owner, entry.token))
+        return True
 
     async def _join(self, entry: _Entry) -> list[bytes]:
         """On a full store, first delete the counters that may have filled it."""
@@ -297,7 +318,7 @@ class AsyncLock:
         return await self._steps.run_on(transaction, BEGIN, (*args, FLOOR), floor)
 
     async def _leave(self, entry: _Entry, is_in_doubt: bool) -> None:
-        """Give up waiting. is_in_doubt: the entry may exist, also if it has no key here."""
+        """Leave after an error. is_in_doubt: the entry may exist, also if it has no key here."""
         entry.lease.end()
         with suppress(Error):  # otherwise the entry expires
             if entry.key:
@@ -312,7 +333,7 @@ class AsyncLock:
             entry.lease.end()  # first: after an interrupt, nothing could end it any more
         if entry is None or held.pop(holder, None) is None:
             raise LockLost(f"lock {self.name!r} is not held by this object")
-        for later in () if is_own else held.copy().values():
+        for later in () if is_own else self._current().values():
             later.is_disputed = True
             self._entered.discard((fork_count(), holder))  # so that its end releases `later`
         await self._release(entry)

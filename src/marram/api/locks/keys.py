@@ -24,7 +24,7 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import quote
 
-from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, done, rows
+from marram.api.recipes.coroutines import AnyHandle, done, rows
 from marram.api.recipes.retry import run
 from marram.errors import ServerError
 from marram.foundation.env import posix_env
@@ -48,14 +48,16 @@ def counter_of(name: str) -> bytes:
     return f"{LOCKS}{{{quote(name, safe='', errors='surrogatepass')}}}".encode()
 
 
+async def read_newest(db: AnyHandle, key: bytes) -> bytes | None:
+    """Return a key's value. Unlike get(), a transaction reads from no replica and no cache."""
+    value: bytes | None = await run(db, lambda t: t.get(key), 2**62, (key,))
+    return value
+
+
 async def read_floor(db: AnyHandle) -> int:
     """Return the floor; 0 if the user may not read it."""
-
-    async def read(transaction: AnyTransaction) -> int:
-        return int(await done(transaction.get(FLOOR)) or 0)
-
-    try:  # unlike get(), a transaction reads from no replica and no cache
-        return int(await run(db, read, 1, (FLOOR,)))
+    try:
+        return int(await read_newest(db, FLOOR) or 0)
     except ServerError as error:
         if error.code != "NOPERM":
             raise

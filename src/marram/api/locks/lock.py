@@ -18,7 +18,7 @@ from marram.foundation.arguments import NOT_GIVEN, Duration
 class Lock:
     """A fair lock; `with` acquires and releases it. It is not reentrant."""
 
-    __slots__ = ("_waited",)
+    __slots__ = ("__weakref__", "_waited")
 
     def __init__(self, db: Operations, name: str, ttl: Duration, timeout: Duration | None) -> None:
         """Use lock() of a handle."""
