@@ -350,6 +350,19 @@ def test_the_keys_of_an_item_are_evicted_together_and_one_use_keeps_them_all(eng
             assert sizes[0] == 3 or policy != "lru"
 
 
+@pytest.mark.parametrize("engine", ["memory", "lsm"])
+@pytest.mark.parametrize("policy", ["ttl", "volatile-lru"])
+def test_a_key_without_a_deadline_is_not_evicted_with_its_item(engine: str, policy: str) -> None:
+    options = {"max_bytes": 20_000, "eviction": policy, "evict_together": True}
+    with open_db(MemoryEnv(), engine=engine, **options) as db:
+        db.put(b"user:{7}:profile", b"kept")
+        db.put(b"user:{7}:session", b"", ttl=100)
+        db.put(b"user:{7}:token", b"", ttl=10_000)
+        for n in range(30):
+            db.put(b"%d" % n, bytes(1000), ttl=1000)
+        assert [*db.scan(b"user:")] == [(b"user:{7}:profile", b"kept")]
+
+
 def test_the_work_for_a_victim_does_not_grow_with_those_before_it() -> None:
     class Counted(dict):
         def __iter__(self):

@@ -11,7 +11,7 @@ keys are taken in order, so a write is refused only if there are none. A policy 
 deadline does not go that far, because it would read the whole store for each write that it refuses.
 
 With `evict_together`, the keys that are equal up to the end of their {tag} are one item. It has the
-score of its most used key, and all its keys are deleted in one batch, however many they are.
+score of its most used key. All its keys that may be chosen are deleted in one batch, however many.
 
 Not here: the keys' scores (key_usage.py), and when and how much to evict (room.py).
 Threading: under the store's lock.
@@ -242,10 +242,13 @@ class Eviction:
         chosen[keyspace, key] = delete(keyspace, key)
         size_bytes = 0
         if self._rules.evict_together:
+            assert self._policy is not None
             for other in _keys_below(space, _tagged(key)):
-                if (keyspace, other) not in chosen:
+                weight_bytes, deadline_ms = space.weigh(other) or (0, 0)
+                is_candidate = self._may_evict(other) and (deadline_ms or self._policy.among == ANY)
+                if is_candidate and (keyspace, other) not in chosen:
                     chosen[keyspace, other] = delete(keyspace, other)
-                    size_bytes += (space.weigh(other) or (0,))[0]
+                    size_bytes += weight_bytes
         return size_bytes
 
     def _fill(
