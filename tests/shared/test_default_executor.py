@@ -44,6 +44,21 @@ def test_a_queue_needs_no_thread_of_the_default_executor(data, where):
     assert asyncio.run(main()) == (1, 2)
 
 
+@pytest.mark.parametrize("shared", [False, True])
+def test_a_memoized_coroutine_on_a_blocking_handle_needs_no_such_thread(data, shared):
+    async def main():
+        async with full_executor():
+            return await asyncio.gather(double(2), double(2)), await double.forget(2)
+
+    with marram.open(data, shared=shared) as db:
+
+        @db.memoize()
+        async def double(number):
+            return 2 * number
+
+        assert asyncio.run(main()) == ([4, 4], True)
+
+
 def test_a_watch_that_finds_an_expired_key_does_not_hold_up_an_exclusive_transaction(tmp_path):
     """Both need the handle's one thread."""
 

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import marram
+from marram.api.memo import claims
 from tests.server.serving import DEADLINE_S
 
 
@@ -41,16 +42,31 @@ def test_a_task_whose_loop_has_stopped_loses_its_claim(db):
         assert not abandoned.done()
 
 
-def test_a_task_that_is_cancelled_at_every_await_releases_its_claim(db):
+def test_a_caller_that_blocks_the_loop_of_the_claims_task_computes_for_itself(db):
+    """That is how blocking code calls a coroutine function while a loop runs."""
+
+    async def main():
+        answer, began = stuck_once(db, hold=0.2)
+        first = asyncio.create_task(answer())
+        await began.wait()
+        with ThreadPoolExecutor(1) as thread:
+            assert thread.submit(asyncio.run, asyncio.wait_for(answer(), DEADLINE_S)).result() == 42
+        first.cancel()
+
+    asyncio.run(main())
+
+
+def test_a_task_that_is_cancelled_at_every_await_releases_its_claim(db, monkeypatch):
     """That is how the cancel scopes of anyio work, and so Starlette."""
 
     async def main():
-        loop, is_free = asyncio.get_running_loop(), threading.Event()
-        loop.set_default_executor(ThreadPoolExecutor(1))
+        is_free, release = threading.Event(), claims._release_claim
         answer, began = stuck_once(db)
         caller = asyncio.create_task(answer())
         await began.wait()
-        loop.run_in_executor(None, is_free.wait, DEADLINE_S)  # so the release cannot begin at once
+        monkeypatch.setattr(  # so that the release cannot begin at once
+            claims, "_release_claim", lambda *args: is_free.wait(DEADLINE_S) and release(*args)
+        )
         for _ in range(10):
             caller.cancel()
             await asyncio.sleep(0)

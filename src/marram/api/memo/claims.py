@@ -10,6 +10,8 @@ stopped, a waiter takes over. A claim is never evicted (store/room/eviction.py).
 * Exceptions are not cached. An exception reaches its caller, and a waiter takes over.
 * A caller waits for at most two others. If a third has the claim, the function probably keeps
   failing. The caller then computes for itself, and stores nothing.
+* A task's claim is renewed while its loop is blocked, since the function itself may block it. But
+  so may a caller that waits. So after `hold`, the callers in that process compute for themselves.
 * A caller that has waited for two seconds logs that, once.
 * If the store is too full for a claim, each caller computes for itself, too.
 * Forgetting a result deletes its claim, so a computation in flight is not stored.
@@ -18,7 +20,8 @@ stopped, a waiter takes over. A claim is never evicted (store/room/eviction.py).
 * A result that "auto" refuses is converted to JSON if that takes it, as releases up to 0.5 did.
 
 Not here: which key a call has (keys.py).
-Threading: any thread, task or process. For a task, a blocking handle is called on worker threads.
+Threading: any thread, task or process. A task calls a blocking handle on threads that are kept for
+that (rule no-default-executor).
 """
 
 from __future__ import annotations
@@ -29,7 +32,9 @@ from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
 from itertools import count
-from typing import Any, Final, NamedTuple, Self, TypeVar
+from threading import get_ident
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar
+from weakref import WeakValueDictionary
 
 from marram.api.codecs.values import (
     REFUSALS,
@@ -65,6 +70,10 @@ from marram.foundation.env.forks import in_child, notice_fork
 from marram.foundation.knobs import knob
 from marram.foundation.native.stack import check_stack
 
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+    from concurrent.futures import Executor
+
 R = TypeVar("R")
 
 _logger = logging.getLogger("marram.memo")
@@ -77,10 +86,17 @@ _OWNERS_MAX: Final = 2  # how many other callers one waits for
 _POLL_S: Final = 0.05  # the polling interval of a task that waits through a blocking handle
 _SILENT_S: Final = 2.0  # how long a caller waits before it logs that
 _WAIT_S: Final = 1.0  # the longest wait for a change, so that the log is on time
+_THREADS_S: Final = 1.0  # how long the threads of a loop last at least, unless it is closed
 _PAGE_KEYS: Final = knob("memo.claims.page_keys", 1000)
 
 _computing: ContextVar[frozenset[Any]] = ContextVar("marram_computing", default=frozenset())
 """The results that this thread or task is computing. Waiting for one of them would deadlock."""
+
+_pulses: Final[dict[bytes, _Pulse]] = {}
+"""For each claim of a task in this process, by its owner."""
+
+_executors: Final[WeakValueDictionary[AbstractEventLoop, Executor]] = WeakValueDictionary()
+"""The threads of each loop. They end when nothing refers to their executor."""
 
 
 class _ClaimOutcome(NamedTuple):
@@ -226,7 +242,8 @@ class Results:
                 if not found.owner or found.owner in _computing.get():
                     raise InvalidArgument("the function needs its own result for these arguments")
                 others.add(found.owner)
-                if len(others) > _OWNERS_MAX:
+                pulse = _pulses.get(found.owner)
+                if len(others) > _OWNERS_MAX or (pulse is not None and pulse.is_blocked()):
                     return await self._encoded_result(args, kwargs), True
                 if not is_logged and silence_left() <= 0:
                     is_logged = True
@@ -263,10 +280,15 @@ class Results:
 
     async def _do_on_thread(self, work: Callable[..., Awaitable[R]], *args: Any) -> R:
         import asyncio
+        from concurrent.futures import ThreadPoolExecutor
 
         self._db._load_for_threads()
+        loop = asyncio.get_running_loop()
+        if (executor := _executors.get(loop)) is None:
+            executor = _executors[loop] = ThreadPoolExecutor(thread_name_prefix="marram-memo")
+            loop.call_later(_THREADS_S, id, executor)  # the timer keeps it for the next calls
         call = partial(copy_context().run, lambda: finished(work(self._db, *args)))
-        in_thread = asyncio.get_running_loop().run_in_executor(None, call)
+        in_thread = loop.run_in_executor(executor, call)
         try:
             return await asyncio.shield(in_thread)
         except asyncio.CancelledError:  # the thread runs on; wait, so that cleanup comes after it
@@ -279,21 +301,26 @@ class Results:
 class _Computing:
     """A `with` block in which a claim is renewed, and waiting for its result is refused."""
 
-    __slots__ = ("_before", "_claim", "_for_tasks", "_lease", "_marks")
+    __slots__ = ("_before", "_claim", "_for_tasks", "_lease", "_marks", "_owner")
 
     def __init__(self, results: Results, key: bytes, owner: bytes) -> None:
         self._lease = Lease(results._db, results._hold)
         self._claim = key + _CLAIM
         self._for_tasks = results._for_tasks
+        self._owner = owner
         self._marks = {owner, (id(results), key)}
 
     def __enter__(self) -> Self:
         self._lease.keep(self._claim, needs_loop=self._for_tasks)
+        if self._for_tasks:
+            _pulses[self._owner] = _Pulse(self._lease.ttl)
         self._before = _computing.set(_computing.get() | self._marks)
         return self
 
     def __exit__(self, *_: object) -> None:
         self._lease.end()
+        if self._for_tasks:
+            _pulses.pop(self._owner).timer.cancel()
         _computing.reset(self._before)
 
     def log_if_lost(self) -> None:
@@ -305,6 +332,26 @@ class _Computing:
                 "raise hold= above the longest such time",
                 self._claim.decode(),
             )
+
+
+class _Pulse:
+    """Shows other threads whether the running event loop gets its turns."""
+
+    def __init__(self, hold_s: float) -> None:
+        from asyncio import get_running_loop
+
+        self._loop = get_running_loop()
+        self._hold_s = hold_s
+        self._thread = get_ident()
+        self._beat()
+
+    def is_blocked(self) -> bool:
+        """Return whether another thread runs the loop, which has had no turn for about `hold`."""
+        return self._loop.is_running() and get_ident() != self._thread and self._left_s() <= 0
+
+    def _beat(self) -> None:
+        self._left_s = countdown(self._hold_s)
+        self.timer = self._loop.call_later(self._hold_s / 6, self._beat)
 
 
 class _OwnerIds:
