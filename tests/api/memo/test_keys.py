@@ -23,8 +23,9 @@ import threading
 import types
 import typing
 import warnings
+from contextlib import contextmanager
 from dataclasses import InitVar, dataclass
-from functools import cached_property, lru_cache, partial, update_wrapper, wraps
+from functools import cached_property, lru_cache, partial, singledispatch, update_wrapper, wraps
 from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
@@ -242,7 +243,7 @@ def test_a_decorators_settings_count_wherever_it_keeps_them(db):
     class Scaled:
         def __init__(self, function, factor):
             update_wrapper(self, function)
-            self.function, self.factor, self.client = function, factor, Client()
+            self.function, self.factor, self.lock = function, factor, threading.Lock()
 
         def __call__(self, value):
             return self.function(value) * self.factor
@@ -260,7 +261,7 @@ def test_a_decorators_settings_count_wherever_it_keeps_them(db):
         assert [db.memoize(name=decorator.__name__)(each)(1) for each in functions] == [2, 3, 2]
         assert len(without_records(db)) == 2
         assert len({db.memoize()(closed_over(each)).key() for each in functions}) == 2
-    ignoring = db.memoize(ignore=("factor", "client"))(Scaled(identity, 2))
+    ignoring = db.memoize(ignore=("factor", "lock"))(Scaled(identity, 2))
     with pytest.warns(RuntimeWarning, match="by its decorators"):
         assert ignoring.key(1) == db.memoize()(identity).key(1)
 
@@ -561,6 +562,23 @@ class OpenStruct(msgspec.Struct, dict=True):
     size: int
 
 
+class OpenModel(pydantic.BaseModel):
+    size: int = 0
+
+
+@dataclass
+class Parser(typing.Generic[typing.AnyStr]):
+    size: int = 0
+
+
+def with_attribute(value):
+    def ask(prompt="tea"):
+        return ask.answer
+
+    ask.answer = value
+    return ask
+
+
 @dataclass
 class Table(dict):
     name: str
@@ -582,6 +600,10 @@ HOLDERS = {
     "a slot": lambda n: changed(Slotted(0), setattr, "unit", n),
     "a named tuple's attribute": lambda n: changed(OpenPair(0), setattr, "unit", n),
     "a struct's attribute": lambda n: changed(OpenStruct(0), setattr, "unit", n),
+    "a model's attribute": lambda n: changed(OpenModel(), setattr, "_unit", n),
+    "a model's update": lambda n: OpenModel().model_copy(update={"unit": n}),
+    "a type's argument": lambda n: Parser[str if n == 1 else bytes](),
+    "a function's attribute": with_attribute,
     "a dataclass's items": lambda n: changed(Table("a"), operator.setitem, "a", n),
     "a dataclass's elements": lambda n: changed(Column("a"), list.append, n),
     "default_factory": lambda n: collections.defaultdict(closed_over(n)),
@@ -797,7 +819,7 @@ def test_an_attribute_of_a_dataclass_that_has_no_key_gets_one_warning(db):
     db.memoize(ignore=("value.kept",))(identity).key(used)
 
 
-def test_key_replaces_the_arguments_and_self_but_nothing_else(db):
+def test_key_replaces_the_arguments_but_nothing_else(db):
     class Shop(Client):
         @db.memoize(key=lambda self, log: self.model)
         def price(self, log) -> str:
@@ -806,10 +828,76 @@ def test_key_replaces_the_arguments_and_self_but_nothing_else(db):
     assert [Shop(model).price(Client()) for model in "aba"] == ["a", "b", "a"]
     assert len(without_records(db)) == 2
     memoize = db.memoize(name="f", key=len)
-    assert memoize(Client().ask).key("ab") == memoize(OtherClient().ask).key("cd")
     functions = [closed_over(1), closed_over(2), lambda prompt, n=1: n, lambda prompt, n=2: n]
     assert len({memoize(each).key("ab") for each in functions}) == 4
     assert memoize(identity).key("ab") != db.memoize(name="f")(identity).key(2)
+
+
+def test_a_bound_self_counts_beside_a_key_that_cannot_see_it(db):
+    memoize = db.memoize(name="f", key=identity)
+    assert [memoize(Box(each).ask)("tea") for each in "aba"] == [*"aba"]
+    assert [memoize(Box(each))("tea") for each in "cdc"] == [*"cdc"]
+
+    def keyed_by_model(client):
+        return db.memoize(name="g", key=lambda prompt: (client.model, prompt))(client.ask)
+
+    assert [keyed_by_model(Client(model))("tea") for model in "aba"] == [*"aba"]
+
+
+def test_the_key_of_a_memoized_helper_counts_by_what_is_bound_into_it(db):
+    def helper(model):
+        memoize = db.memoize(key=lambda: model, ignore=("value",))
+        return memoize(closed_over(Client(model)))
+
+    assert len({db.memoize()(closed_over(helper(model))).key() for model in "aba"}) == 2
+    with pytest.warns(RuntimeWarning, match=re.escape("ignore=('value.key.model',)")):
+        db.memoize()(closed_over(helper(Client())))
+
+
+def test_a_functions_attribute_counts_if_its_code_only_reads_it(db):
+    functions = [with_attribute(each) for each in "aba"]
+    assert [db.memoize()(each)() for each in functions] == [*"aba"]
+
+    def counted():
+        counted.calls += 1
+
+    counted.calls, counted.note = 0, Client()
+    key = db.memoize()(identity).key(counted)
+    counted()
+    assert db.memoize()(identity).key(counted) == key
+
+
+def injected(value):
+    def decorate(function):
+        @wraps(function)
+        def wrapper(prompt, client=value):
+            return function(prompt, client)
+
+        return wrapper
+
+    return decorate
+
+
+@pytest.mark.parametrize(
+    ("function", "key", "name"),
+    [
+        (holding(Client())(with_any), None, "value"),
+        (injected(Client())(lambda prompt, client: 0), identity, "client"),
+        (Client().ask, identity, "self"),
+        (lambda prompt, client=A_CLIENT: 0, identity, "client"),
+        (partial(lambda prompt, client: 0, client=A_CLIENT), identity, "client"),
+    ],
+)
+def test_no_value_of_the_program_is_left_out_without_a_warning(db, function, key, name):
+    memoize = partial(db.memoize, name=str(id(function)), key=key)
+    with pytest.warns(RuntimeWarning, match=re.escape(f"ignore=('{name}',)")):
+        warned_of = memoize()(function)
+    assert memoize(ignore=(name,))(function).key("tea") == warned_of.key("tea")
+
+
+def test_the_objects_in_a_librarys_decorator_get_no_warning(db):
+    for decorator in (singledispatch, contextmanager(lambda: (yield))(), pydantic.validate_call):
+        db.memoize(name=str(id(decorator)))(decorator(lambda prompt: 0)).key("tea")
 
 
 def test_a_wrong_key_is_refused(db):
@@ -893,13 +981,6 @@ def test_a_default_counts_behind_a_decorator_that_moves_arguments(db, decorator,
         assert [memoize(make(model))(*args) for model in "aba"] == [*"aba"]
     with pytest.warns(RuntimeWarning, match=re.escape("ignore=('model',)")):
         memoize(with_default(Client())).key(*args)
-
-
-def test_a_partials_keyword_without_a_key_gets_a_warning_beside_key(db):
-    ask = partial(lambda prompt, client: client.model, client=Client())
-    with pytest.warns(RuntimeWarning, match=re.escape("ignore=('client',)")):
-        db.memoize(name="f", key=identity)(ask)
-    db.memoize(name="f", key=identity, ignore=("client",))(ask)
 
 
 def test_arguments_that_a_decorator_changes_are_keyed_as_given(db):
@@ -987,7 +1068,7 @@ def test_a_decorator_changes_only_the_keys_that_it_can_make_ambiguous(db):
 
     assert are_kept(passing) == are_kept(lru_cache) == [True, True, True]
     assert are_kept(db.memoize()) == [True, True, True]
-    assert are_kept(run_by(Client())) == [True, True, False]
+    assert are_kept(run_by(threading.Lock())) == [True, True, False]
     assert are_kept(removing) == [False, False, False]  # the default may replace what is given
     assert db.memoize(name="removing")(removing(search)).key("c").endswith(b"}")
 
@@ -997,7 +1078,7 @@ def test_an_ignored_argument_that_a_decorator_may_add_gets_one_warning(db):
     with pytest.warns(RuntimeWarning, match="decorator injecting .* connection") as warned:
         memoized("a"), memoized("b")
     assert [each.filename for each in warned] == [__file__]
-    retried = db.memoize(name="retried", ignore=("connection",))(run_by(Client())(search))
+    retried = db.memoize(name="retried", ignore=("connection", "run"))(run_by(Client())(search))
     assert retried.key(connection=1) == retried.key(connection=2)
     assert retried.key(1, "q", 5, 5) == retried.key(2, "q", 5, 5)
 
@@ -1093,7 +1174,7 @@ def test_calls_that_differ_have_different_keys_and_only_a_value_without_one_warn
             warnings.simplefilter("always")
             assert key_of(one, *how) == key_of(one, *how) != key_of(other, *how), seed
             assert not warned, seed
-            if how[1] in BINDINGS and how[1] not in ("a decorator's", "a memoized helper"):
+            if how[1] in BINDINGS and how[1] != "a memoized helper":
                 key_of(None, *how)
                 assert len(warned) == 1, seed
 
@@ -1198,5 +1279,8 @@ d73075cfbd2e5c3a98b1a42581d567c5 734bfd5ac6f0ddfe59590c93aeabeafc
 
 def test_keys_of_0_4_that_left_nothing_out_are_kept(db):
     expected = [f"marram-memo/f/0/{{{each}}}".encode() for each in DIGESTS_OF_0_4.split()]
-    with pytest.warns(RuntimeWarning, match="by its decorators"):  # of identity()
+    with (
+        pytest.warns(RuntimeWarning, match="by its decorators"),  # of identity()
+        pytest.warns(RuntimeWarning, match="Client has no key"),
+    ):
         assert keys_that_left_nothing_out(db) == expected

@@ -20,7 +20,7 @@ from types import CellType, CodeType, FunctionType
 from typing import Any, Final
 
 from marram.api.codecs.plain_classes import name_of
-from marram.api.memo.bound import Bound, BoundForms
+from marram.api.memo.bound import Bound, BoundForms, Keyless
 from marram.api.memo.classes import attributes_of
 from marram.api.memo.code import code_hash
 from marram.api.memo.forms import NOTHING, Form, json_of, package_of
@@ -52,7 +52,8 @@ class ArgumentForms(BoundForms):
 
     def _other(self, value: Any, path: str) -> Form:
         kind = type(value)
-        if (kind is object and self._is_quiet) or kind.__name__ == "_NoValueType":
+        is_sentinel = kind is object and self._keyless is not Keyless.BY_CLASS
+        if is_sentinel or kind.__name__ == "_NoValueType":
             return NOTHING  # a default that stands for "not given"; the second is numpy's
         is_ours = any(package_of(base) == "marram" for base in kind.__mro__)
         form = NOTHING if is_ours else super()._other(value, path)

@@ -1,8 +1,8 @@
 """The values that are bound into a function, and their forms.
 
-Bound are the closure of each layer (layers.py), the arguments of a partial, the `self` or
-`cls` of a method, a callable object, and a decorator's defaults or attributes. Such a value has one
-of the forms in forms.py, or one of these:
+Bound are the closure of each layer (layers.py), the attributes that its code reads, the arguments
+of a partial, the `self` or `cls` of a method, a callable object, and a decorator's defaults. Such a
+value has one of the forms in forms.py, or one of these:
 
     a function                  its name, defaults and bound values; if local, also its code
     a class, list[Page] ...     its name and fields (classes.py); with a warning if it is from a
@@ -11,8 +11,10 @@ of the forms in forms.py, or one of these:
     a view, collection, queue   its prefix, key or name
     a pattern, a deque ...      what the tables below say
     a handle, logger or lock    does not count; nor does a list or set that is only added to
-    any other object            only its class counts, with a warning. It does not count at all if a
-                                decorator has bound it, as its retry policy for example
+    any other object            at most its class counts, with a warning (Keyless)
+
+Rule no-silent-omission: a value that the program has bound counts, or is named in a warning. The
+exception is a library's decorator, whose objects, such as a retry policy, the program never sees.
 
 Such an object is not refused, because most programs have only one client or connection. Nor is it
 taken apart: its sockets and timestamps would give each process keys of its own.
@@ -24,9 +26,10 @@ Threading: each object by one thread at a time.
 from __future__ import annotations
 
 import dis
+import enum
 import inspect
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import chain, pairwise, repeat
@@ -47,7 +50,7 @@ from marram.api.memo.forms import (
     json_of,
     package_of,
 )
-from marram.api.memo.layers import is_wrapper, layers_of
+from marram.api.memo.layers import is_from_library, is_wrapper, layers_of
 from marram.api.recipes.warning import warn
 from marram.errors import InvalidType
 
@@ -91,15 +94,23 @@ _SETTINGS: Final[dict[type, str]] = {defaultdict: "default_factory", deque: "max
 _PATHS_MAX: Final = 3  # a warning about more parts of a value names the whole value
 
 
+class Keyless(enum.IntEnum):
+    """What becomes of a bound value, or a part of it, that has no form."""
+
+    BY_CLASS = 0  # its class counts, with a warning
+    LEFT_OUT = 1  # with a warning; its class would change the keys of release 0.5
+    QUIET = 2  # it is left out without one
+
+
 class Bound(NamedTuple):
     """A bound value, in a cell that is empty until the variable is assigned.
 
-    is_quiet: it needs no warning if it has no form. is_self: key= replaces it.
+    is_self: it is the object of a method, or a callable object.
     """
 
     name: str
     cell: CellType
-    is_quiet: bool = False
+    keyless: Keyless = Keyless.BY_CLASS
     is_self: bool = False
 
     @property
@@ -112,11 +123,13 @@ class Memo(NamedTuple):
     """What a memoized function tells others that have it in their closure; its attribute `_memo`.
 
     prefix: that of its keys, which has its name and version. ignored: the paths that don't count.
+    key: its key=, which may stand for those.
     """
 
     function: object
     prefix: bytes
     ignored: Set[str]
+    key: Callable[..., object] | None
 
 
 def bound_into(layers: Iterable[Any], defaults: Mapping[str, Any]) -> list[Bound]:
@@ -132,14 +145,38 @@ def bound_into(layers: Iterable[Any], defaults: Mapping[str, Any]) -> list[Bound
     return list(found.values())
 
 
+def bound_into_key(key: object) -> list[Bound]:
+    """Return what is bound into a key= beside the arguments that it gets."""
+    return [
+        each._replace(name=f"key.{each.name}")
+        for layer in layers_of(key)
+        for each in chain(_bound_into(layer, {}), _defaults_of(layer, {}))
+    ]
+
+
+def bound_default(name: str, value: object, keyless: Keyless) -> Bound:
+    """Return a parameter's default. An object() stands for "not given", and needs no warning."""
+    return Bound(name, CellType(value), Keyless.QUIET if type(value) is object else keyless)
+
+
+def _keyless_in(layer: object) -> Keyless:
+    if not is_wrapper(layer):
+        return Keyless.BY_CLASS
+    return Keyless.QUIET if is_from_library(layer) else Keyless.LEFT_OUT
+
+
 def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
     kind = type(layer)
     if kind is FunctionType:
         for name, cell in zip(layer.__code__.co_freevars, layer.__closure__ or (), strict=True):
             if _is_only_added_to(layer.__code__, name, cell):
-                yield Bound(name, CellType(object()), is_quiet=True)  # ignore= accepts its name
+                yield Bound(name, CellType(object()), Keyless.QUIET)  # ignore= accepts its name
             elif name != "__class__":  # super() needs it, and the function's name has it
-                yield Bound(name, cell, is_quiet=is_wrapper(layer))
+                yield Bound(name, cell, _keyless_in(layer))
+            if cell != CellType() and cell.cell_contents is layer:  # so it can read its attributes
+                for each in _attributes_of(layer):
+                    if _uses_of(layer.__code__, each.name) == {"LOAD"}:  # it is no counter
+                        yield each
     elif issubclass(kind, partial):
         for name, value in zip(_positional_names(layer.func), layer.args, strict=False):
             yield Bound(name, CellType(value))
@@ -147,7 +184,8 @@ def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
             if name not in defaults or defaults[name] is not value:
                 yield Bound(name, CellType(value))
     elif is_wrapper(layer):
-        yield from _attributes_of(layer)
+        if type(inspect.getattr_static(kind, "__call__", None)) is FunctionType:
+            yield from _attributes_of(layer)
     elif not issubclass(kind, type):
         owner = getattr(layer, "__self__", None) if _is_routine(layer) else layer
         if owner is not None and type(owner) is not ModuleType:
@@ -155,13 +193,19 @@ def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
             yield Bound(name, CellType(owner), is_self=True)
 
 
-def _attributes_of(decorator: Any) -> Iterator[Bound]:
-    """Yield the attributes of a decorator's object, less those that update_wrapper() copies."""
-    if type(inspect.getattr_static(type(decorator), "__call__", None)) is FunctionType:
-        copied = getattr(getattr(decorator, "__wrapped__", None), "__dict__", {})
-        for name, value in sorted(getattr(decorator, "__dict__", {}).items()):
-            if not (name.startswith("__") or (name in copied and copied[name] is value)):
-                yield Bound(name, CellType(value), is_quiet=True)
+def _attributes_of(layer: Any) -> Iterator[Bound]:
+    """Yield the attributes of a layer, less those that update_wrapper() copies."""
+    copied = getattr(getattr(layer, "__wrapped__", None), "__dict__", {})
+    for name, value in sorted(getattr(layer, "__dict__", {}).items()):
+        if not (name.startswith("__") or (name in copied and copied[name] is value)):
+            yield Bound(name, CellType(value), _keyless_in(layer))
+
+
+def _uses_of(code: CodeType, name: str) -> set[str]:
+    """Return what some code does with an attribute of this name: LOAD, STORE or DELETE."""
+    steps = (step for step in dis.get_instructions(code) if step.opcode in dis.hasname)
+    uses = {step.opname.partition("_")[0] for step in steps if step.argval == name}
+    return uses.union(*(_uses_of(each, name) for each in code.co_consts if type(each) is CodeType))
 
 
 def _is_only_added_to(code: CodeType, name: str, cell: CellType) -> bool:
@@ -222,7 +266,7 @@ class BoundForms(Forms):
         self._own_layers = own_layers
         self._own_cells: list[CellType] = []
         self._functions: list[Any] = []  # those that were met: they may refer to each other
-        self._is_quiet = False
+        self._keyless = Keyless.BY_CLASS
         self._doubts: dict[str, str] = {}  # for each path that its form does not identify, why
 
     def of_own(self, bound: list[Bound]) -> list[list[Form]]:
@@ -258,7 +302,7 @@ class BoundForms(Forms):
             )
 
     def _variable(self, bound: Bound, path: str) -> list[Form]:
-        bound = bound._replace(is_quiet=bound.is_quiet or self._is_quiet)
+        bound = bound._replace(keyless=max(bound.keyless, self._keyless))
         variable: list[Form] = ["", bound.name, NOTHING]
         if bound.is_assigned:
             variable[-1] = self._read(bound, path)
@@ -267,8 +311,8 @@ class BoundForms(Forms):
         return variable
 
     def _read(self, bound: Bound, path: str) -> Form:
-        value, was_quiet = bound.cell.cell_contents, self._is_quiet
-        self._is_quiet = bound.is_quiet
+        value, outer = bound.cell.cell_contents, self._keyless
+        self._keyless = bound.keyless
         try:
             form = self.of(value, path)
             json_of(form)  # raises for an int that has too many digits for str()
@@ -277,7 +321,7 @@ class BoundForms(Forms):
         except Exception:  # it contains itself, or is a proxy that is not bound yet
             form = self._unknown(value, path)
         finally:
-            self._is_quiet = was_quiet
+            self._keyless = outer
         return form
 
     def _other(self, value: Any, path: str) -> Form:
@@ -325,10 +369,9 @@ class BoundForms(Forms):
         self._doubts[path] = f"all classes from one factory have the name {name_of(kind)}"
 
     def _unknown(self, value: Any, path: str) -> Form:
-        if self._is_quiet:
-            return NOTHING
-        self._doubts[path] = f"{name_of(type(value))} has no key"
-        return ["object", name_of(type(value))]
+        if self._keyless is not Keyless.QUIET:
+            self._doubts[path] = f"{name_of(type(value))} has no key"
+        return ["object", name_of(type(value))] if self._keyless is Keyless.BY_CLASS else NOTHING
 
     def _function(self, function: Any, path: str) -> Form:
         if _index(function, self._own_layers) is not None:
@@ -359,13 +402,14 @@ class BoundForms(Forms):
             if isinstance(memo, Memo) and memo.function is layer.__wrapped__:  # wraps() copies it
                 is_memoized = True
                 names.append(memo.prefix.decode())
+                bound += bound_into_key(memo.key)
                 self._ignored = self._ignored | {f"{path}.{name}" for name in memo.ignored}
                 continue
             names.append(self._name(layer, path))
             for each in chain(_bound_into(layer, {}), _defaults_of(layer, {})):
                 is_layer = each.is_assigned and _index(each.cell.cell_contents, layers) is not None
                 if each.is_self or not is_layer:
-                    bound.append(each._replace(is_quiet=each.is_quiet or is_memoized))
+                    bound.append(each._replace(keyless=Keyless.QUIET) if is_memoized else each)
         return names, bound
 
     def _name(self, layer: Any, path: str) -> Form:
@@ -408,8 +452,7 @@ def _defaults_of(layer: Any, counted: Mapping[str, Any]) -> Iterator[Bound]:
         defaults = dict(zip(names, reversed(given), strict=False)) | (layer.__kwdefaults__ or {})
         for name, value in defaults.items():
             if name not in counted or counted[name] is not value:
-                is_sentinel = type(value) is object
-                yield Bound(name, CellType(value), is_quiet=is_sentinel or is_wrapper(layer))
+                yield bound_default(name, value, _keyless_in(layer))
 
 
 def _index(wanted: object, among: Sequence[object]) -> int | None:

@@ -12,7 +12,7 @@ memoize() hashes these forms into its keys, so the form of a value must never ch
     a dataclass                 [type, [[name, form], ...]] of its fields and other attributes, and
                                 of its content if it extends dict, list or the like
     a named tuple, a struct     the same, of its fields and other attributes
-    a pydantic model            its fields, extras, private attributes and which fields were given
+    a pydantic model            the same, and its extras, private attributes and given fields
     a secret of pydantic        [type, the form of the secret]
     a numpy array or scalar     [type, dtype, shape, a hash of the elements in C order]
 
@@ -35,7 +35,7 @@ import json
 import sys
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Container, Iterable, Mapping, Set
 from functools import cached_property
 from hashlib import blake2b
 from types import FunctionType
@@ -217,11 +217,12 @@ class Forms(ABC):
                 found.append(["", self.of(content, path)])
         return found + self._other_attributes(value, names, path)
 
-    def _other_attributes(self, value: object, fields: Sequence[str], path: str) -> list[Form]:
+    def _other_attributes(self, value: object, fields: Container[str], path: str) -> list[Form]:
         found: list[Form] = []
         for name, item in _attributes(value, fields):
             is_cached = isinstance(getattr(type(value), name, None), cached_property)
-            if not (name.startswith("__") or is_cached):
+            is_hidden = name.startswith("__") and name != "__orig_class__"  # as in Parser[Page]()
+            if not (is_hidden or is_cached):
                 form = self._attribute(item, f"{path}.{name}")
                 found += [] if form is NOTHING else [[name, form]]
         return found
@@ -231,7 +232,7 @@ class Forms(ABC):
             stored = vars(value)
             fields = [(name, stored[name]) for name in kind.model_fields if name in stored]
             return [
-                self._fields(fields, path),
+                self._fields(fields, path) + self._other_attributes(value, kind.model_fields, path),
                 self._items(value.__pydantic_extra__ or {}, path),
                 self._fields(sorted((value.__pydantic_private__ or {}).items()), path),
                 [*sorted(value.model_fields_set)],
@@ -244,7 +245,7 @@ class Forms(ABC):
         return None
 
 
-def _attributes(value: object, but: Sequence[str] = ()) -> list[tuple[str, object]]:
+def _attributes(value: object, but: Container[str] = ()) -> list[tuple[str, object]]:
     """Return the names and values in an object's __dict__ and slots, sorted."""
     state = object.__getstate__(value)  # None, the __dict__, or a pair of that and the slots
     parts = state if isinstance(state, tuple) else (state,)

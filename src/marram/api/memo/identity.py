@@ -23,13 +23,20 @@ from collections.abc import Set
 from functools import lru_cache
 from hashlib import blake2b
 from inspect import Signature, getargs
-from types import CellType, FunctionType
+from types import FunctionType
 from typing import Any, NamedTuple
 
 from marram.api.codecs.plain_classes import name_of
-from marram.api.memo.bound import Bound, BoundForms, bound_into
+from marram.api.memo.bound import (
+    Bound,
+    BoundForms,
+    Keyless,
+    bound_default,
+    bound_into,
+    bound_into_key,
+)
 from marram.api.memo.forms import NOTHING, Form, json_of
-from marram.api.memo.layers import decorator_name, decorators_of, keywords_of, layers_of
+from marram.api.memo.layers import decorator_name, decorators_of, layers_of
 from marram.api.recipes.warning import warn_once
 from marram.errors import InvalidArgument
 
@@ -54,28 +61,34 @@ class Identity:
         signature: Signature,
         ignore: Set[str],
         *,
-        has_key: bool,
+        key: object,
         tracks_code: bool,
     ) -> None:
-        """has_key: whether key= replaces the arguments and a bound `self`.
+        """key: the function that replaces the arguments, or None.
 
-        Raises InvalidArgument if `ignore` has an unknown name.
+        Raises InvalidArgument if `ignore` has an unknown name, or one that key= replaces.
         """
         parameters, layers = signature.parameters, layers_of(function)
         defaults = {n: p.default for n, p in parameters.items() if p.default is not p.empty}
         bound = bound_into(layers, defaults)
-        known = parameters.keys() | {each.name for each in bound}
+        names = defaults.keys() | {each.name for each in bound}
+        known = parameters.keys() | names
         if unknown := sorted(path for path in ignore if path.partition(".")[0] not in known):
             raise InvalidArgument(
                 f"{name} has no argument or bound value {', '.join(unknown)} to ignore. "
                 "Give a tuple of names; with one name it needs a comma, as in ignore=('log',)"
             )
-        if has_key:
-            bound = [each for each in bound if not each.is_self]
+        if key is not None:
+            if replaced := sorted(path for path in ignore if path.partition(".")[0] not in names):
+                raise InvalidArgument(
+                    f"key= replaces all arguments of {name}: "
+                    f"take {', '.join(replaced)} out of ignore="
+                )
+            bound = _beside_key(bound, key)
         # With key=, a call's key has no defaults. The keywords of a partial are among them.
-        if has_key or tracks_code:
-            counted, keywords = [n for n in defaults if n not in ignore], keywords_of(function)
-            bound += [Bound(n, CellType(defaults[n]), is_quiet=n not in keywords) for n in counted]
+        if key is not None or tracks_code:
+            keyless = Keyless.QUIET if key is None else Keyless.LEFT_OUT  # or else a call checks it
+            bound += [bound_default(n, defaults[n], keyless) for n in defaults if n not in ignore]
         self.ignored = ignore - parameters.keys()  # a decorator's variable may have such a name
         self._name = name
         self._silenced = set(ignore)
@@ -149,6 +162,16 @@ class Identity:
     def _begin(self) -> None:
         """Hash the bound values, so that large ones cost a call nothing."""
         self._begun = blake2b(b"[" + self._items, digest_size=16), b"," if self._items else b""
+
+
+def _beside_key(bound: list[Bound], key: object) -> list[Bound]:
+    """Leave out a `self` that is also bound into key=, which then says what identifies it."""
+    seen = {id(each.cell.cell_contents) for each in bound_into_key(key) if each.is_assigned}
+    return [
+        each._replace(keyless=Keyless.LEFT_OUT) if each.is_self else each
+        for each in bound
+        if not (each.is_self and id(each.cell.cell_contents) in seen)
+    ]
 
 
 @lru_cache(maxsize=1024)

@@ -26,13 +26,13 @@ from contextlib import suppress
 from functools import cached_property
 from inspect import Parameter
 from json.encoder import encode_basestring
-from types import CellType, EllipsisType, NoneType
+from types import EllipsisType, NoneType
 from typing import Any, Final
 from urllib.parse import quote
 
 from marram.api.codecs.signatures import signature_of
 from marram.api.memo.arguments import CHOSEN, ArgumentForms
-from marram.api.memo.bound import Bound, BoundForms, Memo
+from marram.api.memo.bound import BoundForms, Keyless, Memo, bound_default
 from marram.api.memo.forms import Form, digest_of, json_of
 from marram.api.memo.identity import Identity
 from marram.api.memo.layers import (
@@ -41,7 +41,6 @@ from marram.api.memo.layers import (
     decorators_of,
     function_name,
     handling_of,
-    keywords_of,
 )
 from marram.api.recipes.warning import warn_once
 from marram.errors import InvalidArgument, InvalidType
@@ -81,8 +80,7 @@ class Keys:
         self._choose = key
         self._signature = signature_of(function)
         parameters = self._signature.parameters
-        # Beside key=, the keywords of a partial are bound values.
-        arguments = parameters.keys() - (() if key is None else keywords_of(function))
+        arguments = parameters if key is None else ()
         self._ignored = {path for path in ignore if path.partition(".")[0] in arguments}
         self._names = tuple(parameters)
         self._check()
@@ -94,12 +92,7 @@ class Keys:
         self._heads = {n: b"[%b," % json_of(n) for n in (*parameters, CHOSEN, *_AS_GIVEN)}
         self._warned: set[str] = set()
         self._identity = Identity(
-            name,
-            function,
-            self._signature,
-            ignore,
-            has_key=key is not None,
-            tracks_code=bool(code_hash),
+            name, function, self._signature, ignore, key=key, tracks_code=bool(code_hash)
         )
         self.all_prefix = f"{MEMO}{quote(name, safe='.<>')}/".encode()
         tracked = "" if code_hash is None else f"+{code_hash}"
@@ -107,7 +100,7 @@ class Keys:
         self._identity.check_decorators(function, self.prefix)
         if not is_named:
             self._identity.check_definition(function, self.prefix)
-        self.memo = Memo(function, self.prefix, self._identity.ignored)
+        self.memo = Memo(function, self.prefix, self._identity.ignored, key)
 
     def key(self, /, *args: Any, **kwargs: Any) -> bytes:
         """Return the key of the result for these arguments. Raises InvalidType."""
@@ -163,11 +156,6 @@ class Keys:
                 )
         elif not callable(self._choose):
             raise InvalidType(f"key must be a function of the arguments, not {self._choose!r}")
-        elif self._ignored:
-            raise InvalidArgument(
-                f"key= replaces all arguments of {self.name}: "
-                f"take {', '.join(sorted(self._ignored))} out of ignore="
-            )
 
     def _arguments(self, args: Any, kwargs: Any) -> Iterable[tuple[str, Any]]:
         """Return the names and values that identify a call. Raises TypeError."""
@@ -229,7 +217,7 @@ class Keys:
         """The forms of the defaults, by which the functions of a factory may differ."""
         forms = BoundForms(self._ignored)
         defaults = [
-            Bound(name, CellType(each.default), is_quiet=type(each.default) is object)
+            bound_default(name, each.default, Keyless.BY_CLASS)
             for name, each in self._signature.parameters.items()
             if each.default is not each.empty and name not in self._ignored
         ]

@@ -13,6 +13,7 @@ import dis
 import enum
 import inspect
 import re
+import sys
 from functools import lru_cache, partial
 from types import CellType, FunctionType, MethodType
 from typing import Any, Final
@@ -75,10 +76,14 @@ def is_awaited(function: Any) -> bool:
     return False
 
 
-def keywords_of(function: object) -> set[str]:
-    """Return the names of the keyword arguments that the partials among the layers have bound."""
-    partials = [layer for layer in layers_of(function) if issubclass(type(layer), partial)]
-    return {name for layer in partials for name in layer.keywords}
+def is_from_library(layer: object) -> bool:
+    """Return whether a layer's code is that of Python, of marram or of an installed package."""
+    function = layer if type(layer) is FunctionType else type(layer).__call__
+    if type(function) is not FunctionType:
+        return True
+    package = str(function.__globals__.get("__name__")).partition(".")[0]
+    is_installed = "-packages" in function.__code__.co_filename  # site-packages, dist-packages
+    return is_installed or package == "marram" or package in sys.stdlib_module_names
 
 
 def function_name(function: Any) -> str:
