@@ -23,7 +23,7 @@ from marram.foundation.coding.batch import (
     swap,
 )
 from marram.foundation.coding.entry import entry_of
-from marram.foundation.coding.event import TAKEN_KEY, Event, Scope, read_feed_position
+from marram.foundation.coding.event import TAKEN_KEY, Event, Scope, events_of, read_feed_position
 from marram.foundation.coding.slots import Slots
 from marram.storage.store.read.feed import Feed
 from marram.storage.store.store import Store
@@ -125,6 +125,19 @@ def test_a_feed_of_slots_raises_log_gone_where_one_of_them_arrived() -> None:
             with pytest.raises(LogGone, match="slots came at 1-1"):
                 feed.read(9)
     store.close()
+
+
+def test_the_events_of_a_batch_of_range_deletions_take_one_pass_over_it() -> None:
+    class Counted(list[Change]):
+        passes = 0
+
+        def __iter__(self):
+            self.passes += 1
+            return super().__iter__()
+
+    changes = Counted(delete_range(0, b"%d:" % n, b"%d;" % n) for n in range(9))
+    assert len(list(events_of(changes, Scope(0), read_feed_position("1-1"), 0))) == 9
+    assert changes.passes <= 1
 
 
 def test_a_feed_raises_log_gone_at_swapdb_or_restarts_with_a_copy() -> None:

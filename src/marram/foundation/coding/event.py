@@ -65,6 +65,7 @@ TAKEN_KEY: Final = b"taken"
 WITHIN_KEY: Final = b"within"
 """The key that begins a batch of range deletions in a shard that owns only some of the slots."""
 
+_ALL: Final = b"*"  # in place of the value of WITHIN_KEY, for a batch without it
 _PLACE: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})(?:\.([0-9]{1,9}))?", re.ASCII)
 
 
@@ -217,6 +218,7 @@ def events_of(
         return
     before: Event | None = None  # its position depends on whether another one follows
     behind = 0  # the number of changes up to and including `before`
+    within: bytes | None = None  # found at the first range deletion
     for at in range(seen, len(changes)):
         kind, where, key, value, number, flag = changes[at]
         if kind == SWAP and where != number and keyspace in (where, number):
@@ -231,10 +233,10 @@ def events_of(
             continue
         elif kind == DELETE_RANGE:
             key, value = prefix_range(prefix, key, value)
-            within = _within(changes)
+            within = _within(changes) if within is None else within
             if within == b"" or (value is not None and value <= key):
                 continue  # the shard has no slots, or the range is outside the prefix
-            event = Event("delete_range", key, value, 0, "", (within or b"").decode())
+            event = Event("delete_range", key, value, 0, "", within.removeprefix(_ALL).decode())
         elif not key.startswith(prefix) or (slots is not None and not slots[slot_of(key)]):
             continue
         else:
@@ -268,9 +270,9 @@ def _move_of(key: bytes, value: bytes) -> Event:
     return Event(key.decode(), group, position[0] if position else None, 0, "", "")
 
 
-def _within(changes: Sequence[Change]) -> bytes | None:
-    """The slots that a batch's range deletions apply to, as text; None for all."""
-    found = (
-        value for _, where, key, value, *_ in changes if where == OWN_KEYSPACE and key == WITHIN_KEY
-    )
-    return next(found, None)
+def _within(changes: Sequence[Change]) -> bytes:
+    """The slots that a batch's range deletions apply to, as text, or _ALL."""
+    for _, where, key, value, *_ in changes:
+        if where == OWN_KEYSPACE and key == WITHIN_KEY:
+            return _ALL if value is None else value
+    return _ALL
