@@ -81,6 +81,23 @@ def test_a_view_s_position_stays_before_an_event_that_it_cannot_decode(tmp_path)
     asyncio.run(with_asyncio())
 
 
+@pytest.mark.parametrize("error", [TimeoutError, ValueError])
+def test_a_view_skips_only_an_event_that_is_to_blame_for_the_error(error, tmp_path):
+    def decode(data: bytes) -> bytes:
+        if data == b"bad" or (alarms and alarms.pop()):
+            raise error
+        return data
+
+    alarms = [True]  # as from a signal handler
+    codec = marram.Codec(bytes, decode)
+    with marram.open(tmp_path) as db, db.typed(bytes, codec).watch(timeout=0) as watch:
+        db.put_many({b"a": b"good", b"b": b"bad", b"c": b"good"})
+        for key in (b"a", b"c"):
+            with pytest.raises((error, marram.WrongType)):
+                next(watch)
+            assert next(watch).key == key
+
+
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
 def test_a_view_reports_a_key_that_a_collection_has_replaced_as_deleted(engine, tmp_path):
     with serving(tmp_path, engine=engine) as running, marram.connect(url_of(running)) as db:

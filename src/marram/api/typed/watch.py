@@ -31,7 +31,7 @@ class _Decoding(Generic[W, K, V]):
         """Use watch() of a view."""
         self._watch = watch
         self._read = read
-        self._refused: Event | None = None  # the last event whose decoding has raised
+        self._refused: Event | None = None  # the last event that did not fit
 
     @property
     def position(self) -> str:
@@ -44,11 +44,19 @@ class _Decoding(Generic[W, K, V]):
         if event is not self._refused:
             try:
                 decoded = self._read(event, not self.position)
-            except Exception:  # a codec of the user may raise anything
-                self._refused = event
+            except Exception:
+                self._refused = None if self._fits(event) else event
                 raise
         self._watch._hand_out()
         return decoded
+
+    def _fits(self, event: Event) -> bool:
+        """Decode it again: a codec of the user may raise anything, but so may a signal handler."""
+        try:
+            self._read(event, not self.position)
+        except Exception:
+            return False
+        return True
 
 
 class TypedWatch(_Decoding["Watch", K, V]):
