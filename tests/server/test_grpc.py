@@ -204,7 +204,9 @@ def test_a_watch_reports_changes_from_its_start_on(kv: KVStub) -> None:
     assert (first.position, first.kind, first.key, first.value) == ("1-2", Event.PUT, b"k", b"v")
     assert first.deadline_ms > 1_600_000_000_000
     assert second == Event(position="1-3", kind=Event.DELETE, key=b"k")
-    assert next(kv.Watch(WatchRequest(prefix=b"k", after="1-2"))) == second
+    resumed = kv.Watch(WatchRequest(prefix=b"k", after="1-2"))
+    assert dict(resumed.initial_metadata())["x-marram-position"] == "1-2"
+    assert next(resumed) == second
     watch.cancel()
     code, _, about = refusal(lambda: next(kv.Watch(WatchRequest(after="1-99"))))
     assert (code, about["x-marram-error"]) == (StatusCode.OUT_OF_RANGE, "log_gone")

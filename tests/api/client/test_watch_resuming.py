@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import marram
+from marram.api.client import calls
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
 from marram.server.control import changes
@@ -80,6 +81,36 @@ def test_a_watch_ends_beside_a_writer_that_is_faster(tmp_path, short_reads, monk
         assert keys_of(watch) == [b"a0"]
 
 
+def test_a_server_answers_after_each_piece_of_a_long_log(tmp_path, short_reads):
+    with serving(tmp_path, durability="none") as running, running.connect() as client:
+        with marram.connect(url_of(running)) as db:
+            fill(db, b"other", 9)
+        cursor, events, _, due = client.ask(b"CHANGES", b"0-0", b"PREFIX", b"a", b"MARK", b"")
+        assert (events, due) == ([], 9)
+        assert cursor != b"1-9"
+        # An earlier client takes a reply without events for the end of the log.
+        assert client.ask(b"CHANGES", b"0-0", b"PREFIX", b"a") == [b"1-9", []]
+
+
+def test_a_server_s_watch_ends_beside_a_writer_that_is_faster(tmp_path, short_reads, monkeypatch):
+    read = calls.read_changes
+
+    def overtaken(reply: Any) -> Any:
+        assert db.position.sequence < 300
+        fill(db, b"other", 4)
+        return read(reply)
+
+    with serving(tmp_path, durability="none") as running, marram.connect(url_of(running)) as db:
+        fill(db, b"other", 9)
+        fill(db, b"a", 1)
+        fill(db, b"other", 9)
+        watch = db.watch(b"a", "0-0", timeout=0)
+        monkeypatch.setattr(calls, "read_changes", overtaken)
+        assert keys_of(watch) == [b"a0"]
+        fill(db, b"ab", 1)
+        assert keys_of(watch) == [b"ab0"]
+
+
 @pytest.mark.parametrize("prefix", [b"", b"none"])
 def test_other_tasks_run_while_a_watch_catches_up(prefix, tmp_path, short_reads):
     async def count_turns() -> None:
@@ -123,6 +154,16 @@ def test_the_position_passes_no_event_that_was_not_handed_out(face, tmp_path):
         with db.watch(b"a", begin) as watch:
             first = next(watch)
         assert (keys_of(watch), watch.position) == ([], first.position)
+
+
+@pytest.mark.parametrize("face", ["DB", "SharedDB", "RemoteDB", "VisitedSharedDB"])
+def test_the_position_passes_no_copy_that_was_not_handed_out(face, tmp_path):
+    with opened(face, tmp_path) as db:
+        db.put(b"other", b"")
+        now = str(db.position())
+        with db.watch(b"a", "1-99", snapshot=True, timeout=0) as watch:
+            assert watch.position in ("", "1-99")
+            assert [(event.kind, event.position) for event in watch] == [("delete_range", now)]
 
 
 def test_a_consumer_of_a_quiet_prefix_resumes_after_a_checkpoint(tmp_path):
@@ -215,6 +256,13 @@ def check_notices(db: Any, plain: Any, copying: Any, copy: dict[bytes, bytes]) -
     for event in copying:
         event.apply(copy)
     assert copy == dict(db.scan())
+
+
+@pytest.mark.parametrize("face", ["DB", "SharedDB", "RemoteDB"])
+def test_a_position_is_checked_at_once_also_if_a_copy_may_replace_it(face, tmp_path):
+    with opened(face, tmp_path) as db, db.watch(after="1-2", snapshot=True, timeout=0) as watch:
+        fill(db, b"k", 3)
+        assert keys_of(watch) == [b"", b"k0", b"k1", b"k2"]
 
 
 @pytest.mark.parametrize("kind", ["another store", "backup"])

@@ -351,11 +351,15 @@ NOW: Final = b"$"
 
 
 class Changes(NamedTuple):
-    """A reply to CHANGES. onward: the position to continue from. mark: as in FeedPosition."""
+    """A reply to CHANGES. onward: the position to continue from. mark: as in FeedPosition.
+
+    due: the batch that the feed has yet to reach, if it has no events and has not caught up.
+    """
 
     onward: bytes
     events: list[Event]
     mark: str
+    due: int = 0
 
 
 def changes(
@@ -379,9 +383,10 @@ def changes(
 def read_changes(reply: Reply) -> Changes:
     """Read a reply to CHANGES."""
     try:
-        onward, flat, *mark = _list(reply)
-        text = _bytes(mark[0]).decode() if mark else ""
-        return Changes(_bytes(onward), from_fields(_list(flat)), text)
+        onward, flat, *more = _list(reply)
+        mark = _bytes(more[0]).decode() if more else ""
+        due = _int(more[1]) if more[1:] else 0
+        return Changes(_bytes(onward), from_fields(_list(flat)), mark, due)
     except ValueError as error:
         raise ProtocolError(f"the reply to CHANGES is malformed: {error}") from None
 

@@ -102,10 +102,12 @@ class Feed:
     place: up to where events have been delivered; None during the initial copy.
     onward, mark: the position for the next CHANGES, and its mark.
     events: received, but not delivered yet.
-    is_quiet: the last reply had no events.
+    is_quiet: the last reply had no events, and has caught up.
+    due: the batch at which it has caught up, once the reader's time is up; 0 if not known. Later
+    replies do not raise it, or a faster writer would keep the reader from ending.
     """
 
-    __slots__ = ("events", "is_quiet", "mark", "name", "onward", "place", "route")
+    __slots__ = ("due", "events", "is_quiet", "mark", "name", "onward", "place", "route")
 
     def __init__(self, name: str, route: Route | None, place: FeedPosition | None) -> None:
         self.name: str = name
@@ -115,6 +117,7 @@ class Feed:
         self.mark: str = "" if place is None else place.mark
         self.events: deque[Event] = deque()
         self.is_quiet: bool = route is None
+        self.due: int = 0
 
     @property
     def is_copying(self) -> bool:
@@ -174,7 +177,8 @@ class Feeds:
         self._copied: dict[str, ShardStatus] | None = None  # set until the copies are accepted
         self._lost: dict[Route, tuple[Timeouts, int]] = {}  # unreachable, and since when
         self._without_marks: set[Route] = set()  # the shards whose servers do not know MARK
-        self._ready: list[Event] = []
+        self._ready: list[Event] = []  # delivered, but not taken yet
+        self._ready_after = ""  # the position before them
         self._timeouts = Timeouts(timeout_s)  # for getting copies that fit together
         self._refresh()
 
@@ -195,7 +199,7 @@ class Feeds:
         """Reset is_quiet, so that every shard has to be asked again."""
         self._earlier = list(self._asked.values())
         for feed in self._feeds.values():
-            feed.is_quiet = feed.route is None
+            feed.is_quiet, feed.due = feed.route is None, 0
 
     def questions(self, wait_ms: int | None) -> list[Question]:
         """Return the requests to send now, in addition to those in flight.
@@ -218,6 +222,8 @@ class Feeds:
                     copy = self._begin_copy(route)
                     found.append(Question(route, copy, feed, route.target.address))
                 continue
+            if wait_ms:
+                feed.due = 0
             mark = None if route in self._without_marks else feed.mark
             call = calls.changes(feed.onward, mark, self._prefix, wait_ms, copies=feed.is_copying)
             found.append(Question(route, call, feed, route.target.address))
@@ -246,7 +252,7 @@ class Feeds:
             else:
                 self._received(feed, found)
                 if any(question is each for each in self._earlier):
-                    feed.is_quiet = False  # the shard may have changed since it gave this answer
+                    feed.is_quiet, feed.due = False, 0  # the shard may have changed since then
         except LogGone as error:
             self._restart(error)
 
@@ -297,6 +303,7 @@ class Feeds:
         """Return all events that can be delivered now. Raises LogGone."""
         if self._copied is not None:
             return []
+        self._ready_after = self.position
         try:
             has_progressed = True
             while has_progressed:  # one feed may have waited for another
@@ -310,7 +317,9 @@ class Feeds:
 
     @property
     def position(self) -> str:
-        """The position after the delivered events; "" during the initial copy."""
+        """The position after the events that were taken; "" during the initial copy."""
+        if self._ready:
+            return self._ready_after
         if not self._feeds:
             places = (self._after or {}).items()
             return ",".join(f"{name}:{place}" if name else str(place) for name, place in places)
@@ -467,6 +476,7 @@ class Feeds:
         clearing = [feed.events.popleft() for feed in self._feeds.values()]
         for feed in self._feeds.values():
             self._advance(feed)
+        self._ready, self._ready_after = [], ""  # the copy replaces them
         self._ready += [clearing[0]._replace(position=self.position)]
         self._copied = None  # last: after an interrupt, forget() starts the copy over
 
@@ -478,6 +488,9 @@ class Feeds:
             feed.onward, feed.mark = changes.onward, changes.mark
         feed.events.extend(changes.events)
         feed.is_quiet = not changes.events
+        if changes.due:
+            feed.due = feed.due or changes.due
+            feed.is_quiet = read_feed_position(changes.onward.decode()).sequence >= feed.due
         if self._copied is None:
             self._advance(feed)
 

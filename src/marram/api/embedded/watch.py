@@ -68,7 +68,7 @@ class LocalFeed(Closable, Generic[B]):
         self._checked_ns = _NEVER_NS
         self._feed = Feed(store, scope, after, may_copy=copies, holds=True)
         self._reading = freed_lock()  # held while the feed is used
-        self._resumes = after is not None and not copies
+        self._resumes = after is not None
         self._ready: list[Event] = []  # read, but not handed out yet
         self._ready_after = ""  # the position before them
         self._listener = listener
@@ -85,7 +85,7 @@ class LocalFeed(Closable, Generic[B]):
         return self._feed.mark
 
     def check(self) -> None:
-        """Raise LogGone if the feed can't resume where it was asked to."""
+        """Learn the history of the position to resume after. Raises LogGone, or starts a copy."""
         if self._resumes:
             self._resumes = False
             try:

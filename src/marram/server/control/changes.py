@@ -11,7 +11,8 @@ when slots move to or from this shard (foundation/coding/event.py).
 
 With MARK, a reply has a third item for the MARK of the next request: the checksum of the history so
 far. A server with another history then replies LOGGONE (rule feed-names-its-history). The first
-request has MARK "". A reply without that item leaves the mark as it is.
+request has MARK "". A reply without that item leaves the mark as it is. A fourth item says that the
+reply has no events although the feed has not caught up: it is the batch that it has yet to reach.
 
 Not here: reading the log, and waiting for changes (server/node/features/feeds.py).
 Threading: control handlers, which run on the node's thread.

@@ -169,7 +169,8 @@ class KeyValues(KVServicer):
             has_begun = False
             async for changes in feed:
                 if not has_begun:
-                    await context.send_initial_metadata((("x-marram-position", changes.position),))
+                    begin = request.after if changes.events else changes.position
+                    await context.send_initial_metadata((("x-marram-position", begin),))
                     has_begun = True
                 for event in changes.events:
                     yield _event(event)

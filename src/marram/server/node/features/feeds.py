@@ -12,7 +12,9 @@ A reader is in one of two states:
 
 A request that waits for changes ends at its timeout, by CLIENT UNBLOCK, or with its session. A
 reply without events says that the reader has caught up, unless an initial copy has yet to begin. So
-the log is read on until then, a piece at a time, in turn with the other readers.
+the log is read on until then, a piece at a time, in turn with the other readers. That can take
+longer than a client waits. So once its time is up, a request with MARK is answered after each
+piece, with the batch that it has yet to reach.
 
 An initial copy lives in its session, and would have to start over without it. So it may take any
 time, as long as the session asks for more within the age limit of snapshots. Otherwise the next
@@ -349,10 +351,13 @@ class Feeds:
             # An initial copy has no position: its cursor is valid in this session only.
             cursor = feed.position.encode() or b"%s%d" % (_COPY, reader.number)
             self._answer(reader, outcome, cursor, feed.mark)
-        elif feed.has_more():
+        elif not feed.has_more():
+            if feed.position:
+                self._catch_up(reader, read_feed_position(feed.position, feed.mark))
+        elif reader.due and reader.request.wants_mark and feed.position:
+            self._answer(reader, [], feed.position.encode(), feed.mark, reader.due)
+        else:
             self._try_reply(reader)
-        elif feed.position:
-            self._catch_up(reader, read_feed_position(feed.position, feed.mark))
 
     def _catch_up(self, reader: _Reader, position: FeedPosition) -> None:
         """Switch a reader that has caught up from its own Feed to the shared end of the log."""
@@ -398,9 +403,17 @@ class Feeds:
         )
 
     def _answer(
-        self, reader: _Reader, outcome: list[Event] | Exception, cursor: bytes, mark: str
+        self,
+        reader: _Reader,
+        outcome: list[Event] | Exception,
+        cursor: bytes,
+        mark: str,
+        due: int = 0,
     ) -> None:
-        """Resolve the pending reply with a cursor and the events, or with the error."""
+        """Resolve the pending reply with a cursor and the events, or with the error.
+
+        due: the batch that it has yet to reach, if it has no events and has not caught up.
+        """
         self._stop_waiting(reader)
         deferred, reader.deferred = reader.deferred, None
         if deferred is None:
@@ -413,6 +426,8 @@ class Feeds:
         reply: list[Reply] = [cursor, to_fields(outcome)]
         if reader.request.wants_mark:
             reply.append(mark.encode())
+        if due:
+            reply.append(due)
         self._node.settle(deferred, reply)
 
     def _stop_waiting(self, reader: _Reader) -> None:
