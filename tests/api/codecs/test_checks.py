@@ -6,6 +6,8 @@ import enum
 import math
 import random
 import re
+import warnings
+from collections import deque, namedtuple
 from collections.abc import Sequence
 from datetime import date, datetime, timedelta
 from decimal import Decimal
@@ -24,6 +26,7 @@ from pydantic import BaseModel, Field, SecretBytes, SecretStr
 
 import marram
 from marram.api.codecs.values import encoded, value_codec
+from marram.api.recipes.warning import warn_once
 from tests.depth import SEED, deep
 from tests.each import for_each
 
@@ -172,6 +175,13 @@ class Page(list):
         return self
 
 
+@dataclasses.dataclass
+class Recent(deque):
+    number: int
+
+    filled = Page.filled
+
+
 class Hashed:
     """A field that changes what it is given, and keeps that in the attribute `name`."""
 
@@ -227,8 +237,14 @@ ODD_OFFSET = datetime(1970, 1, 1, tzinfo=ZoneInfo("Africa/Monrovia"))  # -00:44:
 Timed = msgspec.defstruct("Timed", [("when", datetime)])
 Upload = msgspec.defstruct("Upload", [("data", bytes), ("name", str)])
 Counts = msgspec.defstruct("Counts", [("content", dict[int | str, int])])
+Placed = msgspec.defstruct("Placed", [("at", namedtuple("Place", "lat lon")), ("color", Color)])
 
 LOSSES = [
+    (Placed, Placed(namedtuple("Place", "lon lat")(1, 2), Color.RED), "at: .*lon.* as .*lat"),
+    (Placed, Placed((1, 2), enum.Enum("Team", {"HOME": "red"}).HOME), "color: .*HOME.* as .*RED"),
+    (pd.Timestamp, pd.Timestamp(ODD_OFFSET), "would not be read back"),
+    (pd.Timestamp, pd.Timestamp(np.datetime64("12000-01-01", "s")), "would not be read back"),
+    (Recent, Recent(1).filled(), "items would be lost"),
     (*model_of(str | date, DAY), "content: date would come back as str.*PlainCodec"),
     (*model_of(list[Annotated[str | bytes, "note"]], [b"a"]), "0: bytes would come back as str"),
     (*model_of(Color | str, Color.RED), "Color would come back as str"),
@@ -330,6 +346,8 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         unchecked(float, Decimal("9.95")),
         (ByValue, ByValue()),
         (Page, Page(1)),
+        (Recent, Recent(1)),
+        (Placed, Placed(namedtuple("Other", "lat lon")(1, 2), enum.Enum("C", {"RED": "red"}).RED)),
         (Preset, Preset.CORNER),
         (set[tuple[int, str]], {(1, "a")}),
         model_of(Size | str, Size.SMALL),
@@ -380,9 +398,11 @@ def test_plain_gives_a_model_the_private_attributes_and_extras_that_its_class_ha
         __qualname__ = "Gaining"
         name: str
         _visits: int = 5
+        _seen: list = pydantic.PrivateAttr(default_factory=list)
 
     found = marram.PlainCodec([Gaining]).decode(marram.PlainCodec([old]).encode(old()))
     found.more = 1
+    assert found._seen == []
     assert (found._visits, found.model_dump()) == (5, {"name": "a", "more": 1})
 
 
@@ -449,14 +469,35 @@ class OpenStruct(msgspec.Struct, dict=True):
         (Signed, Signed()),
         (marram.PlainCodec([Tagged]), Tagged(1, "now")),
         (marram.PlainCodec([OpenStruct]), OpenStruct("ada")),
+        (OpenStruct, OpenStruct("ada")),
+        (Point | Note, Point()),
+        (Tagged | Note, Tagged(1, "now")),
     ],
 )
 def test_an_attribute_that_is_no_field_warns_if_it_would_come_back_changed(kind, value):
+    warn_once.cache_clear()
     codec, value._seen = value_codec(kind), ["private"]
     encoded(codec, value, "value")
     value.lines = ["tea"]
     with pytest.warns(RuntimeWarning, match=rf"{type(value).__name__}.lines is not a field"):
         encoded(codec, value, "value")
+
+
+@dataclasses.dataclass
+class Polygon:
+    corners: list[Point]
+
+    def __post_init__(self):
+        for corner in self.corners:
+            corner.polygon = self
+
+
+@for_each([Polygon, Polygon | Note])
+def test_an_attribute_may_lead_back_to_the_whole_value(kind):
+    codec = value_codec(kind)
+    with warnings.catch_warnings(action="ignore"):
+        found = codec.decode(encoded(codec, Polygon([Point()]), "value"))
+    assert found.corners[0].polygon is found
 
 
 def test_plain_gives_a_new_field_what_was_stored_as_an_attribute_or_an_extra():

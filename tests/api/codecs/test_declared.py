@@ -252,9 +252,18 @@ def test_a_loop_may_make_different_classes_of_one_name(source):
             exec(f"import collections, enum; Row = {source}", vars(script))  # noqa: S102
             is_enum = issubclass(script.Row, enum.Enum)
             row = [*script.Row][-1] if is_enum else script.Row(*script.names.split())
-            codecs[row] = value_codec(script.Row)
-        for row, codec in codecs.items():
-            assert repr(returned(codec, row)) == repr(row)
+            codecs[row] = value_codec(script.Row), marram.PlainCodec([script.Row])
+        for row, (declared, plain) in codecs.items():
+            assert repr(returned(declared, row)) == repr(returned(plain, row)) == repr(row)
+
+
+@pytest.mark.parametrize("name", CELLS)
+def test_plain_keeps_a_class_with_more_fields_until_it_is_given_the_new_one(notebook, name):
+    notebook.run(CELLS[name] + "    size: int = 0")
+    wide, codec = notebook.Page(title="a", size=7), marram.PlainCodec([notebook.Page])
+    notebook.run(CELLS[name])
+    assert returned(codec, wide) == wide
+    assert returned(codec, notebook.Page(title="b")) == notebook.Page(title="b")
 
 
 def test_a_class_in_a_field_may_be_defined_again_and_may_gain_code(notebook):

@@ -10,6 +10,7 @@ These are losses, and raise ValueError:
 * a field of a subclass that the declared class does not have
 * a key of a dict that a class of msgspec has no field for
 * a member of a union that is read as another member, and is then unequal
+* an enum's member or a named tuple of another class, whose values would get other names
 * a string in a field of bytes, or the reverse, which msgspec takes for base 64
 * a time, a number or another value of the standard library that pydantic or msgspec does not read
   back equal, such as a regular expression with flags. The program's own serializers may change it
@@ -41,7 +42,7 @@ from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 from marram.api.codecs.codec import Codec
-from marram.api.codecs.declared import fields_with_setter, other_attributes
+from marram.api.codecs.declared import fields_with_setter, is_named_tuple, other_attributes
 from marram.api.codecs.expected import Expected
 from marram.api.recipes.warning import warn_once
 
@@ -292,7 +293,11 @@ def are_same(one: Any, other: Any) -> bool:
     if kind in (list, tuple):
         return len(one) == len(other) and all(map(are_same, one, other))
     if (fields := _fields_of(one)) is not None:
-        return are_same(fields, _fields_of(other))
+        return are_same(fields, _fields_of(other)) and all(
+            # With ==, because an attribute may lead back to the object that contains this one.
+            _are_equal(getattr(one, name), getattr(other, name, dataclasses.MISSING))
+            for name in other_attributes(one, fields)
+        )
     return not isinstance(one, _CONTAINERS) and _are_equal(one, other)
 
 
@@ -313,6 +318,8 @@ def _losses(given: Any, found: Any, model: Model, expected: Expected) -> Iterato
     else:
         if type(given) is type(found):
             check_unread_fields(given, found)
+        if _fields_of(given) is not None or is_named_tuple(type(given)):
+            check_attributes(given, found)
         if isinstance(given, Mapping) and isinstance(found, Mapping) and len(given) == len(found):
             for key, found_key in zip(given, found, strict=True):
                 if key not in found:
@@ -337,6 +344,9 @@ def _loss_of_whole(given: Any, found: Any, model: Model, expected: Expected) -> 
     are_declared = type(given) in model.declared and type(found) in model.declared
     if are_declared and type(given) is not type(found):
         return f"{change}: name both in a union, and tell them apart by a Literal field"
+    names = zip(_names_in(given), _names_in(found), strict=False)
+    if type(given) is not type(found) and any(name != other for name, other in names):
+        return f"{given!r:.100} would come back as {found!r:.100}: give the declared class"
     if _are_equal(given, found):
         return ""
     if isinstance(given, float) and found is None and not isfinite(given):
@@ -357,6 +367,13 @@ def _loss_of_whole(given: Any, found: Any, model: Model, expected: Expected) -> 
     if is_checked and not _survives(given, kind, model):
         return f"{given!r:.100} would come back as {found!r:.100}: convert it first"
     return ""
+
+
+def _names_in(value: object) -> Iterable[str]:
+    """Return the names that JSON leaves out: of an enum's member, or of a named tuple's fields."""
+    if isinstance(value, Enum):
+        return [value.name]
+    return getattr(value, "_fields", ()) if isinstance(value, tuple) else ()
 
 
 def _is_standard(value: object) -> bool:

@@ -1,9 +1,9 @@
 """The classes that a declared type names, and what a program has defined in their place since.
 
 A notebook's cell that runs again, or a module that is reloaded, makes a new class of the same name.
-Stored values know only that name, so the new class takes the place of the old one. In a declared
-type it does so only if it has all the old fields: a loop may make different classes of one name,
-and reading a value as the wrong one would drop a field.
+Stored values know only that name, so the new class takes the place of the old one. It does so only
+if it has all the old fields: a loop may make different classes of one name, and reading a value as
+the wrong one would drop a field.
 
 Not here: how the objects of these classes are stored (shapes.py, plain_classes.py).
 Threading: pure functions.
@@ -43,6 +43,11 @@ def is_typed_dict(kind: type) -> bool:
 def is_model(kind: type) -> bool:
     """Return whether a class is a model of pydantic."""
     return hasattr(kind, "model_fields") and hasattr(kind, "__pydantic_core_schema__")
+
+
+def has_built_in_base(kind: type) -> bool:
+    """Return whether a dataclass may have state outside its attributes, as a dict's items."""
+    return dataclasses.is_dataclass(kind) and kind.__new__ is not object.__new__
 
 
 def has_fields(kind: type) -> bool:
@@ -89,7 +94,9 @@ def other_attributes(value: object, fields: Iterable[str] = ()) -> list[str]:
     return [
         name
         for name in attributes.keys() - fields
-        if not name.startswith("_") and not hasattr(getattr(kind, name, None), "__get__")
+        if not name.startswith("_")
+        and name not in getattr(kind, "__pydantic_fields__", ())  # also those that are excluded
+        and not hasattr(getattr(kind, name, None), "__get__")
     ]
 
 

@@ -71,7 +71,7 @@ def leaf_of(kind: Any) -> Shape | None:
     if not isinstance(kind, type):
         return None
     if issubclass(kind, datetime) and hasattr(kind, "nanosecond"):
-        return _text(kind, kind.isoformat, kind)
+        return _text(kind, partial(_write_timestamp, kind), kind)
     if issubclass(kind, PurePath):
         return _text(kind, str, kind)._replace(write=partial(_write_path, kind))
     return _enum(kind) if issubclass(kind, enum.Enum) else None
@@ -162,6 +162,14 @@ def _write_datetime(value: Any) -> str:
     if not isinstance(value, datetime) or getattr(value, "nanosecond", 0) != 0:
         raise ValueError(f"{value!r:.60} is no datetime, and no Timestamp in whole microseconds")
     return datetime.isoformat(value)
+
+
+def _write_timestamp(kind: type, value: datetime) -> str:
+    text = value.isoformat()
+    with suppress(ValueError):  # pandas writes offsets with seconds, but does not read them
+        if kind(text) == value:
+            return text
+    raise ValueError(f"{text} would not be read back: use UTC, and a year up to 9999")
 
 
 def _write_path(kind: type, value: object) -> str:

@@ -25,6 +25,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from marram.api.codecs.codec import Codec
+from marram.api.codecs.declared import newest
 from marram.api.codecs.plain_bytes import PastLimit, pack, unpack
 from marram.api.codecs.plain_classes import (
     Named,
@@ -69,7 +70,8 @@ class PlainCodec(Codec[Any]):
 
     types: dataclasses, enums, named tuples, and classes of pydantic or msgspec. Such classes in
         the annotations of their fields are included. If a module defines one again, as a
-        notebook's cell does, the new class takes its place.
+        notebook's cell does, the new class takes its place; if it lacks a field, only once an
+        object of it is written.
     fallback: the codec for any other part of a value, such as Codec(pickle.dumps, pickle.loads).
         It gets the whole value if that contains itself, or is too deep or too large.
     max_bytes: the largest encoded value.
@@ -146,7 +148,9 @@ class PlainCodec(Codec[Any]):
             except ValueError as error:
                 why = f" ({error})"
         name = name_of(kind)
-        if name in self._by_name and self._newest(name).kind is kind:
+        older = self._by_name.get(name)
+        if older is not None and newest(older.kind) is kind and can_be_named(kind):
+            self._allow([kind])
             return self._split(value)
         if self._fallback is not None:
             return _FALLBACK, (self._fallback.encode(value),)

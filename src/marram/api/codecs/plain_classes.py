@@ -21,7 +21,7 @@ import enum
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from copy import deepcopy
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from importlib import import_module
 from types import FunctionType, MemberDescriptorType
 from typing import Any, NamedTuple
@@ -30,8 +30,10 @@ from marram.api.codecs.checks import are_same, changed_by_its_class, changes, ch
 from marram.api.codecs.declared import (
     classes_named,
     fields_with_setter,
+    has_built_in_base,
     is_model,
     is_named_tuple,
+    lost_fields,
     newest,
     other_attributes,
 )
@@ -61,7 +63,12 @@ def can_be_named(kind: Any) -> bool:
 def redefinition_of(named: Named) -> type | None:
     """Return the class that has replaced this one in its module, as in a notebook; else None."""
     found = newest(named.kind)
-    return found if found is not named.kind and can_be_named(found) else None
+    return found if found is not named.kind and _can_replace(named.kind, found) else None
+
+
+@lru_cache(256)
+def _can_replace(old: type, new: type) -> bool:
+    return can_be_named(new) and not lost_fields(old, new)
 
 
 def classes_of(types: Iterable[type]) -> dict[type, Named]:
@@ -102,8 +109,7 @@ def _functions_of(kind: Any) -> tuple[Callable[[Any], Any], Callable[[Any, Any],
         return _struct_state, _struct
     if is_model(kind):
         return _model_state, _model
-    # A dataclass that extends dict or Exception, for example, has state outside its attributes.
-    if dataclasses.is_dataclass(kind) and kind.__new__ is object.__new__:
+    if dataclasses.is_dataclass(kind) and not has_built_in_base(kind):
         return _dataclass_state, _dataclass
     return None
 
@@ -245,5 +251,9 @@ def _model(kind: Any, state: Any) -> Any:
 def _with_defaults(stored: dict[str, Any], attributes: dict[str, Any]) -> dict[str, Any]:
     """Return a model's private attributes, with those that its class has gained."""
     undefined = import_module("pydantic_core").PydanticUndefined
-    gained = {name: each.default for name, each in attributes.items() if name not in stored}
-    return stored | {name: deepcopy(item) for name, item in gained.items() if item is not undefined}
+    gained = {
+        name: each.default_factory() if each.default_factory else deepcopy(each.default)
+        for name, each in attributes.items()
+        if name not in stored
+    }
+    return stored | {name: item for name, item in gained.items() if item is not undefined}

@@ -38,7 +38,7 @@ from __future__ import annotations
 import dataclasses
 import types
 import typing
-from collections.abc import Callable, Mapping, MutableMapping, Sequence
+from collections.abc import Callable, Mapping, MutableMapping, Sequence, Sized
 from contextlib import suppress
 from itertools import chain, islice
 from typing import Any, Final
@@ -46,6 +46,7 @@ from typing import Any, Final
 from marram.api.codecs.checks import check_attributes, check_unread_fields, unread_fields
 from marram.api.codecs.columns import if_all
 from marram.api.codecs.declared import (
+    has_built_in_base,
     is_named_tuple,
     is_typed_dict,
     lost_fields,
@@ -313,7 +314,7 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
     else:
         fields = [field.name for field in dataclasses.fields(kind) if field.init]
     unread = unread_fields(kind)
-    is_container = issubclass(kind, dict | list | set)
+    is_container = issubclass(kind, Sized) and has_built_in_base(kind)
 
     def write(value: Any) -> dict[str, Any]:
         if type(value) is not kind:
