@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
+import enum
 import inspect
 import pydoc
 from collections import Counter
@@ -165,6 +167,44 @@ def test_a_scan_yields_the_rows_before_a_wrong_one_and_then_names_it(db):
         found.extend(numbers.scan())
     assert found == [(0, 0), (1, 1), (2, 2)]
     assert list(numbers.scan(keys_only=True)) == [0, 1, 2, 3, 4]
+
+
+async def outcomes(rows):
+    """Return what a scan yields to a caller that goes on after errors, with None for each."""
+    found, end = [], object()
+    while end not in found:
+        try:
+            found.append(await anext(rows, end) if hasattr(rows, "__anext__") else next(rows, end))
+        except (marram.WrongType, AssertionError):
+            found.append(None)
+    return found[:-1]
+
+
+@pytest.mark.parametrize("damaged", [b"2x", b"29"], ids=["refused", "raises another error"])
+def test_a_scan_that_goes_on_after_a_wrong_row_skips_only_that(tmp_path, damaged):
+    def decode(data):
+        assert data != b"29"
+        return int(data)
+
+    async def main():
+        digits, expected = marram.Codec(lambda number: b"%d" % number, decode), [0, 1, 2, None, 3]
+        with marram.open(tmp_path) as db:
+            db.put_many({data: data for data in (b"0", b"1", b"2", damaged, b"3")})
+            numbers = db.typed(digits, digits)
+            assert await outcomes(iter(numbers)) == expected
+            assert await outcomes(iter(numbers.values())) == expected
+        async with marram.open_async(tmp_path) as db:
+            numbers = db.typed(digits, digits)
+            assert await outcomes(numbers.keys()) == await outcomes(numbers.values()) == expected
+
+    asyncio.run(main())
+
+
+def test_a_prefix_or_a_name_is_taken_as_the_text_that_it_is(db):
+    table = enum.Enum("Table", {"USERS": "users"}, type=str).USERS
+    assert db.dict(table).key("a") == db.dict("users").key("a") == b"users/a"
+    with pytest.raises(marram.InvalidType, match=r"bytes\(5\)"):
+        db.typed(str, "auto", prefix=5)
 
 
 def test_every_row_is_as_likely_to_be_sampled():

@@ -8,6 +8,7 @@ Threading: as the handle.
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
+from operator import itemgetter
 from typing import Protocol, TypeVar
 
 K = TypeVar("K")
@@ -46,7 +47,7 @@ class ScannedValues(ValuesView[V]):
         super().__init__(mapping)
 
     def __iter__(self) -> Iterator[V]:
-        return (value for _, value in self._mapping.scan())
+        return map(itemgetter(1), self._mapping.scan())
 
     def __contains__(self, value: object) -> bool:
         return any(found == value for found in self)

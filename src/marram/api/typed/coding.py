@@ -5,7 +5,7 @@
 * The keys of locks, memoized results and queues belong to no view, unless its prefix begins with
   one of OWN_PREFIXES. For other views they are missing, and writing to them is refused.
 * Stored bytes that are not of the view's types raise WrongType, which names the key. They are never
-  skipped silently. A scan raises it when it gets to that row.
+  skipped silently. A scan raises it when it gets to that row, and can go on with the next.
 
 Not here: the methods that call a handle (aio_view.py, view.py), and the encodings of keys
 (codecs/keys.py) and of values (codecs/values.py).
@@ -26,7 +26,6 @@ from marram.api.codecs.checks import nested_parts
 from marram.api.codecs.columns import column_of
 from marram.api.codecs.keys import KeyCodec, key_codec
 from marram.api.codecs.values import (
-    REFUSALS,
     Codec,
     KindCodec,
     decoded,
@@ -234,8 +233,8 @@ class TypedBase(Copying, Generic[K, V]):
         """Decode the keys of a scan's chunk."""
         try:
             return self._key_column(chunk)
-        except REFUSALS:
-            return (self._read_key(key) for key, _ in chunk)
+        except Exception:  # see _read_pairs()
+            return map(self._read_key, column_of(chunk, 0))
 
     def _pair_reader(self) -> Callable[[list[Pair]], Iterable[tuple[K, V]]]:
         """Return _read_pairs() for one scan. The first row comes apart: many take only that."""
@@ -255,7 +254,7 @@ class TypedBase(Copying, Generic[K, V]):
         try:
             values = decoded_many(self._values, column_of(chunk, 1))
             return zip(self._key_column(chunk), values, strict=True)
-        except REFUSALS:
+        except Exception:  # raise it at its row. Unlike a generator, map() can go on after that
             return map(self._read_pair, chunk)
 
     def _key_column(self, chunk: list[Pair]) -> Iterable[K]:
@@ -329,6 +328,11 @@ def gaps(bounds: Bounds, left_out: Iterable[tuple[bytes, bytes]]) -> list[Range]
 
 def codecs_of(key: Any, value: Any, prefix: bytes | str) -> tuple[Codec[Any], Codec[Any], bytes]:
     """Convert the arguments of typed() to those of a view. Raises InvalidType, Unsupported."""
+    if hasattr(prefix, "__index__"):  # as zero bytes, the prefix 5 would have the keys of 6
+        raise InvalidType(
+            f'a prefix is a str or bytes, such as "{prefix!s}/", and not a number. What an earlier '
+            f"release has stored with this number has the prefix bytes({prefix!s})"
+        )
     whole = prefix.encode() if isinstance(prefix, str) else bytes(prefix)
     return key_codec(key), value_codec(value), whole
 
@@ -341,7 +345,7 @@ def prefix_of(name: str) -> bytes:
         raise InvalidArgument(
             f'{name!r} cannot name a dict: give a name without "/", or give typed() a prefix'
         )
-    prefix = f"{name}/".encode()
+    prefix = name.encode() + b"/"  # an f-string would have the name of an enum's member
     if prefix.startswith(OWN_PREFIXES):
         raise InvalidArgument(f"marram keeps its own keys under {name!r}: choose another name")
     return prefix
