@@ -119,7 +119,7 @@ def test_a_call_is_stored_as_json_by_the_names_of_its_arguments(db, jobs):
 
     result = resize.enqueue("a.png", day=date(2030, 1, 1))
     stored = {"task": "resize", "args": [], "kwargs": {"path": "a.png", "day": "2030-01-01"}}
-    assert [entry.value for entry in jobs.entries()] == [stored]
+    assert [entry.value for entry in jobs.entries()] == [stored | {"typed": ["day"]}]
     by_hand = jobs.put({"task": "resize", "args": ["b.png", 7]})
     work(jobs)
     record = db[b"marram-queues/{x}/result/" + result.id.encode()]
@@ -160,6 +160,73 @@ def test_a_decorator_gets_the_arguments_of_a_task_as_they_were_given(jobs):
     results = [task.enqueue(*args, **kwargs) for args, kwargs in calls]
     work(jobs)
     assert [result.get() for result in results] == calls
+
+
+def deployed(db, old, new, *args, **kwargs):
+    """Enqueue a call of one version of a task, and let a worker with another version run it."""
+    result = db.queue("x").task(old, name="task").enqueue(*args, **kwargs)
+    jobs = db.queue("x")
+    task = jobs.task(new, name="task")
+    work(jobs)
+    return task.get_result(result.id)
+
+
+@pytest.mark.parametrize("by_place", range(3))
+def test_arguments_keep_their_names_beside_further_keywords(db, by_place):
+    def old(to, subject, **headers): ...
+
+    def new(language="en", subject="", to="", **headers):
+        return language, to, subject, headers
+
+    args, kwargs = ("ada", "hi")[:by_place], [("to", "ada"), ("subject", "hi")][by_place:]
+    result = deployed(db, old, new, *args, **dict(kwargs), cc="alan")
+    assert result.get(0) == ("en", "ada", "hi", {"cc": "alan"})
+
+
+def test_a_keyword_keeps_its_name_beside_a_positional_only_argument(db):
+    def new(to, /, language="en", subject=""):
+        return to, language, subject
+
+    result = deployed(db, lambda to, /, subject: None, new, "ada", subject="hi")
+    assert result.get(0) == ("ada", "en", "hi")
+
+
+def annotated(annotation, name="value"):
+    def function(value):
+        return value
+
+    function.__annotations__ = {name: annotation}
+    return function
+
+
+@pytest.mark.parametrize("value", [date.min, b"abc", (1, 2), {1}, Mail("ada", date.min)])
+@pytest.mark.parametrize("lost", [Any, "OnlyForTypeCheckers"])
+def test_a_value_is_not_read_without_the_annotation_that_has_stored_it(db, value, lost):
+    kind = {tuple: tuple[int, int], set: set[int]}.get(type(value), type(value))
+    assert deployed(db, annotated(kind), annotated(lost), value).status == "READY"
+    assert "'value' was stored by an annotation" in db.queue("x").entries()[0].reason
+    if kind is not Mail:
+        result = deployed(db, echo, annotated(kind, "return"), value)
+        reader = db.queue("x").task(annotated(lost, "return"), name="task")
+        with pytest.raises(marram.WrongType, match="result was stored by an annotation"):
+            reader.get_result(result.id).get(0)
+
+
+@pytest.mark.parametrize("value", ["a", 1, 0.5, True, None])
+def test_a_scalar_outlasts_its_annotation(db, value):
+    assert deployed(db, annotated(type(value)), echo, value).get(0) == value
+
+
+def test_a_parameter_can_get_an_annotation_while_its_jobs_wait(db):
+    for kind, value in ((date, date.min), (bytes, b"abc"), (dict[int, int], {1: 2})):
+        assert deployed(db, echo, annotated(kind), value).get(0) == value
+    assert deployed(db, echo, annotated(int), date.min).status == "READY"
+
+
+def test_a_typed_view_is_refused_as_on_because_it_would_hide_the_job(db, jobs):
+    with db.transaction() as t, pytest.raises(marram.InvalidType, match="not a typed view"):
+        jobs.put(1, on=db.typed(bytes, bytes, "files/").on(t))
+    assert not list(db.scan())
 
 
 def test_a_job_that_this_worker_cannot_call_waits_for_a_newer_one(db, jobs, caplog):

@@ -330,6 +330,8 @@ class AsyncQueue(Generic[V]):
     async def _write(self, pairs: list[tuple[bytes, bytes]], on: Writer | None) -> None:
         if on is None or on is self._db:
             await done(self._db.put_many(pairs))
+        elif isinstance(getattr(on, "_values", None), Codec):  # it would change the job's keys
+            raise InvalidType("on= needs the transaction or batch itself, not a typed view of it")
         else:
             for pair in pairs:
                 await done(on.put(*pair))

@@ -4,9 +4,15 @@
     a result record   {"task":"resize","value":"small/a.png"}
 
 Each argument and result is encoded by its annotation; without one that has a codec, as "auto". An
-encoding that is JSON stands as it is, and any other as {"$base64":"..."}. If all of a call's
-arguments have names, they are stored by these, so a waiting job survives a change of their order.
-A decorator can tell which were given by keyword, so the worker passes those by keyword again.
+encoding that is JSON stands as it is, and any other as {"$base64":"..."}.
+
+A job outlasts the code that has stored it, so it does not rely on the reader's signature:
+
+* Arguments are stored by name, so they survive a change of their order. Only a call that uses a
+  positional-only parameter or *args keeps its positional arguments by place.
+* "by_place" says how many were given by place, because a decorator can tell.
+* "typed" lists the values that only an annotation can decode. Without one they are refused, since
+  "auto" would return a date as its text.
 
 Not here: which functions a queue has (registry.py), and the keys (docs/formats/queue.md).
 Threading: any thread.
@@ -17,9 +23,9 @@ from __future__ import annotations
 import inspect
 import json
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from inspect import BoundArguments, Parameter
 from types import NoneType
 from typing import Any, Final, NamedTuple
@@ -33,7 +39,9 @@ from marram.errors import InvalidType
 _BINARY: Final = "$base64"
 _RETURN: Final = "return"  # which no parameter can be called
 _BY_PLACE: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
-_BY_NAME: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+_ONLY_BY_PLACE: Final = (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL)
+_SCALARS: Final = (str, int, float, bool, NoneType)
+_AUTO: Final = value_codec("auto")
 _dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
 
 
@@ -71,32 +79,32 @@ class Function:
 
     def encode_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
         """Return a job's value. Raises InvalidType."""
-        bound = self._bind(args, kwargs, self._write)
-        stored: dict[str, object] = {"task": self.name, "args": (), "kwargs": bound.arguments}
-        if any(self._signature.parameters[name].kind not in _BY_NAME for name in bound.arguments):
-            stored.update(args=bound.args, kwargs=bound.kwargs)
+        typed: set[str] = set()
+        bound = self._bind(args, kwargs, partial(self._write, typed))
+        kinds = (self._signature.parameters[name].kind for name in bound.arguments)
+        unnamed, named = _split(bound, len(args) if any(k in _ONLY_BY_PLACE for k in kinds) else 0)
+        stored: dict[str, object] = {"task": self.name, "args": unnamed, "kwargs": named}
         if len(args) < len(bound.args):
             stored["by_place"] = len(args)
-        return _dumps(stored).encode()
+        return _json(stored, typed)
 
     def decode_call(self, stored: Mapping[str, Any]) -> Call:
         """Return the call in a job's JSON. Raises one of REFUSALS."""
         args, kwargs = stored.get("args", []), stored.get("kwargs", {})
         if not (isinstance(args, list) and isinstance(kwargs, dict)):
             raise ValueError('"args" must be an array, and "kwargs" an object')
-        bound = self._bind(args, kwargs, self._read)
-        args, kwargs = bound.args, bound.kwargs
-        by_place = stored.get("by_place", len(args))
-        named = dict(zip(list(bound.arguments)[by_place:], args[by_place:], strict=False))
-        return Call(self, bound.arguments, args[:by_place], named | kwargs)
+        bound = self._bind(args, kwargs, partial(self._read, stored.get("typed", ())))
+        return Call(self, bound.arguments, *_split(bound, stored.get("by_place", len(bound.args))))
 
     def encode_result(self, value: object) -> bytes:
         """Return a result record. Raises InvalidType."""
-        return _dumps({"task": self.name, "value": self._write(_RETURN, value)}).encode()
+        typed: set[str] = set()
+        return _json({"task": self.name, "value": self._write(typed, _RETURN, value)}, typed)
 
     def decode_result(self, record: bytes) -> Any:
         """Return the value in a result record. Raises one of REFUSALS."""
-        return self._read(_RETURN, json.loads(record)["value"])
+        stored = json.loads(record)
+        return self._read(stored.get("typed", ()), _RETURN, stored["value"])
 
     # -- private -----------------------------------------------------------------------------------
 
@@ -129,27 +137,62 @@ class Function:
         annotations[_RETURN] = self._signature.return_annotation
         return {name: _codec_of(annotation, names) for name, annotation in annotations.items()}
 
-    def _write(self, parameter: str, value: object) -> object:
+    def _write(self, typed: set[str], parameter: str, value: object) -> object:
+        """Return a value as it is stored. Add its parameter to `typed` if it belongs there."""
+        codec = self._codecs[parameter]
         try:
-            data = self._codecs[parameter].encode(value)
+            data = codec.encode(value)
         except REFUSALS as error:
-            what = "the result" if parameter == _RETURN else f"the argument {parameter!r}"
             cause = str(error).partition(", or pass value=")[0]  # which a task has not
             if isinstance(error, NotPlain):
                 cause = (
                     f"a {error.kind.__name__} is not plain data; convert it, or annotate it with "
                     "a dataclass or a model that its module defines"
                 )
-            raise InvalidType(f"{what} of {self.name}() cannot be stored: {cause}") from error
-        with suppress(ValueError, RecursionError):
-            parsed = json.loads(data)
-            if _dumps(parsed).encode() == data and not _is_binary(parsed):
-                return parsed
-        return {_BINARY: b64encode(data).decode()}
+            what = f"{_what(parameter)} of {self.name}()"
+            raise InvalidType(f"{what} cannot be stored: {cause}") from error
+        stored = _embedded(data)
+        if codec is not _AUTO and not (type(value) in _SCALARS and stored == value):
+            typed.add(parameter)
+        return stored
 
-    def _read(self, parameter: str, stored: Any) -> Any:
-        data = b64decode(stored[_BINARY]) if _is_binary(stored) else _dumps(stored).encode()
-        return self._codecs[parameter].decode(data)
+    def _read(self, typed: Container[str], parameter: str, stored: Any) -> Any:
+        codec = self._codecs[parameter]
+        if codec is _AUTO and parameter in typed:
+            raise ValueError(
+                f"{_what(parameter)} was stored by an annotation that this code lacks, or imports "
+                "only for type checkers"
+            )
+        if not _is_binary(stored):
+            return codec.decode(_dumps(stored).encode())
+        data = b64decode(stored[_BINARY])
+        if codec is not _AUTO and parameter not in typed:  # the annotation is newer than the job
+            data = codec.encode(_AUTO.decode(data))
+        return codec.decode(data)
+
+
+def _split(bound: BoundArguments, count: int) -> tuple[Sequence[object], dict[str, object]]:
+    """Return the first `count` arguments, and the others by name."""
+    args = bound.args
+    named = dict(zip(list(bound.arguments)[count:], args[count:], strict=False))
+    return args[:count], named | bound.kwargs
+
+
+def _json(stored: dict[str, object], typed: set[str]) -> bytes:
+    return _dumps(stored | {"typed": sorted(typed)} if typed else stored).encode()
+
+
+def _embedded(data: bytes) -> object:
+    """Return what stands for an encoding inside JSON."""
+    with suppress(ValueError, RecursionError):
+        parsed = json.loads(data)
+        if _dumps(parsed).encode() == data and not _is_binary(parsed):
+            return parsed
+    return {_BINARY: b64encode(data).decode()}
+
+
+def _what(parameter: str) -> str:
+    return "the result" if parameter == _RETURN else f"the argument {parameter!r}"
 
 
 def _is_binary(stored: object) -> bool:
@@ -171,4 +214,4 @@ def _codec_of(annotation: object, names: dict[str, Any]) -> Codec[Any]:
     if kind not in (Parameter.empty, Any, object):
         with suppress(InvalidType):
             return value_codec(kind)
-    return value_codec("auto")
+    return _AUTO
