@@ -109,6 +109,16 @@ def test_a_schedule_goes_on_after_a_clock_was_a_year_ahead(monkeypatch, caplog, 
     site.db.close()
 
 
+def test_a_wrong_clock_does_not_silence_workers_that_never_run_at_a_firing(monkeypatch):
+    site = Site(monkeypatch, datetime(2028, 1, 1, 0, 20, tzinfo=BERLIN), every=3600)
+    assert site.look() == 0
+    site.env = MemoryEnv(wall_ms=site.env.wall_ms() - 365 * 24 * 60 * MINUTE_MS)
+    for minutes, jobs in ((0, 0), (60, 1)):
+        site.workers = [site.new_worker()]
+        assert site.look(minutes) == jobs
+    site.db.close()
+
+
 def test_a_clock_that_is_a_little_ahead_doubles_no_firing(monkeypatch):
     site = Site(monkeypatch, datetime(2027, 1, 1, 0, 20, tzinfo=BERLIN), every=3600)
     assert [site.look(), site.look(40)] == [0, 1]

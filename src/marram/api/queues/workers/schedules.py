@@ -5,7 +5,7 @@ which one step checks and advances (commands/queue_steps.py). So the workers nee
 after any downtime one job is put. The workers' wall clocks decide when a schedule is due.
 
 A firing that lies a little in the future comes from a worker whose clock is ahead, and counts. One
-that lies more than ten minutes ahead would silence the schedule, so it is logged and passed over.
+that lies more than ten minutes ahead would silence the schedule, so it is logged and moved to now.
 
 Threading: one thread or task at a time for each object.
 """
@@ -21,9 +21,10 @@ from marram.api.queues.deliveries import Terms
 from marram.api.queues.ids import new_id, stamp
 from marram.api.queues.outages import Outage, logger
 from marram.commands.queue_steps import FIRE, ID_BYTES
-from marram.commands.steps import FOR_EVER_MS
+from marram.commands.steps import FOR_EVER_MS, Keys
 from marram.errors import Error, InvalidArgument, InvalidType, Unsupported
 from marram.foundation.arguments import Duration, check_seconds
+from marram.foundation.coding.queue_keys import read_schedule
 from marram.foundation.env import posix_env
 from marram.foundation.env.installation import install_command
 from marram.foundation.env.skipping import sleep_limit_s
@@ -53,7 +54,6 @@ class Schedule:
         self._times = times
         self._outage = Outage(terms.name)
         self._stored_ms = 0  # when it last fired, as far as this worker knows
-        self._after_ms = 0  # the same, unless that is in the future
         self._next_ms = 0  # so the first step only finds out when it last fired
 
     def __str__(self) -> str:
@@ -69,26 +69,38 @@ class Schedule:
         try:
             if self.is_due:
                 await self._fire()
+            if self._stored_ms > self.terms.db._wall_ms() + _AHEAD_MAX_MS:
+                await self._rewind()
             self._outage.end()
         except Error as error:
             self._outage.note(error)
             return self._outage.pause_s()
         now_ms = self.terms.db._wall_ms()
-        if self._after_ms > now_ms + _AHEAD_MAX_MS:
-            text = "the %s has fired %d minutes from now, so a clock is wrong; going by this one"
-            logger.warning(text, self, (self._after_ms - now_ms) // 60_000)
-            self._count_from(now_ms)
         return sleep_limit_s(self.terms.db._clock, max(0, self._next_ms - now_ms) / 1000)
 
     async def _fire(self) -> None:
         now_ms, number = stamp(self.terms.db._wall_ms)
         id_ = new_id(now_ms, number, now_ms, None, self.terms.attempts)
         found = await self.terms.steps.run(FIRE, (self._key, self._stored_ms, id_, self._data))
-        self._stored_ms = int(found[0])
-        self._count_from(self._stored_ms)
+        self._count_from(int(found[0]))
 
-    def _count_from(self, after_ms: int) -> None:
-        self._after_ms, self._next_ms = after_ms, self._times(after_ms)
+    async def _rewind(self) -> None:
+        """Correct the record, because this worker may be gone by the next time."""
+        key = self.terms.keys.schedule + self._key
+
+        def rewind(t: Keys) -> int:
+            fired_ms, last = read_schedule(t.get(key) or b"0")
+            if fired_ms != self._stored_ms:  # another worker has been quicker
+                return fired_ms
+            t.put(key, b"%d %s" % (t.now_ms, last))
+            return t.now_ms
+
+        text = "the %s has fired %d minutes from now, so a clock is wrong; going by this one"
+        logger.warning(text, self, (self._stored_ms - self.terms.db._wall_ms()) // 60_000)
+        self._count_from(await self.terms.steps.in_transaction(rewind))
+
+    def _count_from(self, fired_ms: int) -> None:
+        self._stored_ms, self._next_ms = fired_ms, self._times(fired_ms)
 
 
 def times_of(every: Duration | None, cron: str | None, zone: str | tzinfo) -> Times:
