@@ -238,6 +238,14 @@ def test_a_wrong_option_is_refused_before_a_task_runs(app: Any, place: str, wron
         type(app.add.get_backend())("default", {"OPTIONS": {"location": place, **wrong}})
 
 
+def test_a_task_is_running_although_a_full_store_has_not_recorded_its_start(app: Any) -> None:
+    result = app.add.enqueue(1)
+    with app.add.get_backend().queue("default").take():
+        result.refresh()
+    assert result.status == "RUNNING"
+    assert result.started_at >= result.enqueued_at
+
+
 def test_a_local_run_after_holds_across_a_change_of_the_clocks(app: Any) -> None:
     with override_settings(USE_TZ=False, TIME_ZONE="Europe/Berlin"):
         year = datetime.now().year + 1

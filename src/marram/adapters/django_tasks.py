@@ -111,6 +111,9 @@ class MarramBackend(BaseTaskBackend):
                 result = _read(id_, found.data)
                 if found.status == "READY":  # also if an attempt has begun, and was lost
                     _set(result, status=_Status.READY)
+                elif found.status == "RUNNING":  # also if a full store has not recorded the start
+                    started_at = result.started_at or timezone.now()
+                    _set(result, status=_Status.RUNNING, started_at=started_at)
                 elif found.status == "FAILED":
                     cause = found.deliveries.traceback or found.deliveries.reason
                     result.errors.append(_error(marram.TaskFailed(cause)))
