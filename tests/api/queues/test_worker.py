@@ -12,7 +12,7 @@ import sqlite3
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial, wraps
 
 import pytest
@@ -193,6 +193,22 @@ def test_sigterm_ends_a_process_that_a_handler_has_forked(db):
 
     marram.Worker({jobs: handle}).run(until_empty=True)
     assert codes == [-signal.SIGTERM]
+
+
+@not_on_windows("it forks")
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
+def test_a_forked_child_does_not_take_its_parents_job_for_lost(db, monkeypatch):
+    def child():
+        later_ns = db._clock.monotonic_ns() + 31 * 10**9  # it sees none of the renewals
+        monkeypatch.setattr(type(db._clock), "monotonic_ns", lambda _: later_ns)
+        os._exit(job.should_stop)
+
+    db.queue("x").put(1)
+    with db.queue("x", lease=30).take() as job:
+        process = multiprocessing.get_context("fork").Process(target=child)
+        process.start()
+        process.join()
+    assert process.exitcode == 0
 
 
 @not_on_windows("it forks")
@@ -907,6 +923,56 @@ def test_a_claim_is_undone_also_if_the_server_runs_it_after_the_undo(db, monkeyp
         jobs.take()
     assert (jobs.counts(), overtaken) == ((1, 0, 0, 0), [])
     assert jobs.take().attempt == 1
+
+
+@pytest.mark.parametrize("has_worker", [False, True])
+def test_a_program_that_cancels_and_returns_leaves_no_job_taken(tmp_path, has_worker):
+    async def hang(job):
+        has_begun.set()
+        await asyncio.Event().wait()
+
+    async def serve(url, name):
+        async with marram.connect_async(url) as db:
+            jobs = db.queue(name)
+            await jobs.put(1)
+            if has_worker:
+                await marram.AsyncWorker({jobs: hang}).run(signals=False)
+            async with await jobs.take() as job:
+                await hang(job)
+
+    async def main(url, turns):
+        running = asyncio.create_task(serve(url, str(turns)))
+        await has_begun.wait()
+        running.cancel()
+        for _ in range(turns):  # then asyncio.run() cancels all tasks
+            await asyncio.sleep(0)
+
+    with serving(tmp_path, durability="none") as server, marram.connect(url_of(server)) as db:
+        for turns in range(8):
+            has_begun = asyncio.Event()
+            asyncio.run(main(url_of(server), turns))
+            assert db.queue(str(turns)).counts() == (1, 0, 0, 0)
+
+
+def test_a_store_that_is_away_at_a_stop_keeps_no_job_of_another_taken(db, tmp_path):
+    started, go_on = threading.Semaphore(0), threading.Event()
+
+    def handle(job):
+        started.release()
+        go_on.wait(DEADLINE_S)
+
+    with ExitStack() as stack:
+        server = stack.enter_context(serving(tmp_path / "server", durability="none"))
+        with marram.connect(url_of(server)) as away:
+            queues = away.queue("x"), db.queue("x")
+            worker = marram.Worker(dict.fromkeys(queues, handle), concurrency=2, grace=0)
+            with working(worker):
+                for jobs in queues:
+                    jobs.put(1)
+                    assert started.acquire(timeout=DEADLINE_S)
+                stack.close()
+    go_on.set()
+    assert states(queues[1]) == [("ready", 1, "")]
 
 
 def test_a_clean_up_that_hangs_delays_a_cancellation_only_for_a_while(tmp_path, monkeypatch):

@@ -6,6 +6,7 @@ Threading: one task at a time for each object.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Generic, Self, TypeVar
 
 from marram.api.queues.clean_ups import uncancelled
@@ -93,8 +94,8 @@ class AsyncJob(Generic[V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, *_: object
     ) -> None:
-        leaving = self._delivery.leave(error)
-        await (leaving if error is None else uncancelled(leaving, is_async=True))
+        leave = partial(self._delivery.leave, error)
+        await (leave() if error is None else uncancelled(leave, is_async=True))
 
     def __repr__(self) -> str:
         return f"<marram.AsyncJob {self.id} attempt {self.attempt}: {self.value!r:.60}>"

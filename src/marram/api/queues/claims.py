@@ -202,5 +202,5 @@ class Claims:
                 self._in_doubt.add(holder)
                 self._requeue_at_ns = 0
                 with suppress(Error):  # the next _requeue() tries again
-                    await uncancelled(self.undo(), terms.db._is_async)
+                    await uncancelled(self.undo, terms.db._is_async)
             raise

@@ -38,6 +38,7 @@ from marram.foundation.coding.queue_keys import (
     attempts_of,
     read_deliveries,
 )
+from marram.foundation.env.forks import fork_count
 
 V = TypeVar("V")
 T = TypeVar("T")
@@ -101,6 +102,7 @@ class Delivery(Generic[V]):
         self.task = ""
         self.keep_ms = 0
         self.record: bytes | None = None
+        self._forks = fork_count()
         self._refusals = 0  # of that result
         self._transaction: AnyTransaction | None = None  # of the last done(on=...)
 
@@ -124,7 +126,8 @@ class Delivery(Generic[V]):
     @property
     def should_stop(self) -> bool:
         """See Job."""
-        is_lost = self.lease.is_lost and not self.has_ended
+        # A forked child sees none of the renewals, so it cannot tell.
+        is_lost = self.lease.is_lost and not self.has_ended and fork_count() == self._forks
         return self.is_asked_to_stop or self.is_overdue or is_lost
 
     @property
@@ -177,7 +180,7 @@ class Delivery(Generic[V]):
         elif await steps.run_on(on, step, self.completion()):
             self._transaction = on
         else:
-            raise self._lost()
+            raise JobLost(f"{self._lost()}, or the transaction began before the job was taken")
 
     async def retry(self, delay: Duration | None, reason: str, traceback: str = "") -> None:
         """See Job. traceback: what the job keeps if this was its last attempt."""

@@ -28,7 +28,7 @@ from typing import Final
 
 from marram.api.queues.claims import Claimed
 from marram.api.queues.clean_ups import uncancelled
-from marram.api.queues.deliveries import DONE_TEXT, Delivery
+from marram.api.queues.deliveries import DONE_TEXT, Delivery, Terms
 from marram.api.queues.outages import Outage, logger
 from marram.api.queues.workers.plan import Plan
 from marram.api.queues.workers.routes import Route
@@ -86,7 +86,7 @@ class Run:
             while not self._tick():
                 await self._shell.sleep(_TICK_S)
         finally:
-            await uncancelled(self._end(), self._shell.is_async)
+            await self._end()
         if self._failure is not None:
             raise self._failure
 
@@ -119,22 +119,30 @@ class Run:
         for source in self._sources:
             source.to_watch.put_nowait(False)
         try:
-            left_s = countdown(_SETTLE_S)
-            while self._slots.are_stepping and left_s() > 0:
-                await self._shell.sleep(_TICK_S / 10)
-            await self._shell.finish()
-            for job, stack in abandoned:
-                with suppress(JobLost):  # its handler may have ended it
-                    await job.abandon(stack)
-                    _log_end(job)
-            for source in self._sources:
-                await source.claims.undo()
-        except Error as error:
-            logger.warning("jobs stay taken until their leases expire: %s", error)
+            await uncancelled(partial(self._settle, abandoned), self._shell.is_async)
         finally:
             self._is_over = True
             for job, _ in abandoned:
                 job.lease.end()
+
+    async def _settle(self, abandoned: list[tuple[Delivery[object], str]]) -> None:
+        """Leave no job taken. A store that fails is not asked again, and the others still are."""
+        left_s = countdown(_SETTLE_S)
+        while self._slots.are_stepping and left_s() > 0:
+            await self._shell.sleep(_TICK_S / 10)
+        await self._shell.finish()
+        chores: list[tuple[Terms, Work]] = [
+            *((job.terms, partial(_abandon, job, stack)) for job, stack in abandoned),
+            *((source.claims.terms, source.claims.undo) for source in self._sources),
+        ]
+        failed = set()
+        for terms, chore in chores:
+            try:
+                if id(terms.db) not in failed:
+                    await chore()
+            except Error as error:
+                failed.add(id(terms.db))
+                logger.warning("jobs stay taken until their leases expire: %s", error)
 
     def _guarded(self, work: Work) -> Work:
         """Make a coroutine's error stop the run, which raises it after the grace period."""
@@ -295,6 +303,12 @@ class Run:
                 source.outage.note(error)
                 return False
         return started == self._slots.started and self._slots.are_free
+
+
+async def _abandon(job: Delivery[object], stack: str) -> None:
+    with suppress(JobLost):  # its handler may have ended it
+        await job.abandon(stack)
+        _log_end(job)
 
 
 def _log_end(job: Delivery[object]) -> None:
