@@ -36,7 +36,7 @@ from marram.api.handles.scans import (
     rows,
 )
 from marram.api.handles.writes import ANY_SIZE, BatchWrites, Limits, ReadsAndWrites, Write
-from marram.errors import Conflict, InvalidType, Moved
+from marram.errors import Conflict, InvalidArgument, InvalidType, Moved
 from marram.foundation.arguments import Duration, ended, to_bytes
 from marram.foundation.coding.position import Position
 from marram.foundation.knobs import knob
@@ -261,7 +261,7 @@ class Transaction(_Reads, TransactionOperators):
     must be in one shard, as for a snapshot.
     """
 
-    __slots__ = ("_db", "_done", "_has_ended", "_shows_writes")
+    __slots__ = ("_db", "_done", "_has_ended", "_has_failed", "_shows_writes")
 
     def __init__(self, db: BatchTarget, reader: Reader) -> None:
         """Use transaction() of a handle."""
@@ -269,6 +269,7 @@ class Transaction(_Reads, TransactionOperators):
         self._reader = reader
         self._done = ReadsAndWrites(reader.limits)
         self._has_ended = False
+        self._has_failed = False  # commit() has begun, and has not succeeded
         self._shows_writes = True  # also after the commit, but not once they are discarded
 
     def put(
@@ -289,14 +290,17 @@ class Transaction(_Reads, TransactionOperators):
     def commit(self) -> None:
         """Commit now. A `with` block does this when it ends normally.
 
-        Raises Conflict or CrossSlot; nothing is written then.
+        Raises Conflict or CrossSlot; nothing is written then. Any error ends the transaction, and
+        another commit() then raises InvalidArgument.
         """
+        if self._has_failed:
+            raise InvalidArgument("commit() has not succeeded, and cannot be repeated: begin again")
         if self._has_ended:
             return
         try:
-            self._has_ended, self._shows_writes = True, False
+            self._has_ended, self._has_failed, self._shows_writes = True, True, False
             self._reader.commit(self._done)
-            self._shows_writes = True
+            self._has_failed, self._shows_writes = False, True
         except Conflict:
             with suppress(Moved):
                 self._db._check_open()  # if the handle was closed, running it again would not help
@@ -311,7 +315,7 @@ class Transaction(_Reads, TransactionOperators):
         self._reader.close()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is None:
+        if kind is None and not self._has_ended:
             self.commit()
         else:
             self.rollback()
