@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import marram
+from marram.commands.call import Call
 from marram.diskcache import Cache
 from marram.shared import local_host, moved_lock
 from tests.api.client.faces import LINGER_S, visit
@@ -149,3 +151,14 @@ def test_the_commit_of_a_transaction_that_was_left_behind_raises_closed_after_cl
         visit(data).close()
     with pytest.raises(marram.Closed):
         transaction.commit()
+
+
+def test_a_write_that_waits_for_the_lock_goes_on_at_the_next_owner(data):
+    with shared(data) as db, visit(data), ThreadPoolExecutor(1) as pool:
+        t = db.transaction(exclusive=True)
+        write = pool.submit(db.increment, b"count")
+        clients = Call([(b"INFO", b"clients")], str)
+        until(lambda: "blocked_clients:1" in db._send(clients))
+        kill(owner_of(data), signal.SIGTERM)
+        assert write.result(DEADLINE_S) == 1
+        t.rollback()

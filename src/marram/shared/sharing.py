@@ -47,7 +47,7 @@ from marram.errors import (
     Unsupported,
 )
 from marram.foundation.env import new_env, posix_env
-from marram.foundation.env.forks import in_child, notice_fork
+from marram.foundation.env.forks import in_child, keep_from_children, notice_fork
 from marram.foundation.env.green import is_patched
 from marram.foundation.env.layout import OWNER_BACKUP, OWNER_LOG, OWNER_SOCKET, VERSION
 from marram.foundation.env.paths import resolved
@@ -380,7 +380,7 @@ class Sharing(OwnerConnector, Resource):
                     directory.host.give_up()
             if self._store_here() is not None:
                 raise Moved("the store is in this process")
-            found = super()._reach()
+            found = keep_from_children(super()._reach())  # now: its first reply may take long
             self._was_client = True
             # An owner hands the store back only to a client with one of these names.
             name = SHARING_LIBRARY if self.backup is None else UPLOADING_LIBRARY

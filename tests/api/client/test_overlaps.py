@@ -103,3 +103,80 @@ def test_reads_pass_the_writes_that_wait_for_an_exclusive_transaction(place, key
         t.put(b"other", b"")
 
     run(main)
+
+
+@pytest.mark.parametrize("keyspace", [0, 1])
+def test_reads_pass_the_writes_that_wait_for_a_lock_of_any_handle(place, keyspace):
+    async def main():
+        async with marram.open_async(**place) as first:
+            db = first.keyspace(keyspace)
+            await db.put(b"written", b"before")
+            other = first.blocking if hasattr(first, "blocking") else marram.open(**place)
+            with other:
+                async with db.snapshot() as earlier:
+                    with other.transaction(exclusive=True):
+                        write = asyncio.ensure_future(db.put(b"written", b"after"))
+                        await asyncio.sleep(0)
+                        assert await db.get_many([b"written"]) == [b"before"]
+                        assert await earlier.get(b"written") == b"before"
+                        assert [row async for row in db.scan(b"w")] == [(b"written", b"before")]
+                    await write
+
+    run(main)
+
+
+def test_reads_see_the_writes_that_began_before_them(place):
+    async def scanned(db):
+        return [value async for _, value in db.scan(b"written")]
+
+    async def main():
+        async with marram.open_async(**place) as db:
+            for value in (b"%d" % number for number in range(10)):
+                calls = db.put(b"written", value), db.get_many([b"written"]), scanned(db)
+                assert await asyncio.gather(*calls) == [None, [value], [value]]
+
+    run(main)
+
+
+def test_writes_wait_for_the_lock_together_and_not_in_turn(place):
+    async def main():
+        async with marram.open_async(**place) as db, db.transaction(exclusive=True):
+            writes = (db.commit_if({}, {b"written": b""}, timeout=0.1) for _ in range(200))
+            async with asyncio.timeout(10):  # in turn they take twice as long
+                errors = await asyncio.gather(*writes, return_exceptions=True)
+            assert {type(error) for error in errors} == {marram.Locked}
+
+    run(main)
+
+
+def test_a_task_can_write_after_all_tasks_were_cancelled(place):
+    async def work(db):
+        try:
+            await db.keyspace(2).put(b"state", b"begun")
+            await asyncio.Event().wait()
+        finally:
+            await db.keyspace(2).put(b"state", b"saved")
+
+    async def main():
+        async with marram.open_async(**place) as db:
+            worker = asyncio.ensure_future(work(db))
+            await asyncio.sleep(0)
+            for task in asyncio.all_tasks() - {asyncio.current_task()}:
+                task.cancel()
+            await asyncio.wait([worker])
+            assert await db.keyspace(2).get(b"state") == b"saved"
+
+    run(main)
+
+
+def test_a_commit_that_has_failed_does_not_succeed_when_it_is_repeated(place):
+    with marram.open(**place) as db:
+        with db.transaction() as t:  # whose end does not report the failure again
+            t.get(b"written")
+            t.put(b"lost", b"")
+            db.put(b"written", b"by another")
+            with pytest.raises(marram.Conflict):
+                t.commit()
+            with pytest.raises(marram.InvalidArgument, match="cannot be repeated"):
+                t.commit()
+        assert b"lost" not in db

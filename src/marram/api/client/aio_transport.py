@@ -1,12 +1,13 @@
 """The connection that all tasks of an event loop share: the Transport for asyncio.
 
 Calls are pipelined on one Stream. A call that may take long, and each watch, gets a stream of its
-own; those of parked calls are used again. Snapshots live on the shared stream, and on further
+own; those of parked calls are used again. Transactions live on the shared stream, and on further
 streams once it has as many as a server allows. If a snapshot is dropped without close(), SNAPSHOT
 CLOSE is sent without waiting for the reply. A snapshot with the write lock has a stream to itself,
 because the server holds back the writes of other tasks, and all that follows them on their stream.
-For that reason, reads and their snapshots go to streams without writes while this process has such
-a lock: its holder may be waiting for them.
+
+Rule reads-pass-held-writes: whoever has that lock may be waiting for a read. So there is a second
+connection, without writes. It takes the reads that raise Held, and all snapshots that only read.
 
 When the route turns to another node, the shared stream is retired: it gets no new calls, but the
 requests and snapshots of other tasks finish on it. The first call after that closes it.
@@ -25,7 +26,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from marram.api.client import calls
-from marram.api.client.aio_connection import Stream
+from marram.api.client.aio_connection import Held, Stream
 from marram.api.client.calls import Call, LockWait, Opened
 from marram.api.client.connection import Unsent, answer_of, in_doubt, request_of
 from marram.api.client.leader import LOST, Route
@@ -49,8 +50,6 @@ T = TypeVar("T")
 
 _SNAPSHOTS = 16  # the default limit of a server for one connection
 _PARKING = 64  # the most idle streams that are kept for parked calls
-
-_with_lock: set[Stream] = set()  # of all handles: one's lock holds back the writes of the others
 
 
 class SharedConnection:
@@ -126,12 +125,11 @@ class SharedConnection:
         connecting = self._connecting
         await asyncio.wait([connecting])
         self.check()
-        return connecting.result()
+        # A program that cancels all tasks has not meant the calls with which they then clean up.
+        return await self.stream() if connecting.cancelled() else connecting.result()
 
     def _for_reads(self) -> SharedConnection:
-        """Return the connection on which a read does not wait for a lock of this process."""
-        if not _with_lock or self.route.target.address not in [s.address for s in {*_with_lock}]:
-            return self
+        """Return the connection without writes."""
         if self._reading is None:
             self._reading = SharedConnection(self.shards, self.route, self.keyspace, self.timeout_s)
         self.check()  # shut() may have come before it could see that one
@@ -176,11 +174,12 @@ class SharedConnection:
             return await self.run_alone(call)
         if isinstance(call, Parking):
             return await self._park(call)
-        connection = self if call.writes else self._for_reads()
-        stream = await connection.stream()
+        stream = await self.stream()
         was_used = stream.was_used
         try:
-            return await run_on(stream, call)
+            return await run_on(stream, call, may_pass=not call.writes)
+        except Held:
+            return await self._for_reads().run(call)
         except OutcomeUnknown as error:
             if stream.closed:  # else the error is the server's reply
                 self.route.leave(stream.address, error)
@@ -189,7 +188,7 @@ class SharedConnection:
             if not was_used or isinstance(error.__cause__, TimeoutError):
                 raise
             self.check()
-        return await run_on(await connection.stream(), call)
+        return await run_on(await self.stream(), call)
 
     async def run_alone(self, call: Call[T]) -> T:
         """See Transport."""
@@ -204,6 +203,8 @@ class SharedConnection:
         self, lock: LockWait | None = None, *, commits: bool = False
     ) -> StreamSnapshot:
         """See Transport."""
+        if not (lock or commits) and (await self.stream()).writes:
+            await self.run(calls.ping())  # so that it has them, unless they are held
         while True:
             if lock:
                 stream = await self._stream_for_lock(lock)
@@ -258,7 +259,6 @@ class SharedConnection:
                 connecting.get_loop().call_soon_threadsafe(connecting.cancel)
         for stream in self._streams:
             stream.shut()
-        _with_lock.difference_update(self._locking)
         if self._reading is not None:
             self._reading.shut()
 
@@ -433,17 +433,8 @@ class _LockingSnapshot(StreamSnapshot):
 
     __slots__ = ()
 
-    def __init__(self, stream: Stream, part: Part[Opened]) -> None:
-        super().__init__(stream, part)
-        _with_lock.add(stream)
-
-    def _ended(self) -> None:
-        _with_lock.discard(self._stream)
-        super()._ended()
-
     def _forget(self) -> None:
         """Close the stream. It must not be used again before the server has released the lock."""
-        _with_lock.discard(self._stream)
         self.closed = True
         self._stream.close_soon()
 
@@ -481,12 +472,14 @@ class DedicatedStream:
             self._stream.close()
 
 
-async def run_on(stream: Stream, call: Call[T]) -> T:
+async def run_on(stream: Stream, call: Call[T], *, may_pass: bool = False) -> T:
     """Run a call on a connection. Raises ConnectionLost, Closed; OutcomeUnknown for a write."""
     if not call.commands:
         return call.read([])
     try:
-        replies = await stream.exchange(request_of(call), len(call.commands))
+        replies = await stream.exchange(
+            request_of(call), len(call.commands), writes=call.writes, may_pass=may_pass
+        )
     except ConnectionLost as error:
         if call.writes and not isinstance(error, Unsent):
             raise in_doubt(error) from error

@@ -76,6 +76,8 @@ def refusal(reply: ErrorReply) -> Error:
         if ":" in host:  # "::1:7379", as Redis has it
             address = f"[{host}]:{port}"
         return Redirected(reply.text, address if reply.code == "MOVED" else None)
+    if reply.text.startswith("UNBLOCKED the command had to wait"):  # an owner is stopping
+        return Redirected(reply.text, None)
     if reply.code == "EXECABORT" and reply.text.endswith(WRITE_LOCKED):
         return Locked(WRITE_LOCKED)
     kind = StoreFull if reply.is_full else _CLASSES.get(reply.code)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 from marram.api.client import tcp
 from marram.errors import ConnectionLost, InvalidArgument
 from marram.foundation.coding.batch import DATABASES
+from marram.foundation.env.forks import keep_from_children
 from marram.foundation.env.paths import without_password
 
 if TYPE_CHECKING:
@@ -119,10 +120,10 @@ class Target:
     def connected(self, timeout_s: float | None) -> socket.socket:
         """Open a blocking connection. Raises ConnectionLost, InvalidArgument, or as `connector`."""
         if self.connector is not None:
-            return self.connector.connect()
+            return keep_from_children(self.connector.connect())
         connect = tcp.connected if self.tls is None else self.tls.connected
         try:
-            return connect(self.host, self.port, timeout_s)
+            return keep_from_children(connect(self.host, self.port, timeout_s))
         except OSError as error:
             why = self.reason(error)
             raise ConnectionLost(f"cannot connect to {self.address}: {why}") from error

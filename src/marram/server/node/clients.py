@@ -10,6 +10,8 @@ Five independent conditions hold a command back:
 
 Held commands run in their order of arrival once no condition applies to them. A session has one at
 most: its reply is a Deferred, so the listener runs nothing else of that session in the meantime.
+The writes that were parsed together with it count their wait for the lock from the same moment.
+Otherwise the last of a hundred would fail after a hundred timeouts.
 
 A held command never runs after its client has stopped sending. Such a client has usually
 disconnected, and has retried the command elsewhere.
@@ -93,6 +95,7 @@ class Clients:
         self._releasing = False
         # When held commands stop waiting for the write lock. One timer serves all of them.
         self._lock_deadlines: dict[Deferred, int] = {}
+        self._waited_since_ns: dict[Session, int] = {}  # while the rest of a pipeline runs
         self._lock_timer: Timer | None = None
         self._lock_timer_ns = 0
 
@@ -242,7 +245,8 @@ class Clients:
         deferred.on_done(over)
         self._held[deferred] = session, row, args
         if self._is_locked_out(session, row, args):
-            until_ns = self._env.monotonic_ns() + int(_lock_wait_s(row, args) * 1e9)
+            since_ns = self._waited_since_ns.get(session) or self._env.monotonic_ns()
+            until_ns = since_ns + int(_lock_wait_s(row, args) * 1e9)
             self._lock_deadlines[deferred] = until_ns
             if self._lock_timer is None or until_ns < self._lock_timer_ns:
                 self._arm_lock_timer(until_ns)
@@ -296,8 +300,11 @@ class Clients:
             if until_ns <= now_ns:
                 self._lock_deadlines.pop(deferred, None)
                 if deferred in self._held:
-                    session, row, _ = self._held.pop(deferred)
+                    session, row, args = self._held.pop(deferred)
+                    self._waited_since_ns[session] = until_ns - int(_lock_wait_s(row, args) * 1e9)
                     self._settle(deferred, self._refuse(session, row, f"LOCKED {WRITE_LOCKED}"))
+        # After the callbacks in which the listeners go on, and before they parse anything new.
+        self._loop.call_soon_threadsafe(self._waited_since_ns.clear)
         if self._lock_deadlines:
             self._arm_lock_timer(min(self._lock_deadlines.values()))
 

@@ -1,0 +1,67 @@
+"""A forked child keeps none of its parent's connections alive, and so none of its locks."""
+
+from __future__ import annotations
+
+import multiprocessing
+import signal
+from contextlib import contextmanager
+
+import pytest
+
+import marram
+from tests.api.client.faces import LINGER_S, url_of, visit, wait_ended
+from tests.api.embedded.test_aio import run
+from tests.server.serving import Running, config_for
+
+pytestmark = [
+    pytest.mark.skipif("fork" not in multiprocessing.get_all_start_methods(), reason="no fork()"),
+    pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning"),
+]
+
+
+@pytest.fixture(scope="module", params=[pytest.param("owner", marks=pytest.mark.slow), "server"])
+def place(request, tmp_path_factory):
+    """The arguments of open() for a store that is reached over connections."""
+    directory = tmp_path_factory.mktemp("place") / "data"
+    if request.param == "server":
+        with Running(config_for(directory.parent)) as server:
+            yield {"directory": url_of(server)}
+        return
+    marram.open(directory).close()
+    with visit(directory):
+        yield {"directory": directory, "shared": True, "linger": LINGER_S}
+    wait_ended(directory)
+
+
+@contextmanager
+def idle_child():
+    child = multiprocessing.get_context("fork").Process(target=signal.pause)
+    child.start()
+    try:
+        yield
+    finally:
+        child.kill()
+        child.join()
+        child.close()
+
+
+def test_the_lock_of_a_dropped_transaction_ends(place):
+    with marram.open(**place) as db:
+        t = db.transaction(exclusive=True)
+        with idle_child():
+            del t
+            db.put(b"key", b"value")
+        assert db[b"key"] == b"value"
+
+
+def test_the_lock_of_a_closed_asynchronous_handle_ends(place):
+    async def main():
+        async with marram.open_async(**place) as other, marram.open_async(**place) as db:
+            await (await db.transaction(exclusive=True)).rollback()  # the connection is kept
+            with idle_child():
+                async with db.transaction(exclusive=True):
+                    await db.close()
+                await other.put(b"key", b"later")
+            assert await other.get(b"key") == b"later"
+
+    run(main)
