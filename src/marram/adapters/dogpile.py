@@ -20,8 +20,8 @@ from typing import Any
 
 from dogpile.cache.api import NO_VALUE, BytesBackend, CacheMutex
 
+from marram import Lock
 from marram.adapters.location import Location
-from marram.api.locks.lock import Lock
 
 PREFIX = "dogpile/"
 
