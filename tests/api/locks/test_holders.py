@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import sys
+import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
@@ -119,6 +121,94 @@ def test_a_lock_does_not_pass_on_during_an_exclusive_transaction(face, tmp_path)
         assert waiting.result(DEADLINE_S) == b"done"
 
 
+@pytest.mark.parametrize("face", ["DB", "RemoteDB", "VisitedSharedDB"])
+def test_a_short_wait_does_not_end_during_an_exclusive_transaction_either(
+    face, tmp_path, monkeypatch
+):
+    """The holder has been paused, and begins the transaction just before its lock expires."""
+
+    async def run(self, step, *args):
+        if step is aio_lock.TURN:
+            assert has_begun.wait(DEADLINE_S)
+        return await real_run(self, step, *args)
+
+    def acquire_and_read():
+        with db.lock("x"):
+            return db.get(b"report")
+
+    has_begun, real_run = threading.Event(), Stepper.run
+    monkeypatch.setattr(Stepper, "run", run)
+    monkeypatch.setattr(aio_lock, "countdown", lambda *_: lambda: 1.0)  # no wait counts as long
+    with opened(face, tmp_path, durability="none") as db, ThreadPoolExecutor(1) as thread:
+        holder = db.lock("x")
+        assert holder.acquire()
+        waiting = thread.submit(acquire_and_read)
+        until(lambda: db.count(ENTRIES) == 2, "the waiter to join")
+        db.expire(holder.key, 0.01)
+        with db.transaction(exclusive=True) as t:
+            has_begun.set()
+            assert not wait([waiting], 0.2).done
+            t.put(b"report", b"done")
+        assert waiting.result(DEADLINE_S) == b"done"
+
+
+def delay_joins(monkeypatch, then):
+    """Make the reply to each join seem to take a whole TTL; call then(db, key) before that."""
+
+    async def join(self, entry):
+        found = await real_join(self, entry)
+        await done(then(self._db, aio_lock.entry_of(self._steps.root, int(found[0]))))
+        return found
+
+    real_join = aio_lock.AsyncLock._join
+    monkeypatch.setattr(aio_lock.AsyncLock, "_join", join)
+    monkeypatch.setattr(aio_lock, "countdown", lambda *_: lambda: 0.0)
+
+
+@pytest.mark.parametrize("face", FACES)
+@pytest.mark.parametrize("left_s", [5, 0])
+def test_a_lock_whose_reply_was_late_has_its_whole_ttl(face, left_s, tmp_path, monkeypatch):
+    times = iter([left_s, 5])
+    with opened(face, tmp_path, durability="none") as db:
+        delay_joins(
+            monkeypatch, lambda db, key: db.expire(key, s) if (s := next(times)) else db.delete(key)
+        )
+        with db.lock("x", ttl=600, wait=False) as lock:
+            assert db.ttl(lock.key) > 500
+            assert db.count(ENTRIES) == 1
+
+
+def test_a_ttl_that_is_shorter_than_a_write_is_refused(tmp_path, monkeypatch):
+    delay_joins(monkeypatch, lambda db, key: db.delete(key))
+    with marram.open(tmp_path) as db, pytest.raises(marram.LockLost, match="longer ttl"):
+        db.lock("x").acquire()
+
+
+@not_on_windows("it needs SIGUSR1")
+@pytest.mark.parametrize("face", ["DB", "RemoteDB", "VisitedSharedDB"])
+@pytest.mark.parametrize("kind", [TimeoutError, InterruptedError])
+def test_an_alarm_ends_a_wait_although_its_error_is_an_os_error(face, kind, tmp_path, monkeypatch):
+    def alarm(*_):
+        raise kind("timed out")
+
+    async def run(self, step, *args):
+        if step is aio_lock.TURN and timer.ident is None:
+            timer.start()
+        return await real_run(self, step, *args)
+
+    timer = threading.Timer(0.1, signal.pthread_kill, (threading.get_ident(), signal.SIGUSR1))
+    real_run, before = Stepper.run, signal.signal(signal.SIGUSR1, alarm)
+    monkeypatch.setattr(Stepper, "run", run)
+    try:
+        with opened(face, tmp_path, durability="none") as db, db.lock("x"):
+            with pytest.raises(kind):
+                db.lock("x").acquire(timeout=5)
+            assert db.count(ENTRIES) == 1
+    finally:
+        timer.cancel()
+        signal.signal(signal.SIGUSR1, before)
+
+
 def test_a_waiter_whose_place_expires_after_its_turn_has_come_joins_again(tmp_path, monkeypatch):
     async def main():
         async with marram.open_async(tmp_path, durability="none") as db:
@@ -140,7 +230,6 @@ def test_a_waiter_whose_place_expires_after_its_turn_has_come_joins_again(tmp_pa
             assert await waiting
             assert await db.contains(waiter.key)
 
-    monkeypatch.setattr(aio_lock, "_SHORT_WAIT_S", 0)
     asyncio.run(asyncio.wait_for(main(), DEADLINE_S))
 
 

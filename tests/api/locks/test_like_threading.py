@@ -43,6 +43,7 @@ def test_true_and_minus_one_wait_without_a_limit_and_other_numbers_do_not(
             assert not db.lock("x").acquire(timeout)
         assert not db.lock("x", timeout=timedelta(seconds=-1)).acquire()
         assert not db.lock("x").acquire(True, timeout=1)
+        assert not db.lock("x").acquire(False, timeout=-1)
         waits, keys = [], db.count()
         for waiter, given in zip(waiters, [(True,), (-1,), ()], strict=True):
             waits.append(threads.submit(waiter.acquire, *given))

@@ -6,6 +6,8 @@ Each acquire() appends an entry to the lock's queue in the store, and waits unti
 * An entry is renewed until it is released, its handle is closed, or its process ends. After
   acquire() that holds also if the object is garbage collected. A `with` block keeps the object
   itself, so its entry ends with the object: an interrupt has then skipped the block's end.
+* Only a recent write grants the lock: a join that is the first at once, or else a renewal. A read
+  would not wait for the last holder's exclusive transaction, and a late reply may be outdated.
 * A waiter that times out or is cancelled deletes its entry.
 * An entry belongs to the process that made it. In a forked child the object holds nothing.
 * A thread or task may use what another one has acquired, as after asyncio.wait_for(acquire()). If a
@@ -28,7 +30,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Self
+from typing import Any, Self
 
 from marram.api.locks.keys import FLOOR, counter_of, is_sweep_due, read_floor, read_newest, sweep
 from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, backoff, countdown, done, pause
@@ -55,8 +57,6 @@ from marram.foundation.arguments import NOT_GIVEN, Duration, check_seconds, rena
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import fork_count
 from marram.foundation.native.stack import check_stack
-
-_SHORT_WAIT_S: Final = 0.1  # too short for an entry to expire because its renewals are held up
 
 
 class _Entry:
@@ -130,6 +130,8 @@ class AsyncLock:
         """
         if timeout_s is True and timeout is not NOT_GIVEN:  # threading's acquire(True, timeout=5)
             timeout_s = NOT_GIVEN
+        elif timeout_s is False and timeout == -1:  # and its acquire(False, timeout=-1)
+            timeout = NOT_GIVEN
         timeout = renamed("timeout", timeout, NOT_GIVEN, timeout_s)
         entry = await self._acquire(self._timeout if timeout is NOT_GIVEN else timeout)
         if entry is not None:
@@ -238,40 +240,44 @@ class AsyncLock:
     async def _wait_for_turn(self, entry: _Entry, time_left: Callable[[], float]) -> bool:
         """Join the queue, and wait until the entry is the first; False if the time is up before."""
         found: list[bytes] = []
-        wait_s, short_left = 1.0, countdown(_SHORT_WAIT_S)
+        wait_s = 1.0
         while FIRST not in found:
             if not found:  # it has no place yet, or that has expired
-                entry.lease.end()
-                entry.key = b""
-                found = await self._join(entry)
-                entry.token = int(found[0])
-                entry.key = entry_of(self._steps.root, entry.token)
-                entry.lease.keep(entry.key)
+                found = await self._take_place(entry)
             elif wait_s <= 0 and await self._give_up(entry):
                 return False
             else:
                 wait_s = min(time_left(), self._ttl_s / 3)
-                found = await self._turn(entry, wait_s, time_left, short_left)
+                found = await self._turn(entry, wait_s, time_left)
         return True
 
+    async def _take_place(self, entry: _Entry) -> list[bytes]:
+        """Join the queue, and keep the entry alive; return the reply of the step join()."""
+        for _ in range(2):  # once, a pause of this process or of the disk may outlast the TTL
+            entry.lease.end()
+            entry.key = b""
+            until_renewal = countdown(self._ttl_s / 3)
+            found = await self._join(entry)
+            entry.token = int(found[0])
+            entry.key = entry_of(self._steps.root, entry.token)
+            entry.lease.keep(entry.key)
+            if FIRST not in found or until_renewal() > 0 or await entry.lease.renew(entry.key):
+                return found
+        raise LockLost(f"lock {self.name!r} expired while it was being acquired; use a longer ttl")
+
     async def _turn(
-        self,
-        entry: _Entry,
-        wait_s: float,
-        time_left: Callable[[], float],
-        short_left: Callable[[], float],
+        self, entry: _Entry, wait_s: float, time_left: Callable[[], float]
     ) -> list[bytes]:
         """Run the step turn(). While the server is away, keep trying for as long as a TTL lasts.
 
-        After a long wait, the turn counts only with a renewal. The entry before this one may have
-        expired because an exclusive transaction held up all writes, and its holder may still be in
-        that transaction. A write waits for its end.
+        The turn counts only with a renewal. The entry before this one may have expired during its
+        holder's exclusive transaction, which can still commit. A write waits for its end.
         """
         ttl_left, pause_s = countdown(self._ttl_s), backoff(0.05, 1.0)
         while True:
             try:
                 found = await self._steps.run(TURN, (entry.owner, entry.token), wait_s, [AGAIN])
-                if FIRST in found and short_left() <= 0 and not await entry.lease.renew(entry.key):
+                if FIRST in found and not await entry.lease.renew(entry.key):
                     return []
                 return found
             except (ConnectionLost, Locked, NotLeader, OutcomeUnknown):
