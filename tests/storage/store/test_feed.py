@@ -165,6 +165,23 @@ def test_a_copy_that_is_read_late_has_a_key_whose_deadline_was_removed(engine: s
     store.close()
 
 
+@pytest.mark.parametrize("engine", VARIANTS)
+def test_a_copy_has_a_key_that_a_running_command_can_still_see(engine: str) -> None:
+    env = MemoryEnv()
+    store = open_store(env, engine)
+    began_ms = store.now_ms()
+    store.wait(store.write(Batch(None, [put(0, b"k", b"v", began_ms + 10)])))
+    store.expiry.began_ms = lambda: began_ms  # as a server does during a script
+    env.advance(20)
+    feed = Feed(store, Scope(0), None, may_copy=True)
+    store.wait(store.write(Batch(None, [expire(0, b"k", 0)])))
+    copy: dict[bytes, bytes] = {}
+    for event in feed.read(9):
+        event.apply(copy)
+    assert copy == held(store, b"k") == {b"k": b"v"}
+    store.close()
+
+
 def test_removed_logs_are_refused_and_a_copy_holds_the_logs_it_needs() -> None:
     store = open_store(MemoryEnv(), replica_log_bytes=0)
     for number in range(600):

@@ -273,8 +273,9 @@ class _Cursor:
 
     def _pin(self) -> Pin:
         """Take the snapshot for a copy, and keep the log after it until that was read, too."""
-        # The time first: a key that had expired by then cannot get a later deadline afterwards.
-        self._pinned_ms = self._store.now_ms()
+        # The time first, and that of the oldest running command: a key that had expired by then
+        # cannot get a later deadline afterwards.
+        self._pinned_ms = self._store.expiry.passed_ms()
         pin = self._store.snapshot()
         self.position, self.mark, self.examined, self.pinned = "", "", -1, pin.position
         self._store.history.hold(self._name, pin.position)
