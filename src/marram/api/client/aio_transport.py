@@ -233,7 +233,7 @@ class SharedConnection:
 
     async def dedicated(self) -> DedicatedStream:
         """See Transport."""
-        return DedicatedStream(await self._dedicated_stream())
+        return DedicatedStream(asyncio.create_task(self._dedicated_stream()))
 
     async def wait_for_replies(
         self, connections: Sequence[DedicatedStream]
@@ -440,18 +440,22 @@ class _LockingSnapshot(StreamSnapshot):
 
 
 class DedicatedStream:
-    """The DedicatedConnection for asyncio. reply: the future of the call in flight."""
+    """The DedicatedConnection for asyncio. reply: the future of the call in flight.
 
-    __slots__ = ("_stream", "reply")
+    Connecting is a part of its first call, so it goes on if the caller's wait is cancelled. A
+    caller whose waits are shorter than a connect would otherwise never get a connection.
+    """
+
+    __slots__ = ("_connecting", "reply")
 
     reply: asyncio.Future[Any]
 
-    def __init__(self, stream: Stream) -> None:
-        self._stream = stream
+    def __init__(self, connecting: asyncio.Task[Stream]) -> None:
+        self._connecting = connecting
 
     def send(self, call: Call[Any]) -> None:
         """See DedicatedConnection."""
-        self.reply = asyncio.ensure_future(run_on(self._stream, call))
+        self.reply = asyncio.ensure_future(_run_when_connected(self._connecting, call))
         # Retrieve the error, or asyncio logs it if no task awaits the reply.
         self.reply.add_done_callback(lambda reply: reply.cancelled() or reply.exception())
 
@@ -465,11 +469,21 @@ class DedicatedStream:
 
     def close(self) -> None:
         """See DedicatedConnection."""
-        self._stream.close()
+        if not self._connecting.cancel() and _has_succeeded(self._connecting):
+            self._connecting.result().close()
 
     def __del__(self) -> None:
         with suppress(RuntimeError):  # the loop has ended
-            self._stream.close()
+            self.close()
+
+
+async def _run_when_connected(connecting: asyncio.Task[Stream], call: Call[T]) -> T:
+    """Like run_on(); it also raises the connect's error."""
+    if not connecting.done():
+        await asyncio.wait([connecting])
+    if connecting.cancelled():
+        raise ConnectionLost("the connection was closed")
+    return await run_on(connecting.result(), call)
 
 
 async def run_on(stream: Stream, call: Call[T], *, may_pass: bool = False) -> T:

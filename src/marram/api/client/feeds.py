@@ -22,6 +22,8 @@ A position of the merged feed has a place for each shard, such as
   the shards owned every slot exactly once between them at the times of their copies, and no shard
   has received a slot at a place that the giving shard's copy has not reached. Otherwise copying
   starts again, before any of it is delivered.
+* A copy also starts again if its connection breaks. The cause may come back each time, as with a
+  reply that takes too long, so the reader gets an error after _COPY_TRIES copies.
 
 Not here: connections (watch.py), and the events themselves (coding/event.py).
 Threading: one reader at a time.
@@ -59,6 +61,7 @@ _DIGITS: Final = 12  # of a shard's id, in a position
 _FIRST: Final = FeedPosition(0, 0)
 _NO_SHARD: Final = "0" * _DIGITS  # the source of slots whose keys were lost
 _UNKNOWN_OPTION: Final = "ERR syntax error"
+_COPY_TRIES: Final = 5
 _RESTLESS_S: Final = 3.0  # if a shard is unreachable for so long, check that it still exists
 
 Places = Mapping[str, FeedPosition]
@@ -175,6 +178,7 @@ class Feeds:
         self._asked: dict[Route, Question] = {}
         self._earlier: list[Question] = []  # those that were in flight at the last hurry()
         self._copied: dict[str, ShardStatus] | None = None  # set until the copies are accepted
+        self._broken_copies = 0  # since the reader last had a position
         self._lost: dict[Route, tuple[Timeouts, int]] = {}  # unreachable, and since when
         self._without_marks: set[Route] = set()  # the shards whose servers do not know MARK
         self._ready: list[Event] = []  # delivered, but not taken yet
@@ -285,7 +289,7 @@ class Feeds:
         if not self._routes and isinstance(error, ConnectionLost):
             self._wanted = {self._contact(route): None}  # it names this shard, if that still exists
         elif question.feed is not None and question.feed.is_copying:
-            self._refresh()  # a copy can't be continued on another connection
+            self._restart_copy(error)
         elif self._timeouts.now_ns() - since_ns > self._restless_ns:
             # The other shards name it again, unless it was removed, replaced or given up.
             self._routes = {name: each for name, each in self._routes.items() if each is not route}
@@ -304,6 +308,8 @@ class Feeds:
         if self._copied is not None:
             return []
         self._ready_after = self.position
+        if self._ready_after:
+            self._broken_copies = 0
         try:
             has_progressed = True
             while has_progressed:  # one feed may have waited for another
@@ -361,6 +367,17 @@ class Feeds:
             raise error
         self._refresh()
         self._after = None
+
+    def _restart_copy(self, error: Error) -> None:
+        """A copy can't be continued on another connection. Raises ConnectionLost."""
+        self._refresh()
+        if isinstance(error, ConnectionLost):
+            self._broken_copies += 1
+            if self._broken_copies >= _COPY_TRIES:
+                raise ConnectionLost(
+                    f"the initial copy broke off {self._broken_copies} times ({error}): give the "
+                    "handle a longer timeout, or do slow work after the copy"
+                ) from error
 
     def _ask_status(self, route: Route) -> Call[ShardStatus]:
         """Return the call for a shard's status. It fails if a node of another shard answers.

@@ -143,7 +143,10 @@ class Transport(Protocol):
         ...
 
     async def dedicated(self) -> DedicatedConnection:
-        """Open a connection to the leader for the caller alone, in one try. Raises as run()."""
+        """Open a connection to the leader for the caller alone, in one try.
+
+        It raises as run(); with asyncio, the connection's first receive() does instead.
+        """
         ...
 
     async def wait_for_replies(self, connections: Sequence[Any]) -> Sequence[DedicatedConnection]:

@@ -136,6 +136,8 @@ class AsyncRemoteSource(Closable):
                 transport = self._router.transport(route, self._home.keyspace)
                 self._connections[route] = await transport.dedicated()
             connection = self._connections[route]
+            if not self._is_open:  # close() came before it could see this connection
+                connection.hang_up()
             connection.send(question.call)
         except Error as error:
             await self._failed(question, error)
