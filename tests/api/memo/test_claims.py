@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import threading
+import time
+import warnings
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import marram
-from marram.api.memo import claims
+from marram.api.memo import claims, waits
 from tests.server.serving import DEADLINE_S
 
 
@@ -93,3 +97,94 @@ def test_a_full_cache_does_not_evict_a_claim(tmp_path, engine, eviction):
             fill(**table)
             assert fill.key(**table) in db
         assert db.stats()["eviction"]["evicted_keys"] > 30
+
+
+def test_a_blocking_call_on_the_loop_of_the_claims_task_computes_for_itself(db):
+    async def main():
+        answer, began = stuck_once(db, name="answer", ignore=("began",))
+        first = asyncio.create_task(answer())
+        await began.wait()
+        blocking = db.memoize(name="answer")(lambda: 42)
+        assert blocking.key() == answer.key()
+        assert blocking() == 42
+        first.cancel()
+
+    asyncio.run(main())
+
+
+def test_callers_that_need_each_others_results_get_the_error_of_a_single_one(db, monkeypatch):
+    monkeypatch.setattr(claims, "_SILENT_S", 0.01)
+    monkeypatch.setattr(claims, "_WAIT_S", 0.01)
+    have_begun = [threading.Event() for _ in range(3)]
+
+    @db.memoize()
+    def resolve(package):
+        have_begun[package].set()
+        assert all(each.wait(DEADLINE_S) for each in have_begun)
+        return resolve((package + 1) % 3)
+
+    with ThreadPoolExecutor(3) as threads:
+        for call in [threads.submit(resolve, package) for package in range(3)]:
+            with pytest.raises(marram.InvalidArgument, match="needs its own result"):
+                call.result(DEADLINE_S)
+
+
+def test_a_loop_that_waits_for_a_caller_of_its_own_task_goes_on(db, monkeypatch):
+    monkeypatch.setattr(claims, "_SILENT_S", 0.01)
+    monkeypatch.setattr(claims, "_WAIT_S", 0.01)
+    answer, began = stuck_once(db, hold=1000)
+    is_claimed = threading.Event()
+
+    @db.memoize(ignore=("answer",))
+    def report():
+        if is_claimed.is_set():
+            return 42
+        is_claimed.set()
+        return asyncio.run(asyncio.wait_for(answer(), DEADLINE_S))
+
+    async def main(thread):
+        first = asyncio.create_task(answer())
+        await began.wait()
+        other = thread.submit(report)
+        assert is_claimed.wait(DEADLINE_S)
+        assert report() == 42
+        first.cancel()
+        return other
+
+    with ThreadPoolExecutor(1) as thread:
+        assert asyncio.run(main(thread)).result() == 42
+
+
+def test_callers_that_compute_other_results_still_wait_for_a_common_one(db, monkeypatch):
+    monkeypatch.setattr(claims, "_SILENT_S", 0.01)
+    monkeypatch.setattr(claims, "_WAIT_S", 0.01)
+    calls, may_end = [], threading.Event()
+
+    @db.memoize()
+    def load():
+        calls.append(1)
+        return may_end.wait(DEADLINE_S)
+
+    report = db.memoize(name="report")(lambda number: load())
+    with db.watch(waits.WAITS) as changes, ThreadPoolExecutor(2) as threads:
+        reports = [threads.submit(report, number) for number in range(2)]
+        next(changes), next(changes)  # the waiter has looked for a cycle, and waits on
+        may_end.set()
+        assert [each.result() for each in reports] == [True, True]
+    assert calls == [1]
+
+
+def test_a_loop_that_is_dropped_without_closing_is_not_kept(db):
+    @db.memoize()
+    async def answer():
+        return 42
+
+    loop = asyncio.new_event_loop()
+    assert loop.run_until_complete(answer()) == 42
+    dropped = weakref.ref(loop)
+    with warnings.catch_warnings(action="ignore", category=ResourceWarning):
+        del loop
+        deadline = time.monotonic() + DEADLINE_S
+        while dropped() is not None and time.monotonic() < deadline:  # its thread may still have it
+            gc.collect()
+    assert dropped() is None

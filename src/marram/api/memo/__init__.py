@@ -2,6 +2,7 @@
 
 memoize.py    the decorator
 claims.py     computes each result once
+waits.py      finds deadlocks among the callers that wait
 record.py     warns of results that other code has stored
 code.py       the hash of a function's code
 keys.py       the key of a call

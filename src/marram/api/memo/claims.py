@@ -10,8 +10,8 @@ stopped, a waiter takes over. A claim is never evicted (store/room/eviction.py).
 * Exceptions are not cached. An exception reaches its caller, and a waiter takes over.
 * A caller waits for at most two others. If a third has the claim, the function probably keeps
   failing. The caller then computes for itself, and stores nothing.
-* A task's claim is renewed while its loop is blocked, since the function itself may block it. But
-  so may a caller that waits. So after `hold`, the callers in that process compute for themselves.
+* A task's claim is renewed while its loop is blocked, since the function itself may block it.
+* A caller that would wait for ever computes for itself, too (rule no-circular-wait in waits.py).
 * A caller that has waited for two seconds logs that, once.
 * If the store is too full for a claim, each caller computes for itself, too.
 * Forgetting a result deletes its claim, so a computation in flight is not stored.
@@ -32,7 +32,6 @@ from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
 from itertools import count
-from threading import get_ident
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar
 from weakref import WeakValueDictionary
 
@@ -50,6 +49,7 @@ from marram.api.handles.operations import Operations
 from marram.api.handles.writes import ttl_ms_of
 from marram.api.memo.layers import without_loop
 from marram.api.memo.record import Record
+from marram.api.memo.waits import Pulse, is_blocked, is_deadlocked, pulses
 from marram.api.recipes.coroutines import (
     AnyHandle,
     AnyTransaction,
@@ -71,7 +71,6 @@ from marram.foundation.knobs import knob
 from marram.foundation.native.stack import check_stack
 
 if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
     from concurrent.futures import Executor
 
 R = TypeVar("R")
@@ -84,7 +83,7 @@ _SHORT_BYTES: Final = 256
 _FOR_EVER: Final = 2**62
 _OWNERS_MAX: Final = 2  # how many other callers one waits for
 _POLL_S: Final = 0.05  # the polling interval of a task that waits through a blocking handle
-_SILENT_S: Final = 2.0  # how long a caller waits before it logs that
+_SILENT_S: Final = 2.0  # how long a caller waits before it logs that, and looks for a deadlock
 _WAIT_S: Final = 1.0  # the longest wait for a change, so that the log is on time
 _THREADS_S: Final = 1.0  # how long the threads of a loop last at least, unless it is closed
 _PAGE_KEYS: Final = knob("memo.claims.page_keys", 1000)
@@ -92,11 +91,8 @@ _PAGE_KEYS: Final = knob("memo.claims.page_keys", 1000)
 _computing: ContextVar[frozenset[Any]] = ContextVar("marram_computing", default=frozenset())
 """The results that this thread or task is computing. Waiting for one of them would deadlock."""
 
-_pulses: Final[dict[bytes, _Pulse]] = {}
-"""For each claim of a task in this process, by its owner."""
-
-_executors: Final[WeakValueDictionary[AbstractEventLoop, Executor]] = WeakValueDictionary()
-"""The threads of each loop. They end when nothing refers to their executor."""
+_executors: Final[WeakValueDictionary[int, Executor]] = WeakValueDictionary()
+"""The threads of each loop, by its id. They end when nothing refers to their executor."""
 
 
 class _ClaimOutcome(NamedTuple):
@@ -242,15 +238,26 @@ class Results:
                 if not found.owner or found.owner in _computing.get():
                     raise InvalidArgument("the function needs its own result for these arguments")
                 others.add(found.owner)
-                pulse = _pulses.get(found.owner)
-                if len(others) > _OWNERS_MAX or (pulse is not None and pulse.is_blocked()):
+                is_long = silence_left() <= 0
+                if len(others) > _OWNERS_MAX or await self._is_stuck(found.owner, is_long=is_long):
                     return await self._encoded_result(args, kwargs), True
-                if not is_logged and silence_left() <= 0:
-                    is_logged = True
-                    await self._do(_log_wait, key)
+                if is_long:
+                    if not is_logged:
+                        await self._do(_log_wait, key)
+                    silence_left, is_logged = countdown(_SILENT_S), True
                 await self._wait(key, found.at)
                 result = await self._do(_get, key)
         return result, False
+
+    async def _is_stuck(self, awaited: bytes, *, is_long: bool) -> bool:
+        """Return whether a claim cannot end while this caller waits. is_long: ask the store, too."""
+        if is_blocked(awaited, is_task=self._for_tasks):
+            return True
+        if not is_long:
+            return False
+        held = {mark for mark in _computing.get() if isinstance(mark, bytes)}
+        held.update(each for each in pulses.copy() if is_blocked(each, is_task=self._for_tasks))
+        return bool(held) and await self._do(is_deadlocked, awaited, held)
 
     async def _compute(self, key: bytes, owner: bytes, args: Any, kwargs: Any) -> bytes:
         with _Computing(self, key, owner) as computing:
@@ -284,8 +291,8 @@ class Results:
 
         self._db._load_for_threads()
         loop = asyncio.get_running_loop()
-        if (executor := _executors.get(loop)) is None:
-            executor = _executors[loop] = ThreadPoolExecutor(thread_name_prefix="marram-memo")
+        if (executor := _executors.get(id(loop))) is None:
+            executor = _executors[id(loop)] = ThreadPoolExecutor(thread_name_prefix="marram-memo")
             loop.call_later(_THREADS_S, id, executor)  # the timer keeps it for the next calls
         call = partial(copy_context().run, lambda: finished(work(self._db, *args)))
         in_thread = loop.run_in_executor(executor, call)
@@ -313,14 +320,14 @@ class _Computing:
     def __enter__(self) -> Self:
         self._lease.keep(self._claim, needs_loop=self._for_tasks)
         if self._for_tasks:
-            _pulses[self._owner] = _Pulse(self._lease.ttl)
+            pulses[self._owner] = Pulse(self._lease.ttl)
         self._before = _computing.set(_computing.get() | self._marks)
         return self
 
     def __exit__(self, *_: object) -> None:
         self._lease.end()
         if self._for_tasks:
-            _pulses.pop(self._owner).timer.cancel()
+            pulses.pop(self._owner).timer.cancel()
         _computing.reset(self._before)
 
     def log_if_lost(self) -> None:
@@ -332,26 +339,6 @@ class _Computing:
                 "raise hold= above the longest such time",
                 self._claim.decode(),
             )
-
-
-class _Pulse:
-    """Shows other threads whether the running event loop gets its turns."""
-
-    def __init__(self, hold_s: float) -> None:
-        from asyncio import get_running_loop
-
-        self._loop = get_running_loop()
-        self._hold_s = hold_s
-        self._thread = get_ident()
-        self._beat()
-
-    def is_blocked(self) -> bool:
-        """Return whether another thread runs the loop, which has had no turn for about `hold`."""
-        return self._loop.is_running() and get_ident() != self._thread and self._left_s() <= 0
-
-    def _beat(self) -> None:
-        self._left_s = countdown(self._hold_s)
-        self.timer = self._loop.call_later(self._hold_s / 6, self._beat)
 
 
 class _OwnerIds:
