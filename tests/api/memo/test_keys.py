@@ -23,7 +23,7 @@ import threading
 import types
 import typing
 import warnings
-from contextlib import contextmanager
+from contextlib import ContextDecorator, contextmanager
 from dataclasses import InitVar, dataclass
 from functools import cached_property, lru_cache, partial, singledispatch, update_wrapper, wraps
 from pathlib import PurePosixPath
@@ -1213,6 +1213,145 @@ def test_what_a_wrapper_holds_can_be_pickled(db):
     """joblib and Dask pickle the functions of a script by value."""
     key = db.memoize(name="f")(partial(with_first, [1])).key
     assert pickle.loads(pickle.dumps(key))("tea") == key("tea")
+
+
+def in_slots(factor):
+    return lambda function: ScaledInSlots(function, factor)
+
+
+class ScaledInSlots:
+    __slots__ = ("__wrapped__", "factor")
+
+    def __init__(self, function, factor):
+        self.__wrapped__, self.factor = function, factor
+
+    def __call__(self, value):
+        return self.__wrapped__(value) * self.factor
+
+
+def in_a_methods_closure(factor):
+    class Scaled:
+        def __init__(self, function):
+            update_wrapper(self, function)
+
+        def __call__(self, value):
+            return self.__wrapped__(value) * factor
+
+    return Scaled
+
+
+def in_a_class_attribute(factor):
+    return type("Scaled", (in_a_methods_closure(1),), {"factor": factor})
+
+
+def on_the_wrapped_function(factor):
+    def decorate(function):
+        inner = passing(function)
+        inner.factor = factor
+        return wraps(inner)(lambda value: inner(value) * getattr(inner, "factor", 1))
+
+    return decorate
+
+
+class ScaledPartial(partial):
+    def __call__(self, value):
+        return super().__call__(value) * self.factor
+
+
+def on_a_partial(factor):
+    def decorate(function):
+        scaled = ScaledPartial(function)
+        scaled.factor = factor
+        return scaled
+
+    return decorate
+
+
+def as_wrapt_keeps_it(factor):
+    def decorate(function):
+        compiled = lru_cache(function)  # its class is not written in Python either
+        compiled._self_wrapper = lambda wrapped, value: wrapped(value) * factor
+        return compiled
+
+    return decorate
+
+
+@contextmanager
+def in_a_generator(factor):
+    yield
+
+
+class InAContext(ContextDecorator):
+    def __init__(self, factor):
+        self.factor = factor
+
+
+@pytest.mark.parametrize(
+    "decorator",
+    [
+        in_slots,
+        in_a_methods_closure,
+        in_a_class_attribute,
+        on_the_wrapped_function,
+        on_a_partial,
+        as_wrapt_keeps_it,
+        in_a_generator,
+        InAContext,
+    ],
+)
+def test_a_decorators_settings_count_in_a_function_a_closure_and_an_argument(db, decorator):
+    memoize = db.memoize(name=decorator.__name__)
+    functions = [decorator(factor)(identity) for factor in (2, 3, 2)]
+    for first, other, same in (
+        [memoize(each).key(1) for each in functions],
+        [memoize(closed_over(each)).key() for each in functions],
+        [db.memoize()(identity).key(each) for each in functions],
+    ):
+        assert first == same != other
+
+
+def test_an_object_that_poses_as_a_function_is_refused(db):
+    class Curried:
+        def __init__(self):
+            self.__qualname__ = "multiply"
+
+        def __get__(self, instance, owner): ...
+        def __call__(self): ...
+
+    with pytest.raises(marram.InvalidType, match="Curried, which has no key"):
+        db.memoize()(identity).key(Curried())
+
+
+def test_an_argument_counts_by_the_code_of_its_decorators(db):
+    doubled = wraps(identity)(lambda value: identity(value) * 2)
+    negated = wraps(identity)(lambda value: -identity(value))
+    apply = db.memoize(name="apply")(lambda function: function(3))
+    assert [apply(doubled), apply(negated)] == [6, -3]
+
+
+def test_a_librarys_decorator_warns_only_of_the_programs_objects(db):
+    db.memoize(name="quiet")(in_a_generator(random.Random())(holding(sys.stderr)(identity)))
+    for number, setting in enumerate((Client(), closed_over(random.Random()))):
+        with pytest.warns(RuntimeWarning, match="has no key"):
+            db.memoize(name=f"loud{number}")(in_a_generator(setting)(identity))
+
+
+class Row(pydantic.BaseModel):
+    """Like an object of an ORM after a commit: it has to load its fields again."""
+
+    name: str
+
+    def __getattr__(self, name):
+        return self.loads[id(self)] if name == "name" else super().__getattr__(name)
+
+    loads: typing.ClassVar[dict[int, str]] = {}
+
+
+def test_a_models_field_counts_even_if_it_is_not_loaded(db):
+    rows = [Row.model_construct(), Row.model_construct()]
+    Row.loads = dict(zip(map(id, rows), "ab", strict=True))
+    name_of = db.memoize(name="name_of")(lambda row: row.name)
+    assert [name_of(row) for row in rows] == ["a", "b"]
 
 
 def keys_that_left_nothing_out(db):

@@ -111,6 +111,22 @@ def test_the_warning_names_the_other_file_and_the_first_record_stays(db):
         assert db.memoize(**way_out)(defined(other))(1) == "weather"
 
 
+def test_two_scripts_with_the_same_code_get_a_warning_unless_they_give_a_name(db):
+    source = "def load(): return CITY\nCITY = __file__"
+    for options in ({}, {"name": "load"}):
+        db.memoize(**options)(defined(source, "/jobs/oslo.py"))()
+    db.memoize(name="load")(defined(source, "/jobs/rome.py"))()
+    with pytest.warns(RuntimeWarning, match=r"another script's results .* in /jobs/oslo"):
+        db.memoize()(defined(source, "/jobs/rome.py"))()
+
+
+def test_an_edit_of_the_key_function_is_an_edit(db):
+    load = defined("def load(customer, order): return order")
+    by_customer, by_order = (lambda customer, order: customer), (lambda customer, order: order)
+    assert db.memoize(track_code=True, key=by_customer)(load)(7, 1) == 1
+    assert db.memoize(track_code=True, key=by_order)(load)(2, 7) == 7
+
+
 def test_code_that_has_only_raised_is_corrected_without_a_warning(db):
     with pytest.raises(ZeroDivisionError):
         db.memoize()(defined("def load(): return 1 / 0"))()

@@ -5,7 +5,8 @@ it is bound into a function that is passed. So is a view or a queue, whose name 
 its content. And since a program passes different values in turn, more things count:
 
 * the globals that a lambda reads, such as the variable of a script's loop
-* the code of any function, and the attributes of a class, such as `class Config: rate = 0.1`
+* the code of any function, and that of the program's decorators around it
+* the attributes of a class, such as `class Config: rate = 0.1`
 
 Not here: the key that is made of them (keys.py).
 Threading: each object by one thread at a time.
@@ -24,6 +25,7 @@ from marram.api.memo.bound import Bound, BoundForms, Keyless
 from marram.api.memo.classes import attributes_of
 from marram.api.memo.code import code_hash
 from marram.api.memo.forms import NOTHING, Form, json_of, package_of
+from marram.api.memo.layers import is_from_library
 from marram.api.recipes.warning import warn
 from marram.errors import InvalidType
 from marram.foundation.native.stack import check_stack
@@ -74,13 +76,14 @@ class ArgumentForms(BoundForms):
 
     def _parts(self, layers: list[Any], path: str) -> tuple[list[Form], list[Bound]]:
         names, bound = super()._parts(layers, path)
-        inner = layers[-1]
-        if type(inner) is not FunctionType:
-            return names, bound
-        if inner.__name__ == "<lambda>":
-            read = filter(inner.__globals__.__contains__, _globals_read(inner.__code__))
-            bound += [Bound(name, CellType(inner.__globals__[name])) for name in read]
-        return [*names, code_hash(inner.__code__)], bound
+        for layer in layers:
+            is_own = layer is layers[-1] or not is_from_library(layer)
+            if type(layer) is FunctionType and is_own:
+                names.append(code_hash(layer.__code__))
+                if layer.__code__.co_name == "<lambda>":
+                    read = filter(layer.__globals__.__contains__, _globals_read(layer.__code__))
+                    bound += [Bound(name, CellType(layer.__globals__[name])) for name in read]
+        return names, bound
 
     def _from_factory(self, kind: type, path: str) -> None:
         if path not in self._warned:

@@ -1,20 +1,22 @@
 """The values that are bound into a function, and their forms.
 
-Bound are the closure of each layer (layers.py), the attributes that its code reads, the arguments
-of a partial, the `self` or `cls` of a method, a callable object, and a decorator's defaults. Such a
-value has one of the forms in forms.py, or one of these:
+Bound are the closure of each layer (layers.py), the attributes of functions that its code reads,
+the arguments of a partial, the `self` or `cls` of a method, a callable object, and a decorator's
+defaults or attributes. Such a value has one of the forms in forms.py, or one of these:
 
     a function                  its name, defaults and bound values; if local, also its code
     a class, list[Page] ...     its name and fields (classes.py); with a warning if it is from a
                                 factory, and has more than fields
     a module                    its name
     a view, collection, queue   its prefix, key or name
+    a context decorator         its attributes, or the arguments of its generator
     a pattern, a deque ...      what the tables below say
     a handle, logger or lock    does not count; nor does a list or set that is only added to
     any other object            at most its class counts, with a warning (Keyless)
 
 Rule no-silent-omission: a value that the program has bound counts, or is named in a warning. The
-exception is a library's decorator, whose objects, such as a retry policy, the program never sees.
+exception is a library's own object in a library's decorator, such as a retry policy, which the
+program never sees. An object or a function of the program's is no exception there.
 
 Such an object is not refused, because most programs have only one client or connection. Nor is it
 taken apart: its sockets and timestamps would give each process keys of its own.
@@ -28,9 +30,10 @@ from __future__ import annotations
 import dis
 import enum
 import inspect
+import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
-from contextlib import suppress
+from contextlib import AsyncContextDecorator, ContextDecorator, suppress
 from functools import lru_cache, partial
 from itertools import chain, pairwise, repeat
 from types import CellType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
@@ -39,7 +42,7 @@ from typing import Any, Final, NamedTuple, get_args, get_origin
 from marram.api.codecs.declared import has_fields
 from marram.api.codecs.plain_classes import name_of
 from marram.api.codecs.signatures import signature_of
-from marram.api.memo.classes import annotation_form, fields_form
+from marram.api.memo.classes import annotation_form, attributes_of, fields_form
 from marram.api.memo.forms import (
     NOTHING,
     Form,
@@ -49,8 +52,9 @@ from marram.api.memo.forms import (
     is_from_factory,
     json_of,
     package_of,
+    state_of,
 )
-from marram.api.memo.layers import is_from_library, is_wrapper, layers_of
+from marram.api.memo.layers import call_method_of, is_from_library, is_wrapper, layers_of
 from marram.api.recipes.warning import warn
 from marram.errors import InvalidType
 
@@ -71,6 +75,7 @@ _BY_ATTRIBUTES: Final = {
     ("builtins", "module"): ("__name__",),
     ("builtins", "range"): ("start", "stop", "step"),
     ("builtins", "slice"): ("start", "stop", "step"),
+    ("contextlib", "_GeneratorContextManagerBase"): ("func", "args", "kwds"),
     ("marram", "AsyncQueue"): ("name",),
     ("marram", "Keyed"): ("key",),
     ("marram", "Queue"): ("name",),
@@ -91,6 +96,7 @@ _BY_ITEMS: Final[dict[type, type]] = {
     deque: list,
 }
 _SETTINGS: Final[dict[type, str]] = {defaultdict: "default_factory", deque: "maxlen"}
+_CONTEXTS: Final = (AsyncContextDecorator, ContextDecorator)
 _PATHS_MAX: Final = 3  # a warning about more parts of a value names the whole value
 
 
@@ -99,7 +105,8 @@ class Keyless(enum.IntEnum):
 
     BY_CLASS = 0  # its class counts, with a warning
     LEFT_OUT = 1  # with a warning; its class would change the keys of release 0.5
-    QUIET = 2  # it is left out without one
+    IN_LIBRARY = 2  # it is left out, with a warning only if its class is the program's
+    QUIET = 3  # it is left out without a warning
 
 
 class Bound(NamedTuple):
@@ -160,9 +167,11 @@ def bound_default(name: str, value: object, keyless: Keyless) -> Bound:
 
 
 def _keyless_in(layer: object) -> Keyless:
-    if not is_wrapper(layer):
-        return Keyless.BY_CLASS
-    return Keyless.QUIET if is_from_library(layer) else Keyless.LEFT_OUT
+    return _keyless_in_decorator(layer) if is_wrapper(layer) else Keyless.BY_CLASS
+
+
+def _keyless_in_decorator(code: object) -> Keyless:
+    return Keyless.IN_LIBRARY if is_from_library(code) else Keyless.LEFT_OUT
 
 
 def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
@@ -173,19 +182,17 @@ def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
                 yield Bound(name, CellType(object()), Keyless.QUIET)  # ignore= accepts its name
             elif name != "__class__":  # super() needs it, and the function's name has it
                 yield Bound(name, cell, _keyless_in(layer))
-            if cell != CellType() and cell.cell_contents is layer:  # so it can read its attributes
-                for each in _attributes_of(layer):
-                    if _uses_of(layer.__code__, each.name) == {"LOAD"}:  # it is no counter
-                        yield each
+            if cell != CellType() and type(cell.cell_contents) is FunctionType:
+                yield from _attributes_read(layer, cell.cell_contents)
     elif issubclass(kind, partial):
         for name, value in zip(_positional_names(layer.func), layer.args, strict=False):
             yield Bound(name, CellType(value))
         for name, value in layer.keywords.items():
             if name not in defaults or defaults[name] is not value:
                 yield Bound(name, CellType(value))
+        yield from _bound_into_object(layer)
     elif is_wrapper(layer):
-        if type(inspect.getattr_static(kind, "__call__", None)) is FunctionType:
-            yield from _attributes_of(layer)
+        yield from _bound_into_object(layer)
     elif not issubclass(kind, type):
         owner = getattr(layer, "__self__", None) if _is_routine(layer) else layer
         if owner is not None and type(owner) is not ModuleType:
@@ -193,18 +200,44 @@ def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
             yield Bound(name, CellType(owner), is_self=True)
 
 
-def _attributes_of(layer: Any) -> Iterator[Bound]:
-    """Yield the attributes of a layer, less those that update_wrapper() copies."""
-    copied = getattr(getattr(layer, "__wrapped__", None), "__dict__", {})
-    for name, value in sorted(getattr(layer, "__dict__", {}).items()):
-        if not (name.startswith("__") or (name in copied and copied[name] is value)):
-            yield Bound(name, CellType(value), _keyless_in(layer))
+def _bound_into_object(layer: Any) -> Iterator[Bound]:
+    """Yield the settings of a layer that is an object: its own, and those of the code that it runs.
+
+    The attributes that update_wrapper() has copied are not its own.
+    """
+    kind, functions = type(layer), []
+    if call_method_of(layer) is not None:
+        attributes = state_of(layer)
+        if is_from_factory(kind) and not is_from_library(layer):
+            attributes += attributes_of(kind).items()
+            functions = [each for each in vars(kind).values() if type(each) is FunctionType]
+        copied = getattr(getattr(layer, "__wrapped__", None), "__dict__", {})
+        for name, value in attributes:
+            if not (name.startswith("__") or (name in copied and copied[name] is value)):
+                yield Bound(name, CellType(value), _keyless_in_decorator(layer))
+    elif inspect.getattr_static(layer, "_self_wrapper", None) is not None:  # the package wrapt
+        functions = layers_of(layer._self_wrapper)
+    for function in functions:
+        for each in chain(_bound_into(function, {}), _defaults_of(function, {})):
+            is_own_class = each.is_assigned and each.cell.cell_contents is kind
+            if not is_own_class:
+                yield each._replace(keyless=max(each.keyless, _keyless_in_decorator(function)))
+
+
+def _attributes_read(reader: FunctionType, function: FunctionType) -> Iterator[Bound]:
+    """Yield the attributes of a function that another one, or itself, reads and never assigns."""
+    for name, value in sorted(vars(function).items()):
+        is_api = callable(value) and is_from_library(value)  # such as forget() or cache_clear()
+        if not (name.startswith("__") or is_api) and _uses_of(reader.__code__, name) == {"LOAD"}:
+            yield Bound(name, CellType(value), _keyless_in(reader))
 
 
 def _uses_of(code: CodeType, name: str) -> set[str]:
     """Return what some code does with an attribute of this name: LOAD, STORE or DELETE."""
     steps = (step for step in dis.get_instructions(code) if step.opcode in dis.hasname)
     uses = {step.opname.partition("_")[0] for step in steps if step.argval == name}
+    if "getattr" in code.co_names and name in code.co_consts:
+        uses.add("LOAD")
     return uses.union(*(_uses_of(each, name) for each in code.co_consts if type(each) is CodeType))
 
 
@@ -239,9 +272,9 @@ def _positional_names(function: Any) -> Iterator[str]:
 
 
 def _is_routine(value: Any) -> bool:
-    """Return whether a value is a function or a method, in Python or compiled."""
+    """Return whether a value is a function or a method, and no object that only poses as one."""
     return type(value) is MethodType or (
-        inspect.isroutine(value) and hasattr(value, "__qualname__")
+        inspect.isroutine(value) and hasattr(value, "__qualname__") and not call_method_of(value)
     )
 
 
@@ -302,7 +335,6 @@ class BoundForms(Forms):
             )
 
     def _variable(self, bound: Bound, path: str) -> list[Form]:
-        bound = bound._replace(keyless=max(bound.keyless, self._keyless))
         variable: list[Form] = ["", bound.name, NOTHING]
         if bound.is_assigned:
             variable[-1] = self._read(bound, path)
@@ -348,6 +380,9 @@ class BoundForms(Forms):
                     f"{package}.{base.__name__}",
                     *(self.of(getattr(value, name), path) for name in names),
                 ]
+        if issubclass(kind, _CONTEXTS) and not is_from_library(value):
+            settings = self._fields(state_of(value), path)
+            return [name_of(kind), settings] if settings else NOTHING
         if callable(value) and (
             issubclass(kind, partial) or is_wrapper(value) or _is_routine(value)
         ):
@@ -369,7 +404,9 @@ class BoundForms(Forms):
         self._doubts[path] = f"all classes from one factory have the name {name_of(kind)}"
 
     def _unknown(self, value: Any, path: str) -> Form:
-        if self._keyless is not Keyless.QUIET:
+        is_hidden = self._keyless is Keyless.IN_LIBRARY and is_from_library(value)
+        is_output = value is sys.stdout or value is sys.stderr
+        if not (is_hidden or is_output or self._keyless is Keyless.QUIET):
             self._doubts[path] = f"{name_of(type(value))} has no key"
         return ["object", name_of(type(value))] if self._keyless is Keyless.BY_CLASS else NOTHING
 
@@ -381,8 +418,11 @@ class BoundForms(Forms):
         self._functions.append(function)
         layers = layers_of(function)
         names, bound = self._parts(layers, path)
+        keyless = self._keyless
+        if keyless is Keyless.IN_LIBRARY and not is_from_library(layers[-1]):  # such as a callback
+            keyless = Keyless.LEFT_OUT
         variables = [
-            self._variable(each, f"{path}.{each.name}")
+            self._variable(each._replace(keyless=max(each.keyless, keyless)), f"{path}.{each.name}")
             for each in bound
             if _index(each.cell, self._own_cells) is None
         ]

@@ -250,7 +250,7 @@ class Results:
         return result, False
 
     async def _is_stuck(self, awaited: bytes, *, is_long: bool) -> bool:
-        """Return whether a claim cannot end while this caller waits. is_long: ask the store, too."""
+        """Return whether a claim cannot end while this caller waits. is_long: ask the store."""
         if is_blocked(awaited, is_task=self._for_tasks):
             return True
         if not is_long:

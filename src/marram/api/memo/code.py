@@ -1,4 +1,4 @@
-"""The hash of a function's code, and of the format of its results.
+"""The hash of a function's code, of its key=, and of the format of its results.
 
 It is taken from the code object that runs, so it needs no source file. Line numbers, the file's
 name, comments and docstrings do not count; nor do other functions, globals or decorators. Python's
@@ -37,11 +37,16 @@ _ABOUT_A_CLASS: Final = ("__doc__", "__firstlineno__")
 _FUSED: Final = re.compile(r"(?:LOAD|STORE)_FAST")
 
 
-def hash_of(function: object, values: Codec[Any]) -> str:
-    """Return the hash, in hex. A function that is not written in Python counts by its name."""
+def hash_of(function: object, values: Codec[Any], key: object = None) -> str:
+    """Return the hash, in hex. key: the function's key=, which says what its keys mean."""
+    codes = [_code_form(each) for each in (function, key) if each is not None]
+    return digest_of(json_of([PYTHON, *codes, _format_form(values)]))
+
+
+def _code_form(function: object) -> Form:
+    """A function that is not written in Python counts by its name."""
     inner = layers_of(function)[-1]
-    code = code_hash(inner.__code__) if type(inner) is FunctionType else annotation_form(inner)
-    return digest_of(json_of([PYTHON, code, _format_form(values)]))
+    return code_hash(inner.__code__) if type(inner) is FunctionType else annotation_form(inner)
 
 
 def _format_form(values: Codec[Any]) -> Form:

@@ -191,7 +191,7 @@ class Forms(ABC):
         # The zone's repr() is abridged, or has only an address, which the next zone may get.
         if not hasattr(zone, "__dict__"):
             return None
-        attributes = self._fields(_attributes(zone), f"{path}.tzinfo")
+        attributes = self._fields(state_of(zone), f"{path}.tzinfo")
         return [value.isoformat(), value.fold, name_of(type(zone)), attributes]
 
     def _items(self, items: Mapping[Any, Any], path: str) -> Form:
@@ -219,7 +219,7 @@ class Forms(ABC):
 
     def _other_attributes(self, value: object, fields: Container[str], path: str) -> list[Form]:
         found: list[Form] = []
-        for name, item in _attributes(value, fields):
+        for name, item in state_of(value, fields):
             is_cached = isinstance(getattr(type(value), name, None), cached_property)
             is_hidden = name.startswith("__") and name != "__orig_class__"  # as in Parser[Page]()
             if not (is_hidden or is_cached):
@@ -230,7 +230,11 @@ class Forms(ABC):
     def _of_pydantic(self, value: Any, kind: type, path: str) -> list[Form] | None:
         if hasattr(kind, "__pydantic_fields_set__") and hasattr(kind, "model_fields"):
             stored = vars(value)
-            fields = [(name, stored[name]) for name in kind.model_fields if name in stored]
+            fields = [
+                (name, stored[name] if name in stored else getattr(value, name))
+                for name in kind.model_fields
+                if name in stored or hasattr(value, name)  # an ORM loads a field when it is read
+            ]
             return [
                 self._fields(fields, path) + self._other_attributes(value, kind.model_fields, path),
                 self._items(value.__pydantic_extra__ or {}, path),
@@ -245,7 +249,7 @@ class Forms(ABC):
         return None
 
 
-def _attributes(value: object, but: Container[str] = ()) -> list[tuple[str, object]]:
+def state_of(value: object, but: Container[str] = ()) -> list[tuple[str, object]]:
     """Return the names and values in an object's __dict__ and slots, sorted."""
     state = object.__getstate__(value)  # None, the __dict__, or a pair of that and the slots
     parts = state if isinstance(state, tuple) else (state,)

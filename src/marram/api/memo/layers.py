@@ -62,8 +62,13 @@ def _inner(layer: Any) -> Any:
         return layer.func
     if is_wrapper(layer):
         return getattr(layer, "__wrapped__", None)
-    call = inspect.getattr_static(kind, "__call__", None)
-    return call if type(call) is FunctionType and not issubclass(kind, type) else None
+    return call_method_of(layer)
+
+
+def call_method_of(layer: object) -> FunctionType | None:
+    """Return the __call__() of an object whose class is written in Python; else None."""
+    call = inspect.getattr_static(type(layer), "__call__", None)
+    return call if type(call) is FunctionType and not issubclass(type(layer), type) else None
 
 
 def is_awaited(function: Any) -> bool:
@@ -76,13 +81,17 @@ def is_awaited(function: Any) -> bool:
     return False
 
 
-def is_from_library(layer: object) -> bool:
-    """Return whether a layer's code is that of Python, of marram or of an installed package."""
-    function = layer if type(layer) is FunctionType else type(layer).__call__
-    if type(function) is not FunctionType:
-        return True
-    package = str(function.__globals__.get("__name__")).partition(".")[0]
-    is_installed = "-packages" in function.__code__.co_filename  # site-packages, dist-packages
+def is_from_library(value: object) -> bool:
+    """Return whether a function, or another value's class, is Python's, marram's or installed."""
+    if type(value) is FunctionType:
+        module, file = str(value.__globals__.get("__name__")), value.__code__.co_filename
+    else:
+        module = type(value).__module__
+        if type(module) is not str:  # a proxy's class has a property there
+            return True
+        file = str(getattr(sys.modules.get(module), "__file__", ""))
+    package = module.partition(".")[0]
+    is_installed = "-packages" in file  # site-packages, dist-packages
     return is_installed or package == "marram" or package in sys.stdlib_module_names
 
 

@@ -119,7 +119,7 @@ class Memoize:
         ttl_s = None if self.ttl is None else checked_ttl(self.ttl)
         hold_s = checked_ttl(self.hold, "hold")
         values = value_codec(_format_of(function) if self.value is None else self.value)
-        code_hash = hash_of(function, values)
+        code_hash = hash_of(function, values, self.key)
         tracked = code_hash if self.track_code else None
         keys = Keys(function, self.name, self.version, frozenset(self.ignore), self.key, tracked)
         record = Record(function, keys.name, keys.prefix, code_hash)

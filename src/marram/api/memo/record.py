@@ -14,6 +14,7 @@ Threading: any thread or task. First calls that overlap each check the record.
 from __future__ import annotations
 
 from contextlib import suppress
+from pathlib import PurePath
 from types import FunctionType
 from typing import Final
 
@@ -56,9 +57,19 @@ class Record:
     def check(self, first: bytes | None) -> None:
         """Warn if what first() has returned is the record of other code."""
         code_hash, _, file = (first or b"").decode(errors="replace").partition(" ")
-        if first is not None and code_hash != self._hash:
+        # Two scripts may have the same code, and other globals. A script may also have been moved.
+        is_other_script = self._name.startswith("__main__.") and (
+            PurePath(file).name != PurePath(self._file).name
+        )
+        if first is not None and code_hash == self._hash and is_other_script:
+            warn_once(
+                f"memoize() may return another script's results for {self._name}, because the "
+                f"first function of that name was in {file}. Pass name=: the same one if they are "
+                "to share their results, or else one for each"
+            )
+        elif first is not None and code_hash != self._hash:
             cause = (
-                "its code or the format of its results was edited"
+                "its code, its key= or the format of its results was edited"
                 if file == self._file
                 else f"the first function of that name was another one, in {file}"
             )
