@@ -200,6 +200,36 @@ def test_a_scan_that_goes_on_after_a_wrong_row_skips_only_that(tmp_path, damaged
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("keys_only", [False, True])
+def test_a_scan_does_not_swallow_what_a_signal_handler_raises(tmp_path, keys_only):
+    timeouts = [TimeoutError()]
+
+    def decode(data):
+        if data == b"2" and timeouts:
+            raise timeouts.pop()
+        return data
+
+    with marram.open(tmp_path) as db:
+        db.put_many({data: data for data in (b"1", b"2", b"3")})
+        view = db.typed(marram.Codec(bytes, decode), "bytes")
+        with pytest.raises(TimeoutError):
+            list(view.scan(keys_only=keys_only))
+
+
+def test_a_view_on_an_asynchronous_handle_refuses_writes_that_nobody_would_await(tmp_path):
+    async def main():
+        async with marram.open_async(tmp_path) as db:
+            users = db.dict("users")
+            await users.put("ada", 1)
+            with pytest.raises(marram.InvalidArgument, match="await"):
+                users.on(db).put("ada", 2)
+            with pytest.raises(marram.InvalidArgument, match="await"):
+                users.on(db).delete("ada")
+            assert await users.on(db).get("ada") == 1
+
+    asyncio.run(main())
+
+
 def test_a_prefix_or_a_name_is_taken_as_the_text_that_it_is(db):
     table = enum.Enum("Table", {"USERS": "users"}, type=str).USERS
     assert db.dict(table).key("a") == db.dict("users").key("a") == b"users/a"

@@ -30,6 +30,7 @@ from marram.api.typed.coding import (
     V,
     Writes,
 )
+from marram.errors import InvalidArgument
 from marram.former_names import former_module
 from marram.foundation.arguments import Duration
 
@@ -176,11 +177,19 @@ class AsyncTypedPart(_AsyncReads[K, V]):
 
     def put(self, key: K, value: V, ttl: Duration | None = None, *, keep_ttl: bool = False) -> None:
         """Set `key` to `value` when the transaction or batch commits; see AsyncTypedDB.put()."""
+        self._check_is_part()
         self._put(key, value, ttl, keep_ttl)
 
     def delete(self, key: K) -> None:
         """Remove `key` when the transaction or batch commits."""
+        self._check_is_part()
         self._db.delete(self._key_to_write(key))
+
+    def _check_is_part(self) -> None:
+        if isinstance(self._db, AsyncOperations):  # its write would never run
+            raise InvalidArgument(
+                "on() writes only to a transaction or a batch: await the view's own method"
+            )
 
 
 class AsyncTypedDB(AsyncTypedMethods[K, V], _AsyncReads[K, V]):

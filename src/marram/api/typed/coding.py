@@ -231,10 +231,8 @@ class TypedBase(Copying, Generic[K, V]):
 
     def _read_keys(self, chunk: list[Pair]) -> Iterable[K]:
         """Decode the keys of a scan's chunk."""
-        try:
-            return self._key_column(chunk)
-        except Exception:  # see _read_pairs()
-            return map(self._read_key, column_of(chunk, 0))
+        keys = _unless_damaged(self._key_column, chunk)
+        return map(self._read_key, column_of(chunk, 0)) if keys is None else keys
 
     def _pair_reader(self) -> Callable[[list[Pair]], Iterable[tuple[K, V]]]:
         """Return _read_pairs() for one scan. The first row comes apart: many take only that."""
@@ -249,13 +247,13 @@ class TypedBase(Copying, Generic[K, V]):
 
     def _read_pairs(self, chunk: list[Pair]) -> Iterable[tuple[K, V]]:
         # HOT: benchmarks/typed_views.py. All keys, then all values, takes a fifth of the time.
-        if not chunk:
-            return ()
-        try:
-            values = decoded_many(self._values, column_of(chunk, 1))
-            return zip(self._key_column(chunk), values, strict=True)
-        except Exception:  # raise it at its row. Unlike a generator, map() can go on after that
-            return map(self._read_pair, chunk)
+        pairs = _unless_damaged(self._columns, chunk) if chunk else ()
+        # An error is raised at its row. Unlike a generator, map() can go on after that.
+        return map(self._read_pair, chunk) if pairs is None else pairs
+
+    def _columns(self, chunk: list[Pair]) -> Iterable[tuple[K, V]]:
+        values = decoded_many(self._values, column_of(chunk, 1))
+        return zip(self._key_column(chunk), values, strict=True)
 
     def _key_column(self, chunk: list[Pair]) -> Iterable[K]:
         keys, size = column_of(chunk, 0), len(self._prefix)
@@ -300,6 +298,21 @@ class unless_server_is_older:
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
         refusals = "unknown subcommand", "no permissions to run the 'snapshot|"
         return isinstance(error, ServerError) and any(words in str(error) for words in refusals)
+
+
+def _unless_damaged(decode: Callable[[list[Pair]], V], chunk: list[Pair]) -> V | None:
+    """Return decode(chunk); None if a row cannot be decoded.
+
+    A codec of the user may raise anything, but so may a signal handler. Only the first comes again.
+    """
+    try:
+        return decode(chunk)
+    except Exception:
+        try:
+            decode(chunk)
+        except Exception:
+            return None
+        raise
 
 
 def without_own_keys(rows: list[Pair]) -> list[Pair]:
