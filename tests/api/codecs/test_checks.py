@@ -13,7 +13,7 @@ from datetime import date, datetime, timedelta
 from decimal import Decimal
 from fractions import Fraction
 from pathlib import PurePath, PurePosixPath, PureWindowsPath
-from typing import Annotated, Any, Literal, NamedTuple, TypedDict
+from typing import Annotated, Any, Generic, Literal, NamedTuple, TypedDict, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -23,6 +23,8 @@ import pandas as pd
 import pydantic
 import pytest
 from pydantic import BaseModel, Field, SecretBytes, SecretStr
+from typing_extensions import TypeAliasType
+from typing_extensions import TypedDict as CheckedDict
 
 import marram
 from marram.api.codecs.values import encoded, value_codec
@@ -231,6 +233,41 @@ def unchecked(kind, value):
     return model, model.model_construct(content=value)
 
 
+T = TypeVar("T")
+
+
+@dataclasses.dataclass
+class Box(Generic[T]):
+    content: T | None
+
+
+class Reply(CheckedDict, Generic[T]):
+    items: list[T]
+
+
+class Coded(enum.Enum):
+    """Its members are not found by their `value`, and two have the same."""
+
+    FIRST = 0
+    SECOND = 1
+    THIRD = 2
+
+    @property
+    def value(self):
+        return min(self._value_ + 1, 2)
+
+
+@dataclasses.dataclass
+class Length(float):
+    unit: str = "m"
+
+    def __new__(cls, number=0.0, unit="m"):
+        return super().__new__(cls, number)
+
+    def __init__(self, number=0.0, unit="m"):
+        self.unit = unit
+
+
 FOREIGN_PATH = PureWindowsPath("c:/a") if PurePath() == PurePosixPath() else PurePosixPath("a")
 DAY = date(2026, 1, 2)
 ODD_OFFSET = datetime(1970, 1, 1, tzinfo=ZoneInfo("Africa/Monrovia"))  # -00:44:30
@@ -240,6 +277,12 @@ Counts = msgspec.defstruct("Counts", [("content", dict[int | str, int])])
 Placed = msgspec.defstruct("Placed", [("at", namedtuple("Place", "lat lon")), ("color", Color)])
 
 LOSSES = [
+    (*model_of(Box[str | date], Box(DAY)), "content: date would come back as str"),
+    (*model_of(Reply[str | date], {"items": [DAY]}), "0: date would come back as str"),
+    (*model_of(TypeAliasType("Or", str | T, type_params=(T,))[date], DAY), "date would come back"),
+    (*model_of(TypeVar("Either", str, date), DAY), "date would come back as str"),
+    (Coded, Coded.THIRD, "could not be read"),
+    (Length, Length(2.5), "number would be lost"),
     (Placed, Placed(namedtuple("Place", "lon lat")(1, 2), Color.RED), "at: .*lon.* as .*lat"),
     (Placed, Placed((1, 2), enum.Enum("Team", {"HOME": "red"}).HOME), "color: .*HOME.* as .*RED"),
     (pd.Timestamp, pd.Timestamp(ODD_OFFSET), "would not be read back"),
@@ -523,6 +566,39 @@ def test_a_union_reads_its_own_member_after_an_earlier_one_has_lost_a_field(defi
     assert found == [new(text="a"), call(text="c", tool="d")]
     with pytest.raises(ValueError, match="name its own first"):  # as 0.5.0 would misread it
         value_codec(new | call).encode(found[1])
+
+
+def test_a_value_that_fits_two_members_after_both_have_lost_a_field_is_not_guessed():
+    def pets(of_dog, of_cat):
+        return namedtuple("Dog", of_dog), namedtuple("Cat", of_cat)
+
+    dog, cat = pets("name breed age", "name lives age")
+    stored = value_codec(dog | cat).encode(cat("Tom", 9, 1))
+    dog, cat = pets("name", "name lives")
+    with pytest.raises(ValueError, match="fits both Dog and Cat"):
+        value_codec(dog | cat).decode(stored)
+    assert value_codec(cat | dog).decode(stored) == cat("Tom", 9)
+    with pytest.raises(ValueError, match=r"its own first.*new name"):  # stored dogs might fit Cat
+        value_codec(dog | cat).encode(cat("Tom", 9))
+
+
+def test_a_member_comes_back_although_its_enum_does_not_find_it_by_its_value():
+    codec = value_codec(list[Coded])
+    assert codec.encode([Coded.FIRST, Coded.SECOND]) == b"[1,2]"
+    assert codec.decode(b"[1,2]") == [Coded.FIRST, Coded.SECOND]
+
+
+def test_an_attribute_in_a_slot_warns_as_any_other():
+    @dataclasses.dataclass
+    class Slotted:
+        __slots__ = ("note", "number")
+        number: int
+
+    value, codec = Slotted(1), value_codec(Slotted)
+    assert codec.decode(codec.encode(value)) == value
+    value.note = "mine"
+    with pytest.warns(RuntimeWarning, match="note is not a field"):
+        codec.encode(value)
 
 
 class Labelled(enum.Enum):

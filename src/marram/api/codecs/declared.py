@@ -90,14 +90,29 @@ def fields_with_setter(kind: type) -> frozenset[str]:
 
 def other_attributes(value: object, fields: Iterable[str] = ()) -> list[str]:
     """Return an object's public attributes that are neither fields nor cached properties."""
-    kind, attributes = type(value), getattr(value, "__dict__", {})
-    return [
+    kind: type = type(value)
+    attributes = getattr(value, "__dict__", {})
+    in_slots = [name for name in _other_slots(kind) if hasattr(value, name)]
+    return in_slots + [
         name
         for name in attributes.keys() - fields
         if not name.startswith("_")
         and name not in getattr(kind, "__pydantic_fields__", ())  # also those that are excluded
         and not hasattr(getattr(kind, name, None), "__get__")
     ]
+
+
+@lru_cache(256)
+def _other_slots(kind: type) -> frozenset[str]:
+    """Return the public slots of a dataclass that are not fields."""
+    if not dataclasses.is_dataclass(kind):
+        return frozenset()
+    return frozenset(
+        name
+        for base in kind.__mro__
+        for name, member in vars(base).items()
+        if isinstance(member, MemberDescriptorType) and not name.startswith("_")
+    ).difference(field.name for field in dataclasses.fields(kind))
 
 
 def lost_fields(old: type, new: type) -> set[str]:

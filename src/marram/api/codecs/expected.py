@@ -10,9 +10,10 @@ Threading: frozen values.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from functools import lru_cache
 from types import UnionType
-from typing import Annotated, Final, Literal, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin
 
 from marram.api.codecs.declared import field_types, has_fields, is_named_tuple, is_typed_dict
 
@@ -41,13 +42,14 @@ class Expected:
     def of_part(self, whole: object, place: object) -> Expected:
         """Return what is expected of the part of `whole` that has this name, key or index."""
         if has_fields(type(whole)):
-            return Expected([_type_of_field(type(whole), place)])
+            given = [parts for kind, parts in self._members if kind is type(whole)] or [()]
+            return Expected(_type_of_field(type(whole), parts, place) for parts in given)
         return Expected(self._types_of_item(whole, place))
 
     def _types_of_item(self, whole: object, place: object) -> Iterator[object]:
         for kind, parts in self._members:
             if is_typed_dict(kind):
-                yield _type_of_field(kind, place)
+                yield _type_of_field(kind, parts, place)
             elif kind is tuple and isinstance(whole, tuple) and ... not in parts:
                 yield from (part for index, part in enumerate(parts) if index == place)
             elif issubclass(kind, Mapping) == isinstance(whole, Mapping):
@@ -66,12 +68,25 @@ def _members_of(annotations: Iterable[object]) -> Iterator[tuple[type, tuple[obj
             yield from _members_of(map(type, parts))
         elif isinstance(origin, type):
             yield origin, parts
+        elif isinstance(origin, TypeVar):
+            yield from _members_of([*origin.__constraints__, origin.__bound__])
         elif inner := getattr(origin, "__supertype__", getattr(origin, "__value__", None)):
-            yield from _members_of([inner])  # of a NewType, or of a `type` statement
+            yield from _members_of([_filled(inner, origin, parts)])  # NewType, `type` statement
 
 
-def _type_of_field(kind: type, place: object) -> object:
+def _type_of_field(kind: type, parts: tuple[object, ...], place: object) -> object:
     types = _field_types(kind)
     if isinstance(place, int) and is_named_tuple(kind):
-        return dict(enumerate(types.values())).get(place)
-    return types.get(str(place))
+        return _filled(dict(enumerate(types.values())).get(place), kind, parts)
+    return _filled(types.get(str(place)), kind, parts)
+
+
+def _filled(annotation: Any, generic: object, parts: tuple[object, ...]) -> object:
+    """Return an annotation within generic[parts], with these in place of its type variables."""
+    given = dict(zip(getattr(generic, "__parameters__", ()), parts, strict=False))
+    if isinstance(annotation, TypeVar):
+        return given.get(annotation, annotation)
+    if given and get_origin(annotation) is not None:
+        with suppress(TypeError, AttributeError):  # it has no type variables
+            return annotation[tuple(given.get(each, each) for each in annotation.__parameters__)]
+    return annotation

@@ -218,7 +218,13 @@ def _array(arrays: Arrays) -> Shape:
 
 
 def _enum(kind: Any) -> Shape:
+    # kind(value) misses a member if the class sets `_value_` late, or overrides `value`.
+    members = list(kind)
+    by_value = {each.value: each for each in reversed(members) if type(each.value) in (int, str)}
+
     def read(value: Any) -> Any:
+        if type(value) in (int, str) and value in by_value:
+            return by_value[value]
         try:
             return kind(value)
         except ValueError:
@@ -232,11 +238,11 @@ def _enum(kind: Any) -> Shape:
         written = instance(value, kind).value
         if isinstance(written, tuple | list | dict):
             written = through_json(written)
-            with suppress(ValueError):
-                if read(written) is value:
-                    return written
-            raise ValueError(f"{value!r:.60} could not be read from JSON: use a PlainCodec")
-        return written
+        with suppress(ValueError):
+            found = read(written)  # _missing_() may make a new object each time
+            if found is value or (found not in members and found.value == value.value):
+                return written
+        raise ValueError(f"{value!r:.60} could not be read from JSON: use a PlainCodec")
 
     return Shape(write, read, is_text=all(type(each.value) is str for each in kind))
 

@@ -41,6 +41,7 @@ import typing
 from collections.abc import Callable, Mapping, MutableMapping, Sequence, Sized
 from contextlib import suppress
 from itertools import chain, islice
+from numbers import Number
 from typing import Any, Final
 
 from marram.api.codecs.checks import check_attributes, check_unread_fields, unread_fields
@@ -275,17 +276,30 @@ def _union(parts: Sequence[Any], shapes: list[Shape]) -> Shape:
             return written
         if type(written) is str and first(readers, tagged := {tags[index]: written})[0] == index:
             return tagged
-        raise ValueError(f"{value!r:.60} would come back as another type: name its own first")
+        raise ValueError(
+            f"{value!r:.60} would come back as another type: tell classes apart by a Literal "
+            "field, or name its own first, with a new name or version if values are already stored"
+        )
 
     def read(value: Any) -> Any:
         index, found = first(readers, value)
         fields = shapes[index].fields
-        if fields is not None and not fields.issuperset(value):
-            # The class has lost a field, and so may now fit what a later member has written.
-            for shape in shapes[index + 1 :]:
-                if shape.fields is not None and shape.fields.issuperset(value):
-                    with suppress(ValueError):
-                        return shape.read(value)
+        if fields is None or fields.issuperset(value):
+            return found
+        # The class has lost a field, and so may now fit what a later member has written.
+        rival = None
+        for tag, shape in zip(tags[index + 1 :], shapes[index + 1 :], strict=True):
+            if shape.fields is not None and value.keys() & fields < value.keys() & shape.fields:
+                with suppress(ValueError):
+                    other = shape.read(value)
+                    if shape.fields.issuperset(value):
+                        return other
+                    rival = tag
+        if rival is not None:
+            raise ValueError(
+                f"it fits both {tags[index][1:]} and {rival[1:]}, and has a field of neither: "
+                "give that field back to its class"
+            )
         return found
 
     return Shape(write, read)
@@ -315,6 +329,7 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
         fields = [field.name for field in dataclasses.fields(kind) if field.init]
     unread = unread_fields(kind)
     is_container = issubclass(kind, Sized) and has_built_in_base(kind)
+    is_number = issubclass(kind, Number) and has_built_in_base(kind)
 
     def write(value: Any) -> dict[str, Any]:
         if type(value) is not kind:
@@ -327,6 +342,8 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
                 check_attributes(value, found)
         if is_container and len(value) > len(read(through_json(written))):
             raise ValueError(f"{kind.__name__}'s items would be lost: keep them in a field")
+        if is_number and complex(value) != complex(read(through_json(written))):
+            raise ValueError(f"{kind.__name__}'s number would be lost: keep it in a field")
         return written
 
     def read(value: Any) -> Any:
