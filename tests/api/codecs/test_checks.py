@@ -281,6 +281,7 @@ LOSSES = [
     (*model_of(Reply[str | date], {"items": [DAY]}), "0: date would come back as str"),
     (*model_of(TypeAliasType("Or", str | T, type_params=(T,))[date], DAY), "date would come back"),
     (*model_of(TypeVar("Either", str, date), DAY), "date would come back as str"),
+    (*model_of(pydantic.SkipValidation[date], DAY), "as str, because its field is not validated"),
     (Coded, Coded.THIRD, "could not be read"),
     (Length, Length(2.5), "number would be lost"),
     (Placed, Placed(namedtuple("Place", "lon lat")(1, 2), Color.RED), "at: .*lon.* as .*lat"),
@@ -586,6 +587,17 @@ def test_a_member_comes_back_although_its_enum_does_not_find_it_by_its_value():
     codec = value_codec(list[Coded])
     assert codec.encode([Coded.FIRST, Coded.SECOND]) == b"[1,2]"
     assert codec.decode(b"[1,2]") == [Coded.FIRST, Coded.SECOND]
+
+
+def test_a_class_of_attrs_in_a_struct_is_checked_as_a_dataclass_is():
+    attrs = pytest.importorskip("attrs")
+    base = attrs.make_class("Base", {"error": attrs.field(type=float | None)})
+    longer = attrs.make_class("Longer", {"unit": attrs.field(type=str)}, bases=(base,))
+    holder = msgspec.defstruct("Holder", [("inner", base)])
+    codec = value_codec(holder)
+    assert codec.decode(codec.encode(holder(base(1.0)))) == holder(base(1.0))
+    with pytest.raises(ValueError, match="without unit"):
+        codec.encode(holder(longer(1.0, "m")))
 
 
 def test_an_attribute_in_a_slot_warns_as_any_other():

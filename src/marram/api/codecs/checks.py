@@ -11,6 +11,7 @@ These are losses, and raise ValueError:
 * a key of a dict that a class of msgspec has no field for
 * a member of a union that is read as another member, and is then unequal
 * an enum's member or a named tuple of another class, whose values would get other names
+* a time, a UUID or the like that stays a string, because nothing validates it (SQLModel's tables)
 * a string in a field of bytes, or the reverse, which msgspec takes for base 64
 * a time, a number or another value of the standard library that pydantic or msgspec does not read
   back equal, such as a regular expression with flags. The program's own serializers may change it
@@ -361,6 +362,8 @@ def _loss_of_whole(given: Any, found: Any, model: Model, expected: Expected) -> 
         return f"{change}, through base 64: give the type that the field declares"
     if was and becomes and was != becomes and found is not None:
         return f"{change}, because JSON does not tell these members of a union apart: declare one"
+    if was and not becomes and type(found) is str and _is_standard(given):
+        return f"{change}, because its field is not validated: use a model that validates it"
     kind = type(found)
     is_alike = (was & becomes) - {object} or isinstance(given, Number if kind is float else kind)
     is_checked = is_alike and _is_standard(found) and _survives(found, kind, model)
@@ -456,6 +459,8 @@ def _fields_of(value: Any) -> dict[str, Any] | None:
         names = [name for name, field in kind.__pydantic_fields__.items() if not field.exclude]
     elif hasattr(kind, "__struct_fields__"):
         names = kind.__struct_fields__
+    elif hasattr(kind, "__attrs_attrs__"):  # msgspec writes the classes of attrs, too
+        names = [field.name for field in kind.__attrs_attrs__]
     elif dataclasses.is_dataclass(kind):
         names = [field.name for field in dataclasses.fields(kind)]
     else:
