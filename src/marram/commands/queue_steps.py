@@ -47,13 +47,15 @@ ROOT: Final = re.compile(rb"marram-queues/\{[^{}/]+\}/")
 
 OK: Final = b"ok"
 ALONE: Final = b"alone"
-"""take() has left the oldest job to a worker of 0.5 that runs no other: its last one was lost."""
+"""A step has not claimed the oldest job, because its last worker was lost."""
 SEARCH: Final = b"search"
 """drop() needs the time at which the job is due."""
 
 ID_BYTES: Final = 1024
 UNLIMITED: Final = 2**62
 
+_SUSPECT_DELAY_MS: Final = 100  # it doubles whenever the job is put off
+_SUSPECT_DELAY_MAX_MS: Final = 10_000
 _LOOK_AGAIN_MS: Final = 1000  # if it is not known when a lease ends
 _PAGE: Final = knob("commands.queue_steps.page", 128)  # the most taken jobs that one step reads
 # The most jobs of each kind that one step moves: etcd allows 128 changes in a commit.
@@ -67,10 +69,37 @@ def take(t: Keys, root: bytes, holder: bytes, lease_ms: int, is_alone: int) -> R
     """Claim the oldest ready job: [id, state, value]. Or [AGAIN] after requeue(); or [ALONE].
 
     holder: a random id and the worker's name, for the lease.
-    is_alone: 1; only workers of 0.5 send 0, and get [ALONE].
+    is_alone: 0 to get [ALONE] in place of a job whose last worker was lost.
     """
     keys = QueueKeys(root)
     return _claim(t, keys, holder, lease_ms, is_alone) or _wait(t, keys)
+
+
+def take_beside_suspect(
+    t: Keys, root: bytes, attempts: int, holder: bytes, lease_ms: int, is_alone: int
+) -> Result:
+    """take(), without waiting. A suspect is delayed instead: [ALONE, for how many milliseconds].
+
+    That counts as a release. attempts: as for requeue().
+    """
+    keys = QueueKeys(root)
+    key = t.oldest(keys.ready)
+    if key is None:
+        return []
+    id_, deliveries = id_of(key), read_deliveries(t.get(key) or b"0")
+    deliveries.times += 1
+    if not is_suspect(id_, deliveries, attempts):
+        return _claim(t, keys, holder, lease_ms, is_alone)
+    delay_ms = min(_SUSPECT_DELAY_MS << min(deliveries.releases, 20), _SUSPECT_DELAY_MAX_MS)
+    deliveries.releases += 1
+    t.delete(key)
+    t.put(keys.waiting(id_, t.now_ms + delay_ms), deliveries.encode())
+    return [ALONE, b"%d" % delay_ms]
+
+
+def is_suspect(id_: bytes, taken: Deliveries, attempts: int) -> bool:
+    """Whether a job's last worker was lost, and it has used two attempts or has only this one."""
+    return taken.reason == LOST and taken.attempts >= min(3, attempts_of(id_, attempts))
 
 
 def ready(t: Keys, root: bytes) -> Result:
@@ -443,6 +472,7 @@ _CLAIM: Final = (_HOLDER, _TTL, _FLAG)
 _SUCCESS: Final = (_ID, _COUNT, _DATA, _TTL)
 
 TAKE: Final = Step("take", take, *_CLAIM)
+TAKE_BESIDE_SUSPECT: Final = Step("take-beside-suspect", take_beside_suspect, _COUNT, *_CLAIM)
 READY: Final = Step("ready", ready, writes=False)
 UNTAKE: Final = Step("untake", untake, _HOLDER, _START)
 REQUEUE: Final = Step("requeue-and-list", requeue, _COUNT, _START)
@@ -465,7 +495,7 @@ DROP: Final = Step("drop", drop, _ID, _TIME, _FLAG)
 DROP_LISTED: Final = Step("drop-listed", drop_listed, _ID, Text(1, 16), _TIME, Number(0, UNLIMITED))
 
 STEPS: Final = (
-    *(TAKE, READY, UNTAKE, REQUEUE, REQUEUE_0_5),
+    *(TAKE, TAKE_BESIDE_SUSPECT, READY, UNTAKE, REQUEUE, REQUEUE_0_5),
     *(DONE, DONE_AND_TAKE, SUCCEED, SUCCEED_AND_TAKE),
     *(RETRY, BURY, RELEASE, RELEASE_AND_CLEAR),
     *(ADD, FIRE, SWEEP),

@@ -317,6 +317,30 @@ def test_one_suspect_runs_at_a_time_and_waiting_uses_no_attempt(db, attempts, lo
     assert [used for _, used in seen] == [losses + 1] * 3
 
 
+@pytest.mark.parametrize("names", ["xxx", "xyz"])
+def test_a_second_suspect_is_never_taken_so_a_crash_cannot_cost_it_an_attempt(db, names):
+    queues = [db.queue(name) for name in dict.fromkeys(names)]
+    for name in names:
+        db.queue(name, attempts=2).put("suspect")
+    for jobs in queues:
+        lose(db, db.queue(jobs.name), names.count(jobs.name))
+    has_waited, start = threading.Event(), db.position
+
+    def handle(job):
+        if not has_waited.is_set():
+            until(lambda: sum(jobs.counts().delayed for jobs in queues) == 2, "the others")
+            has_waited.set()
+
+    marram.Worker(dict.fromkeys(queues, handle), concurrency=3).run(until_empty=True)
+    db.put(b"marram-queues/end", b"")
+    with db.watch(b"marram-queues/", after=start) as feed:
+        events = itertools.takewhile(lambda event: event.key != b"marram-queues/end", feed)
+        changes = [event.kind for event in events if b"/taken/" in event.key]
+    assert has_waited.is_set()
+    assert changes[changes.index("put") :].count("put") == 3
+    assert ("put", "put") not in itertools.pairwise(changes)
+
+
 def test_a_job_is_no_longer_suspect_once_its_handler_has_released_it(db):
     jobs, together = db.queue("x", attempts=2), threading.Barrier(2)
     jobs.put_many(range(2))
@@ -952,6 +976,47 @@ def test_a_program_that_cancels_and_returns_leaves_no_job_taken(tmp_path, has_wo
             has_begun = asyncio.Event()
             asyncio.run(main(url_of(server), turns))
             assert db.queue(str(turns)).counts() == (1, 0, 0, 0)
+
+
+@pytest.mark.parametrize("has_committed", [False, True])
+def test_a_cancellation_at_the_end_of_a_block_still_completes_its_job(
+    tmp_path, monkeypatch, has_committed
+):
+    run, cancellations = Stepper.run, [1]
+
+    async def cancelled(self, step, *args):
+        if step is DONE and cancellations and cancellations.pop():
+            if has_committed:
+                await run(self, step, *args)
+            raise asyncio.CancelledError  # as while it connects, or awaits the reply
+        return await run(self, step, *args)
+
+    async def main():
+        async with marram.open_async(tmp_path, durability="none") as db:
+            jobs = db.queue("x")
+            await jobs.put(1)
+            with pytest.raises(asyncio.CancelledError):
+                async with await jobs.take():
+                    pass
+            assert await jobs.counts() == (0, 0, 0, 0)
+
+    monkeypatch.setattr(Stepper, "run", cancelled)
+    asyncio.run(main())
+
+
+def test_until_empty_does_not_wait_for_room_to_fire_a_schedule(tmp_path):
+    with marram.open(tmp_path, max_bytes=10_000, eviction="none", durability="none") as db:
+        with suppress(marram.StoreFull):
+            for number in range(1000):
+                db.put(b"%d" % number, b"")
+        jobs = db.queue("x")
+        worker = marram.Worker({jobs: print})
+        worker.schedule(jobs, "hourly", 1, every=3600)
+        with ThreadPoolExecutor(1) as thread:
+            try:
+                thread.submit(worker.run, until_empty=True).result(DEADLINE_S)
+            finally:
+                worker.stop()
 
 
 def test_a_store_that_is_away_at_a_stop_keeps_no_job_of_another_taken(db, tmp_path):

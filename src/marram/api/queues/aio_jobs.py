@@ -6,12 +6,14 @@ Threading: one task at a time for each object.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import Generic, Self, TypeVar
 
 from marram.api.queues.clean_ups import uncancelled
 from marram.api.queues.deliveries import Delivery
 from marram.api.recipes.coroutines import AnyTransaction
+from marram.errors import Error
 from marram.former_names import former_module
 from marram.foundation.arguments import Duration
 
@@ -94,8 +96,14 @@ class AsyncJob(Generic[V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, *_: object
     ) -> None:
-        leave = partial(self._delivery.leave, error)
-        await (leave() if error is None else uncancelled(leave, is_async=True))
+        from asyncio import CancelledError
+
+        try:
+            await self._delivery.leave(error)
+        except CancelledError:  # perhaps before its request was sent
+            with suppress(Error):
+                await uncancelled(partial(self._delivery.leave, error), is_async=True)
+            raise
 
     def __repr__(self) -> str:
         return f"<marram.AsyncJob {self.id} attempt {self.attempt}: {self.value!r:.60}>"

@@ -37,7 +37,10 @@ from marram.foundation.native.stack import check_stack
 V = TypeVar("V")
 
 Claimed = list[bytes]
-"""The reply of the step take(): a job's id, state and value; or [] if there was none."""
+"""The reply of the step take(): a job's id, state and value; or [] if there was none.
+
+A shorter reply has claimed nothing, but further jobs may be ready.
+"""
 
 _REQUEUE_NS: Final = 10**9  # how long a due job may go unnoticed while other jobs are ready
 _UNDECODABLE_DELAY_S: Final = 60.0  # so that its attempts outlast a deployment
@@ -66,17 +69,25 @@ class Claims:
             pass
         return job
 
-    def claim(self, timeout: Duration | None) -> Awaitable[Claimed]:
-        """Claim the next job. Until the timeout, wait for one, and for a server that is away."""
-        return self._wait_for(partial(self._claim, steps.TAKE, ()), timeout, is_patient=True)
+    def claim(self, timeout: Duration | None, *, takes_lost: bool = True) -> Awaitable[Claimed]:
+        """Claim the next job. Until the timeout, wait for one, and for a server that is away.
+
+        takes_lost: False to get [ALONE] in place of a job whose last worker was lost.
+        """
+        attempt = partial(self._claim, steps.TAKE, (), takes_lost)
+        return self._wait_for(attempt, timeout, is_patient=True)
+
+    def claim_beside_suspect(self) -> Awaitable[Claimed]:
+        """Claim the next job, or delay it if it is a suspect; see take_beside_suspect()."""
+        return self._claim(steps.TAKE_BESIDE_SUSPECT, (self.terms.attempts or ATTEMPTS,), True, 0)
 
     async def complete_and_claim(self, job: Delivery[V]) -> Claimed:
-        """Complete a job. If it can be done in the same step, also claim one. Raises JobLost."""
+        """Complete a job. If the same step can, claim one that was not lost. Raises JobLost."""
         if self.terms.sql is not None or self._clock.monotonic_ns() >= self._requeue_at_ns:
             await job.done()
             return []
         step = steps.SUCCEED_AND_TAKE if job.keep_ms else steps.DONE_AND_TAKE
-        found = await self._claim(step, job.completion(), 0)
+        found = await self._claim(step, job.completion(), False, 0)
         job.ended(found, DONE_TEXT)
         return found[1:]
 
@@ -187,7 +198,9 @@ class Claims:
         self._steps.first = b""
         self._requeue_at_ns = 0 if is_more_due else started_ns + _REQUEUE_NS
 
-    async def _claim(self, step: Step, before: tuple[Argument, ...], wait_s: float) -> list[bytes]:
+    async def _claim(
+        self, step: Step, before: tuple[Argument, ...], takes_lost: bool, wait_s: float
+    ) -> list[bytes]:
         """Run a step that may claim a job. before: its first arguments."""
         holder, terms = new_holder(), self.terms
         try:
@@ -196,7 +209,8 @@ class Claims:
                 if claimed := await terms.sql.claim(terms.keys, first, lease, self._lease_ms):
                     self._steps.first = claimed[0]
                     return [claimed[0], b"1", claimed[1]]
-            return await self._steps.run(step, (*before, holder, self._lease_ms, 1), wait_s)
+            args = *before, holder, self._lease_ms, int(takes_lost)
+            return await self._steps.run(step, args, wait_s)
         except BaseException as error:
             if isinstance(error, OutcomeUnknown) or not isinstance(error, Error):
                 self._in_doubt.add(holder)

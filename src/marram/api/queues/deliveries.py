@@ -26,7 +26,15 @@ from marram.api.queues.outages import Outage, is_too_long, logger
 from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, pause
 from marram.api.recipes.leases import Lease
 from marram.api.recipes.stepping import Stepper
-from marram.commands.queue_steps import BURY, DONE, RELEASE, RELEASE_AND_CLEAR, RETRY, SUCCEED
+from marram.commands.queue_steps import (
+    BURY,
+    DONE,
+    RELEASE,
+    RELEASE_AND_CLEAR,
+    RETRY,
+    SUCCEED,
+    is_suspect,
+)
 from marram.commands.steps import Argument
 from marram.errors import Error, InvalidArgument, JobLost, OutcomeUnknown, StoreFull
 from marram.foundation.arguments import Duration, to_seconds
@@ -132,10 +140,8 @@ class Delivery(Generic[V]):
 
     @property
     def is_suspect(self) -> bool:
-        """Whether its last worker was lost, and it has used two attempts or has only this one."""
-        if self._deliveries.reason != LOST:
-            return False
-        return self._deliveries.attempts > 2 or self._is_last_attempt
+        """Whether it may have killed its last workers."""
+        return is_suspect(self.id_, self._deliveries, self.terms.attempts or ATTEMPTS)
 
     @property
     def backoff_s(self) -> float:

@@ -35,6 +35,7 @@ from marram.api.queues.workers.routes import Route
 from marram.api.queues.workers.shell import Inbox, Shell, Work
 from marram.api.queues.workers.slots import Slot, Slots
 from marram.api.recipes.coroutines import countdown
+from marram.commands.queue_steps import ALONE
 from marram.errors import Error, JobLost, WorkerStuck
 from marram.foundation.env import posix_env
 
@@ -42,8 +43,6 @@ _TICK_S: Final = 0.05
 _IDLE_S: Final = 1.0  # the longest wait of a watcher or the keeper, which may outlive the run
 _SETTLE_S: Final = 3.0  # how long the end of a run waits for the steps in flight
 _SWEEP_S: Final = 60.0
-_SUSPECT_DELAY_S: Final = 0.1  # it doubles whenever the job is given back
-_SUSPECT_DELAY_MAX_S: Final = 10.0
 
 
 class _Source:
@@ -67,7 +66,7 @@ class Run:
         self._sources = [_Source(route, shell.inbox()) for route in plan.routes]
         self._line: Inbox[_Source | None] = shell.inbox()  # None ends the slots
         self._slots = Slots(plan)
-        self._suspects_due_ns = 0  # when the jobs that were given back with a delay are due
+        self._suspects_due_ns = 0  # when the suspects that this run has delayed are due
         self._is_over = False
         self._failure: BaseException | None = None
 
@@ -173,7 +172,7 @@ class Run:
             self._slots.claim(slot)
             try:
                 self._add_slot()
-                job = await self._claim(source)
+                job = await self._claim(slot, source)
                 while job is not None:
                     job = await self._work(slot, source, job)
             finally:
@@ -182,7 +181,7 @@ class Run:
                 self._plan.on_spent()
         self._line.put_nowait(None)  # for the next slot
 
-    async def _claim(self, source: _Source) -> Delivery[object] | None:
+    async def _claim(self, slot: Slot, source: _Source) -> Delivery[object] | None:
         """Try once to claim a job, and pass the queue on to the line or to its watcher."""
         # A late job may soon end the run. That would cut off a new one.
         while self._slots.is_any_late and self._slots.may_start:
@@ -190,7 +189,9 @@ class Run:
         if not self._slots.may_start:
             return None
         try:
-            claimed = await source.claims.claim(0)
+            claimed = await source.claims.claim(0, takes_lost=False)
+            if claimed == [ALONE]:
+                claimed = await self._claim_lost(slot, source)
             source.outage.end()
         except Error as error:
             source.outage.note(error)
@@ -201,20 +202,31 @@ class Run:
             source.to_watch.put_nowait(True)
         return await source.claims.deliver(claimed, source.route.values)
 
+    async def _claim_lost(self, slot: Slot, source: _Source) -> Claimed:
+        """Claim a job that may be a suspect. A second suspect waits, so that others come first."""
+        if self._slots.reserve_for_suspect(slot):
+            return await source.claims.claim(0)
+        claimed = await source.claims.claim_beside_suspect()
+        if claimed[:1] == [ALONE]:
+            due_ns = posix_env().monotonic_ns() + int(claimed[1]) * 10**6
+            self._suspects_due_ns = max(self._suspects_due_ns, due_ns)
+        return claimed
+
     async def _work(
         self, slot: Slot, source: _Source, job: Delivery[object]
     ) -> Delivery[object] | None:
         """Run a job and end it. Return the next one, if the same step has claimed one."""
         job.lease.lift_limit()  # the supervisor watches the time limit
+        gives_up = partial(self._gives_up, source, job)
         if not self._slots.start(slot, job):
-            await self._give_back(source, job)
+            await job.patiently(job.give_back, gives_up)
             return None
         error = await self._shell.call(slot, source.route, job)
         if not self._slots.finish(slot, job):
             return None
         if error is not None:
             logger.error("%s has failed", job, exc_info=error)
-        claimed, gives_up = None, partial(self._gives_up, source, job)
+        claimed = None
         if job.has_ended:
             job.lease.end()
         elif error is not None:
@@ -229,15 +241,6 @@ class Run:
             return await source.claims.complete_and_claim(job)
         await job.done()
         return []
-
-    async def _give_back(self, source: _Source, job: Delivery[object]) -> None:
-        """Return a job that has not run. A second suspect waits, so that others come first."""
-        delay_s = 0.0
-        if job.is_suspect:
-            delay_s = min(_SUSPECT_DELAY_S * 2 ** min(job.releases, 20), _SUSPECT_DELAY_MAX_S)
-        await job.patiently(partial(job.give_back, delay_s), partial(self._gives_up, source, job))
-        due_ns = posix_env().monotonic_ns() + int(delay_s * 1e9)
-        self._suspects_due_ns = max(self._suspects_due_ns, due_ns)
 
     def _gives_up(self, source: _Source, job: Delivery[object]) -> bool:
         """Whether a slot waits no longer for the store of a job that it cannot end."""
@@ -293,7 +296,7 @@ class Run:
         started = self._slots.started
         if not self._slots.are_free or posix_env().monotonic_ns() < self._suspects_due_ns:
             return False
-        if any(schedule.is_due for schedule in self._plan.schedules):
+        if any(schedule.is_due and schedule.has_room for schedule in self._plan.schedules):
             return False
         for source in self._sources:
             try:

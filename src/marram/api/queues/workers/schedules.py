@@ -22,7 +22,7 @@ from marram.api.queues.ids import new_id, stamp
 from marram.api.queues.outages import Outage, logger
 from marram.commands.queue_steps import FIRE, ID_BYTES
 from marram.commands.steps import FOR_EVER_MS, Keys
-from marram.errors import Error, InvalidArgument, InvalidType, Unsupported
+from marram.errors import Error, InvalidArgument, InvalidType, StoreFull, Unsupported
 from marram.foundation.arguments import Duration, check_seconds
 from marram.foundation.coding.queue_keys import read_schedule
 from marram.foundation.env import posix_env
@@ -37,7 +37,7 @@ _EXAMPLE: Final = 'such as "30 2 * * *": minute, hour, day, month, day of the we
 
 
 class Schedule:
-    """One schedule. data: its jobs' value."""
+    """One schedule. data: its jobs' value. has_room: False once a full store has refused it."""
 
     def __init__(self, name: str, terms: Terms, data: bytes, times: Times) -> None:
         """Raises InvalidArgument."""
@@ -50,6 +50,7 @@ class Schedule:
             raise InvalidArgument(
                 f"a schedule's name must be short and not empty, not {name!r:.60}"
             )
+        self.has_room: bool = True
         self._data = data
         self._times = times
         self._outage = Outage(terms.name)
@@ -66,6 +67,7 @@ class Schedule:
 
     async def keep(self) -> float:
         """Put the job if it is due, and no other worker is quicker. Return the seconds to wait."""
+        self.has_room = True
         try:
             if self.is_due:
                 await self._fire()
@@ -73,6 +75,7 @@ class Schedule:
                 await self._rewind()
             self._outage.end()
         except Error as error:
+            self.has_room = not isinstance(error, StoreFull)
             self._outage.note(error)
             return self._outage.pause_s()
         now_ms = self.terms.db._wall_ms()

@@ -12,8 +12,9 @@
 
 So each job is ended by one party: by its slot if finish() came first, and else by the run.
 
-A suspect is a job that may have killed its last workers (deliveries.py). One slot at a time runs a
-suspect. So the jobs that a poison job has taken along twice never run beside it again.
+A suspect is a job that may have killed its last workers (commands/queue_steps.py). One slot at a
+time may claim a suspect, because a crash costs an attempt from the claim on. So the jobs that a
+poison job has taken along twice are never taken beside it again.
 
 Not here: threads, tasks and the store (run.py).
 Threading: any thread. The lock is never held while waiting, so an event loop may use it too.
@@ -66,6 +67,7 @@ class Slots:
         self._lock = threading.Lock()  # guards all below, and the slots' states and jobs
         self._all: list[Slot] = []
         self._counts = [0] * len(State)
+        self._for_suspect: Slot | None = None
         self.is_closed = False
         self.started = 0
 
@@ -119,13 +121,19 @@ class Slots:
         with self._lock:
             self._move(slot, State.CLAIMING)
 
+    def reserve_for_suspect(self, slot: Slot) -> bool:
+        """Return whether a slot may claim a suspect. No other then may, until that has run."""
+        with self._lock:
+            self._for_suspect = self._for_suspect or slot
+            return self._for_suspect is slot
+
     def start(self, slot: Slot, job: Delivery[object]) -> bool:
         """Return whether the slot may call the job's handler. If not, it gives the job back."""
         with self._lock:
             if not self.may_start:
                 return False
-            if job.is_suspect and any(other.is_suspect for _, other in self.running()):
-                return False
+            if self._for_suspect is slot and not job.is_suspect:
+                self._for_suspect = None
             self._move(slot, State.RUNNING)
             self.started += 1
             slot.job = job
@@ -171,6 +179,8 @@ class Slots:
         self._counts[slot.state] -= 1
         self._counts[state] += 1
         slot.state = state
+        if self._for_suspect is slot and state in (State.ENDING, State.FREE):
+            self._for_suspect = None
 
     def _report_deadline(self) -> None:
         """Report when a job will be stuck. That cannot wait for a tick: C code may keep the GIL."""
