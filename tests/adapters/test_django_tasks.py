@@ -38,6 +38,7 @@ from django.urls import path
 
 import marram
 from marram.api.recipes.stepping import Stepper
+from marram.commands.queue_steps import RELEASE, SUCCEED
 from tests.api.queues.failures import *  # noqa: F403 - they are tests of this file, too
 from tests.api.queues.failures import number_of
 from tests.upgrade.releases import released
@@ -491,6 +492,38 @@ def test_receivers_see_the_exception_of_a_task_also_if_it_exits(app: Any) -> Non
     finally:
         finished.disconnect(receive)
     assert seen == [("FAILED", SystemExit), ("FAILED", LookupError), ("SUCCESSFUL", None)]
+
+
+@pytest.mark.parametrize("fate", ["released", "lost in an outage", "stored without a reply"])
+def test_receivers_hear_of_an_end_only_if_it_is_stored(app: Any, monkeypatch, fate: str) -> None:
+    signals, seen, run = import_module(f"{TASKS}.signals"), [], Stepper.run
+    result, backend = app.add.enqueue(1), app.add.get_backend()
+    job = backend._jobs("default").take()
+
+    async def fail_once(self, step, *args):
+        if step is not SUCCEED:
+            return await run(self, step, *args)
+        monkeypatch.setattr(Stepper, "run", run)
+        if fate == "lost in an outage":
+            await run(self, RELEASE, (job.id.encode(), job.attempt, 0))
+        else:
+            await run(self, step, *args)
+        raise marram.OutcomeUnknown("the owner was killed")
+
+    def receive(task_result: Any, **_: Any) -> None:
+        seen.append(task_result.status)
+
+    if fate == "released":
+        job.release()  # as a worker does at the end of its grace period
+    else:
+        monkeypatch.setattr(Stepper, "run", fail_once)
+    signals.task_finished.connect(receive)
+    try:
+        backend._handle(job)
+        backend.work("default", 0)
+    finally:
+        signals.task_finished.disconnect(receive)
+    assert seen == [app.add.get_result(result.id).status] == ["SUCCESSFUL"]
 
 
 def test_a_task_that_was_released_keeps_its_attempts(app: Any) -> None:

@@ -232,8 +232,15 @@ class MarramBackend(BaseTaskBackend):
         else:
             hosting.set_result(job, result.task.module_path, _written(result), self._keep_ms)
             is_stored = hosting.complete(job, job.done)
-        if is_stored:
+        if is_stored or self._is_stored(result):
             _signals.task_finished.send(type(self), task_result=result)
+
+    def _is_stored(self, result: Any) -> bool:
+        """Whether the store has this end of a task. The reply to its commit may have been lost."""
+        with suppress(marram.Error, _errors.TaskResultDoesNotExist):
+            stored = self.get_result(result.id)
+            return (stored.status, stored.finished_at) == (result.status, result.finished_at)
+        return False
 
 
 def _is_former(job: marram.Job[bytes]) -> bool:

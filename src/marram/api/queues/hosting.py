@@ -17,7 +17,7 @@ from marram.api.queues.outages import Outage, is_away
 from marram.api.queues.queue import Job, Queue
 from marram.api.queues.results import Found, look_up
 from marram.api.queues.workers.worker import Worker
-from marram.api.recipes.coroutines import countdown, done, finished
+from marram.api.recipes.coroutines import countdown, finished
 from marram.errors import Error
 from marram.foundation.arguments import Duration, check_seconds
 from marram.foundation.env import posix_env
@@ -64,10 +64,16 @@ def set_result(job: Job[bytes], task: str, record: bytes, keep_ms: int) -> None:
 
 
 def complete(job: Job[bytes], commit: Callable[[], object]) -> bool:
-    """Call what completes the job, and again after errors that pass. Return whether it has."""
-    delivery = job._delivery
-    finished(delivery.patiently(lambda: done(commit()), gives_up=lambda: False))
-    return delivery.has_ended and delivery.may_retry
+    """Call what completes the job, and again after errors that pass.
+
+    Returns True if that has returned. Otherwise only the store knows whether the job is complete.
+    """
+
+    async def end() -> bool:
+        commit()
+        return True
+
+    return bool(finished(job._delivery.patiently(end, gives_up=lambda: False)))
 
 
 def run_as_process(worker: Worker) -> None:
