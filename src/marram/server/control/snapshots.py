@@ -57,7 +57,7 @@ from marram.server.control.context import Context
 from marram.server.node.session import OpenSnapshot
 from marram.storage.store.clock import wall_time
 from marram.storage.store.keyspace_reader import KeyspaceReader
-from marram.storage.store.read.counting import Counted, keys_among, type_number
+from marram.storage.store.read.counting import Counted, key_rows, keys_among, type_number
 
 NO_SNAPSHOT: Final = "ERR no such snapshot"
 CONFLICT: Final = "CONFLICT something that was read has been written or has expired since"
@@ -194,7 +194,7 @@ def _count(context: Context, args: Args) -> Reply:
     wanted = Counted(snapshot.keyspace, args[3], args[4] or None, _type_option(args))
     store, now_ms = context.node.store, snapshot.now_ms
     found = examined = 0
-    for rows in store.engine.scan_keys(snapshot.pin, wanted.where, now_ms, store.lock):
+    for rows in key_rows(store, snapshot.pin, wanted.where, wanted.type, now_ms):
         found += wanted.among(rows, now_ms, snapshot.served)
         examined += len(rows)
         if examined >= _COUNTED_KEYS:
@@ -212,7 +212,7 @@ def _keys(context: Context, args: Args) -> Reply:
     store, now_ms = context.node.store, snapshot.now_ms
     found: list[bytes] = []
     examined = size = 0
-    for rows in store.engine.scan_keys(snapshot.pin, where, now_ms, store.lock):
+    for rows in key_rows(store, snapshot.pin, where, type_, now_ms):
         for key in keys_among(rows, type_, now_ms, snapshot.served):
             if size >= MAX_ANSWER_BYTES:
                 return [key, found]

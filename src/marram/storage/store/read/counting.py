@@ -11,10 +11,12 @@ what they need.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from marram.errors import InvalidArgument
+from marram.foundation.coding.collections import HASH
 from marram.foundation.coding.entry import TYPE_STRING, Entry
 from marram.foundation.coding.live import TYPE_NUMBERS, is_gone
 from marram.foundation.coding.slots import slot_of
@@ -74,6 +76,24 @@ def type_number(name: str | None) -> int | None:
     return None if name is None else TYPE_NUMBERS[name]
 
 
+def key_rows(
+    store: Store, pin: Pin, where: Range, type_: int | None, now_ms: int
+) -> Iterator[Rows]:
+    """Yield the rows of a range, to count or list the keys of a type; None for any type.
+
+    Large values are left out. But if hashes are wanted, each is read, because its fields may all
+    have expired. Its row then gets a deadline that has passed.
+    """
+    for rows in store.engine.scan_keys(pin, where, now_ms, store.lock):
+        if now_ms and type_ in (None, HASH) and not are_plain(rows):
+            for at, (key, entry) in enumerate(rows):
+                if type(entry) is Entry and entry.type == HASH and entry.value == b"":
+                    stored = pin.get(where[0], key)
+                    if stored is not None and is_gone(stored, now_ms):
+                        rows[at] = key, Entry(b"", now_ms, HASH)
+        yield rows
+
+
 def count_at_once(store: Store, counted: Counted) -> int | None:
     """Return the number of keys in the newest state, or None if counting them would take long.
 
@@ -117,7 +137,7 @@ def count(store: Store, counted: Counted) -> tuple[int, int]:
             try:
                 if step is None:
                     found = 0
-                    for rows in engine.scan_keys(pin, counted.where, now_ms, store.lock):
+                    for rows in key_rows(store, pin, counted.where, counted.type, now_ms):
                         found += counted.among(rows, now_ms, served)
                         pause()
                     return found, pin.position
@@ -151,7 +171,7 @@ def list_keys(
             engine, served, now_ms = store.engine, store.served, store.now_ms()
             pin: Pin = engine.snapshot(store.last)
         try:
-            for rows in engine.scan_keys(pin, where, now_ms, store.lock):
+            for rows in key_rows(store, pin, where, type_, now_ms):
                 found += keys_among(rows, type_, now_ms, served)
                 if limit is not None and len(found) >= limit:
                     break
