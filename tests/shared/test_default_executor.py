@@ -45,6 +45,15 @@ def test_a_queue_needs_no_thread_of_the_default_executor(data, where):
 
 
 @pytest.mark.parametrize("shared", [False, True])
+def test_opening_and_closing_need_no_such_thread(data, shared):
+    async def main():
+        async with full_executor(), marram.open_async(data, shared=shared) as db:
+            return await db.increment(b"visits")
+
+    assert asyncio.run(main()) == 1
+
+
+@pytest.mark.parametrize("shared", [False, True])
 def test_a_memoized_coroutine_on_a_blocking_handle_needs_no_such_thread(data, shared):
     async def main():
         async with full_executor():

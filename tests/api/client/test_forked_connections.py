@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import multiprocessing
 import signal
 from contextlib import contextmanager
@@ -11,7 +12,7 @@ import pytest
 import marram
 from tests.api.client.faces import LINGER_S, url_of, visit, wait_ended
 from tests.api.embedded.test_aio import run
-from tests.server.serving import Running, config_for
+from tests.server.serving import DEADLINE_S, Running, config_for
 
 pytestmark = [
     pytest.mark.skipif("fork" not in multiprocessing.get_all_start_methods(), reason="no fork()"),
@@ -65,3 +66,25 @@ def test_the_lock_of_a_closed_asynchronous_handle_ends(place):
             assert await other.get(b"key") == b"later"
 
     run(main)
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_a_child_can_close_an_asynchronous_handle_whose_thread_it_lacks(tmp_path, shared):
+    async def opened():
+        db = await marram.open_async(tmp_path, shared=shared)
+        await db.put(b"key", b"before")
+        return db
+
+    with asyncio.Runner() as runner:
+        db = runner.run(opened())
+        child = multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(db.close()))
+        child.start()
+        child.join(DEADLINE_S)
+        code = child.exitcode
+        child.kill()
+        child.join()
+        child.close()
+        runner.run(db.put(b"key", b"after"))
+        assert runner.run(db.get(b"key")) == b"after"
+        runner.run(db.close())
+    assert code == 0

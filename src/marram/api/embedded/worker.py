@@ -7,9 +7,9 @@ sync.
 Cancelling a waiting task affects neither its batch nor the other tasks. After the log has failed,
 every task that waits, then or later, gets OutcomeUnknown.
 
-Rule no-default-executor: the reads, writes and waits of an open handle use no thread of asyncio's
-default executor. A program's own work may fill it, and leases would expire meanwhile. The one
-exception is asyncio's own lookup of a server's host name, for a new connection.
+Rule no-default-executor: opening a handle, and its reads, writes and waits, use no thread of
+asyncio's default executor. A program's own work may fill it, and leases would expire meanwhile. The
+one exception is asyncio's own lookup of a server's host name, for a new connection.
 
 Threading: Worker.run() and LoopCommitter on the loop's thread; the jobs on the worker's.
 """
@@ -27,6 +27,7 @@ from typing import TypeVar
 from marram.errors import OutcomeUnknown
 from marram.foundation.arguments import other_loop
 from marram.foundation.env.api import Env
+from marram.foundation.env.forks import reset_in_child
 from marram.foundation.native.stack import check_stack
 from marram.storage.store.store import Store
 
@@ -36,9 +37,12 @@ _END_S = 1.0
 
 
 class Worker:
-    """A thread that runs jobs in order. It ends after stop(), or when this object is dropped."""
+    """A thread that runs jobs in order. It ends after stop(), or when this object is dropped.
 
-    __slots__ = ("_is_stopped", "_jobs", "_thread")
+    In a forked child, which lacks the thread, it counts as stopped.
+    """
+
+    __slots__ = ("__weakref__", "_is_stopped", "_jobs", "_thread")
 
     def __init__(self, env: Env, name: str) -> None:
         """Start the thread."""
@@ -46,6 +50,7 @@ class Worker:
         self._is_stopped = False
         # No reference to self, or __del__ would never run.
         self._thread = env.start(name, partial(_work, self._jobs))
+        reset_in_child(self, Worker.stop)
 
     def submit(self, job: Callable[[], None]) -> None:
         """Queue a job, which must not raise. After stop() it runs here, so that no task is left."""
