@@ -180,3 +180,18 @@ def test_a_commit_that_has_failed_does_not_succeed_when_it_is_repeated(place):
             with pytest.raises(marram.InvalidArgument, match="cannot be repeated"):
                 t.commit()
         assert b"lost" not in db
+
+
+def test_the_time_before_a_request_is_sent_is_not_the_servers_silence(tmp_path, monkeypatch):
+    async def main():
+        loop = asyncio.get_running_loop()
+        async with marram.connect_async(url_of(server), timeout=60) as db:
+            await db.ping()
+            write = asyncio.ensure_future(db.increment(b"visits"))
+            await asyncio.sleep(0)  # it is queued, and then other work blocks the loop
+            clock = loop.time
+            monkeypatch.setattr(loop, "time", lambda: clock() + 61)
+            return await write
+
+    with Running(config_for(tmp_path)) as server:
+        assert asyncio.run(main()) == 1
