@@ -272,8 +272,10 @@ class Pressed(ForwardingEngine):
     def __init__(self, inner: Any, pressure: list[float]) -> None:
         super().__init__(inner)
         self._pressure = pressure
+        self.asked_by_the_loop = 0
 
     def throttle(self) -> float:
+        self.asked_by_the_loop += threading.current_thread() is threading.main_thread()
         return self._pressure[-1] if self._pressure else 0.0
 
 
@@ -283,13 +285,13 @@ def test_a_writer_waits_for_the_engine_and_the_loop_goes_on(tmp_path: Path) -> N
             store = db._store
             assert store.writer.may_block is False
             pressure = [1.0]
-            store.writer.engine = store.checkpointer.engine = Pressed(store.engine, pressure)
+            engine = Pressed(store.engine, pressure)
+            store.writer.engine = store.checkpointer.engine = engine
             writing = asyncio.ensure_future(db.put(b"k", b"v"))
-            while not store.committed:
+            # Only a stalled writer asks so often.
+            while engine.asked_by_the_loop < 20 and not writing.done():
                 await asyncio.sleep(0)
-            for _ in range(100):  # turns of the loop, in which the put() would have returned
-                await asyncio.sleep(0)
-            assert not writing.done()
+            assert store.committed and not writing.done()
 
             pressure.clear()
             await writing
