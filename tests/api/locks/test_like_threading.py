@@ -32,10 +32,11 @@ class Hurried:
 def test_true_and_minus_one_wait_without_a_limit_and_other_numbers_do_not(
     face, tmp_path, monkeypatch
 ):
+    def countdown(timeout, clock=None):  # only the caller's timeout is given a clock
+        return coroutines.countdown(timeout, hurried if clock else None)
+
     hurried = Hurried()
-    monkeypatch.setattr(
-        aio_lock, "countdown", lambda timeout, _=None: coroutines.countdown(timeout, hurried)
-    )
+    monkeypatch.setattr(aio_lock, "countdown", countdown)
     with opened(face, tmp_path, durability="none") as db, ThreadPoolExecutor() as threads:
         holder, waiters = db.lock("x"), [db.lock("x"), db.lock("x"), db.lock("x", timeout=-1)]
         assert holder.acquire()

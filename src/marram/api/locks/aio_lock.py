@@ -144,7 +144,7 @@ class AsyncLock:
         if entry is not None:
             # After clear(), the next holder can have the same token, and so the same key.
             is_ours = await read_newest(self._db, entry.key) == entry.owner
-            entry.is_lost = not (is_ours and await entry.lease.renew(entry.key))
+            entry.is_lost = not (is_ours and await self._renew(entry))
         if entry is None or entry.is_lost:
             raise LockLost(f"lock {self.name!r} is not held any more")
 
@@ -261,7 +261,7 @@ class AsyncLock:
             entry.token = int(found[0])
             entry.key = entry_of(self._steps.root, entry.token)
             entry.lease.keep(entry.key)
-            if FIRST not in found or until_renewal() > 0 or await entry.lease.renew(entry.key):
+            if FIRST not in found or until_renewal() > 0 or await self._renew(entry):
                 return found
         raise LockLost(f"lock {self.name!r} expired while it was being acquired; use a longer ttl")
 
@@ -277,7 +277,7 @@ class AsyncLock:
         while True:
             try:
                 found = await self._steps.run(TURN, (entry.owner, entry.token), wait_s, [AGAIN])
-                if FIRST in found and not await entry.lease.renew(entry.key):
+                if FIRST in found and not await self._renew(entry):
                     return []
                 return found
             except (ConnectionLost, Locked, NotLeader, OutcomeUnknown):
@@ -285,6 +285,16 @@ class AsyncLock:
                 if left_s <= 0:
                     raise
                 await pause(self._db, min(left_s, pause_s()))
+
+    async def _renew(self, entry: _Entry) -> bool:
+        """Extend an entry; False if it has expired. A late reply is outdated, so ask again."""
+        for within_s in (self._ttl_s / 3, self._ttl_s):
+            time_left = countdown(within_s)
+            if not await entry.lease.renew(entry.key):
+                return False
+            if time_left() > 0:
+                return True
+        raise LockLost(f"lock {self.name!r} expires before the store answers; use a longer ttl")
 
     async def _give_up(self, entry: _Entry) -> bool:
         """Leave the queue, unless the entry's turn has just come; return whether it has left."""
