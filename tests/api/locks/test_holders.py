@@ -19,6 +19,7 @@ from marram.api.locks import aio_lock
 from marram.api.recipes import leases
 from marram.api.recipes.coroutines import done
 from marram.api.recipes.stepping import Stepper
+from marram.storage.store.commit.wait_queue import ThreadListener
 from tests.api.client.faces import FACES, opened
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S
@@ -152,17 +153,43 @@ def test_a_short_wait_does_not_end_during_an_exclusive_transaction_either(
         assert waiting.result(DEADLINE_S) == b"done"
 
 
+def noted_delays(monkeypatch):
+    """Return a list. Each item that it gets ends all of the lock's countdowns that have begun."""
+
+    def countdown(*_):
+        before = len(delays)
+        return lambda: 1.0 if len(delays) == before else 0.0
+
+    delays = []
+    monkeypatch.setattr(aio_lock, "countdown", countdown)
+    return delays
+
+
+def delay_renewals(monkeypatch, times, then):
+    """Make the replies to some renewals seem to take a whole TTL, during which then() happens."""
+
+    async def renew(self, key):
+        is_alive = await real_renew(self, key)
+        if len(delays) < times:
+            await done(then(self._db, key))
+            delays.append(key)
+        return is_alive
+
+    real_renew, delays = leases.Lease.renew, noted_delays(monkeypatch)
+    monkeypatch.setattr(leases.Lease, "renew", renew)
+
+
 def delay_joins(monkeypatch, then):
     """Make the reply to each join seem to take a whole TTL; call then(db, key) before that."""
 
     async def join(self, entry):
         found = await real_join(self, entry)
         await done(then(self._db, aio_lock.entry_of(self._steps.root, int(found[0]))))
+        delays.append(found)
         return found
 
-    real_join = aio_lock.AsyncLock._join
+    real_join, delays = aio_lock.AsyncLock._join, noted_delays(monkeypatch)
     monkeypatch.setattr(aio_lock.AsyncLock, "_join", join)
-    monkeypatch.setattr(aio_lock, "countdown", lambda *_: lambda: 0.0)
 
 
 @pytest.mark.parametrize("face", FACES)
@@ -176,6 +203,29 @@ def test_a_lock_whose_reply_was_late_has_its_whole_ttl(face, left_s, tmp_path, m
         with db.lock("x", ttl=600, wait=False) as lock:
             assert db.ttl(lock.key) > 500
             assert db.count(ENTRIES) == 1
+
+
+@pytest.mark.parametrize("face", FACES)
+def test_a_renewal_whose_reply_was_late_does_not_grant_the_lock(face, tmp_path, monkeypatch):
+    with opened(face, tmp_path, durability="none") as db:
+        holder = db.lock("x")
+        assert holder.acquire()
+        db.expire(holder.key, 0.1)
+        delay_renewals(monkeypatch, 1, lambda db, key: db.delete(key))
+        with db.lock("x") as lock:
+            assert db.get(lock.key) is not None
+
+
+def test_renew_does_not_trust_a_late_reply(tmp_path, monkeypatch):
+    with marram.open(tmp_path, durability="none") as db:
+        lock = db.lock("x")
+        assert lock.acquire()
+        delay_renewals(monkeypatch, 2, lambda db, key: None)
+        with pytest.raises(marram.LockLost, match="longer ttl"):
+            lock.renew()
+        delay_renewals(monkeypatch, 1, lambda db, key: db.delete(key))
+        with pytest.raises(marram.LockLost, match="not held"):
+            lock.renew()
 
 
 def test_a_ttl_that_is_shorter_than_a_write_is_refused(tmp_path, monkeypatch):
@@ -207,6 +257,28 @@ def test_an_alarm_ends_a_wait_although_its_error_is_an_os_error(face, kind, tmp_
     finally:
         timer.cancel()
         signal.signal(signal.SIGUSR1, before)
+
+
+def test_an_alarm_is_not_lost_while_a_commit_wakes_a_waiter(tmp_path, monkeypatch):
+    """Compiled, that is where the handler runs for a signal that has come during the sync."""
+
+    def listen(self, timeout_s):
+        is_waiting.set()
+        return real_listen(self, timeout_s)
+
+    def notify(self):
+        monkeypatch.undo()
+        raise TimeoutError
+
+    is_waiting, real_listen = threading.Event(), ThreadListener.listen
+    monkeypatch.setattr(ThreadListener, "listen", listen)
+    with marram.open(tmp_path) as db, ThreadPoolExecutor(1) as thread, db.lock("x"):
+        thread.submit(db.lock("x").acquire, DEADLINE_S)
+        assert is_waiting.wait(DEADLINE_S)
+        monkeypatch.setattr(ThreadListener, "notify", notify)
+        with pytest.raises(TimeoutError):
+            db.lock("y").acquire()
+        assert db.lock("y").acquire(timeout=0)
 
 
 def test_a_waiter_whose_place_expires_after_its_turn_has_come_joins_again(tmp_path, monkeypatch):

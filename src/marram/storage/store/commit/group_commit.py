@@ -169,8 +169,8 @@ class GroupCommit:
                     self._sleep(waiter)
             except BaseException as error:
                 self._abandon(waiter, error)
-                if not isinstance(error, OSError):
-                    raise
+                if not isinstance(error, OSError) or self.failure is None:
+                    raise  # also a signal handler's TimeoutError, which has not stopped the log
 
     def flush(self, waiter: Waiter | None = None, may_sync: bool = True) -> bool:
         """Make the open group durable if that needs no wait for another thread. For event loops.
