@@ -316,6 +316,19 @@ def test_popitem_removes_a_key_that_its_codec_would_write_differently(tmp_path):
         assert (agents.popitem(), len(agents)) == ((7, "Bond"), 0)
 
 
+def test_a_codec_may_write_each_value_into_the_same_buffer(tmp_path):
+    buffer = bytearray(1)
+
+    def encode(number):
+        buffer[0] = number
+        return buffer
+
+    with marram.open(tmp_path, durability="none") as db:
+        numbers = db.dict("numbers", marram.Codec(encode, int.from_bytes))
+        numbers.put_many({"a": 1, "b": 2})
+        assert dict(numbers.items()) == {"a": 1, "b": 2}
+
+
 def test_a_codec_that_fails_does_not_drop_or_delete_keys(tmp_path):
     first_word = marram.Codec(lambda words: next(iter(words)), lambda b: next(iter(b.split())))
     with marram.open(tmp_path, durability="none") as db:

@@ -9,7 +9,7 @@ import re
 import warnings
 from collections import deque, namedtuple
 from collections.abc import Sequence
-from datetime import date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from fractions import Fraction
 from pathlib import PurePath, PurePosixPath, PureWindowsPath
@@ -275,8 +275,17 @@ Timed = msgspec.defstruct("Timed", [("when", datetime)])
 Upload = msgspec.defstruct("Upload", [("data", bytes), ("name", str)])
 Counts = msgspec.defstruct("Counts", [("content", dict[int | str, int])])
 Placed = msgspec.defstruct("Placed", [("at", namedtuple("Place", "lat lon")), ("color", Color)])
+Answer = enum.Enum("Answer", {"YES": True, "UNKNOWN": None})
+Rating = pydantic.RootModel[int | None]
+REPEATED = datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))  # unequal to it in UTC
 
 LOSSES = [
+    (dict[datetime, int], {REPEATED: 1, REPEATED.astimezone(UTC): 2}, "two keys"),
+    (*unchecked(Reply[int], {"items": [], "more": 1}), "content: Reply has no key 'more'"),
+    (*unchecked(list[Reply[int] | None], [{"items": [], "more": 1}]), "0: Reply has no key"),
+    (*model_of(Answer | None, Answer.UNKNOWN), "Answer would come back as NoneType"),
+    (*model_of(Rating | None, Rating(None)), "would come back as NoneType"),
+    (*model_of(pydantic.SkipValidation[Note], Note()), "as dict, because its field is not valid"),
     (*model_of(Box[str | date], Box(DAY)), "content: date would come back as str"),
     (*model_of(Reply[str | date], {"items": [DAY]}), "0: date would come back as str"),
     (*model_of(TypeAliasType("Or", str | T, type_params=(T,))[date], DAY), "date would come back"),
@@ -382,6 +391,9 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         (Revealed, Revealed(token="abc")),
         (Private, Private()),
         (Rounded, Rounded()),
+        model_of(Answer, Answer.UNKNOWN),
+        model_of(Annotated[Color | None, pydantic.PlainSerializer(lambda _: None)], Color.RED),
+        model_of(CheckedDict("Cached", {"hits": Annotated[int, Field(0, exclude=True)]}), {}),
         (Timed, Timed("2026-01-02T03:04:05")),
         ("numpy", np.zeros(2).view(Quantity)),
         model_of(object, DAY),
@@ -409,7 +421,7 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         model_of(SecretStr | None, "abc", default=None, exclude=True),
         model_of(float | None, math.nan, default=None, exclude=True),
         model_of(dict, {1: (1, 2), "a": {3}, "b": Message()}),
-        model_of(datetime, datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))),
+        model_of(datetime, REPEATED),
     ]
 )
 def test_a_value_that_loses_nothing_is_stored_even_if_it_comes_back_unequal(case):
@@ -448,6 +460,22 @@ def test_plain_gives_a_model_the_private_attributes_and_extras_that_its_class_ha
     found.more = 1
     assert found._seen == []
     assert (found._visits, found.model_dump()) == (5, {"name": "a", "more": 1})
+
+
+def test_plain_gives_a_dataclass_of_pydantic_the_defaults_of_the_fields_that_it_has_gained():
+    old = dataclasses.make_dataclass("Gaining", ["size"], namespace={"__module__": __name__})
+
+    @pydantic.dataclasses.dataclass
+    class Gaining:
+        __qualname__ = "Gaining"
+        size: int
+        count: int = Field(3, gt=0)
+        tags: list = Field(default_factory=list)
+        limit: int = Field(default_factory=lambda fields: 2 * fields["size"])
+        unit: str = "m"
+
+    found = marram.PlainCodec([Gaining]).decode(marram.PlainCodec([old]).encode(old(4)))
+    assert dataclasses.astuple(found) == (4, 3, [], 8, "m")
 
 
 @for_each([float | int, int | float])

@@ -177,6 +177,21 @@ def test_code_that_changes_nothing_at_a_read_is_accepted_beside_the_formats_conv
     assert returned(Rounded, Rounded(name=" a", price=1.2)) == Rounded(name="a", price=1)
 
 
+def test_a_scan_gives_each_field_its_own_value_if_new_and_init_take_them_in_other_orders():
+    @dataclass
+    class Span:
+        start: int
+        stop: int
+
+        def __new__(cls, start=0, stop=0):
+            return super().__new__(cls)
+
+        def __init__(self, stop, start=0):
+            self.start, self.stop = start, stop
+
+    assert returned(Span, Span(5, 1)) == Span(5, 1)
+
+
 def test_only_a_class_that_runs_code_is_read_back(monkeypatch):
     monkeypatch.setattr("marram.api.codecs.values.check_unchanged", None)
     for options in ({}, {"frozen": True, "slots": True}):
@@ -226,6 +241,16 @@ def test_an_object_of_an_older_definition_is_stored_or_the_error_says_why_not(no
     notebook.run(CELLS[name] + "    size: int")
     with pytest.raises(marram.InvalidType, match="defined again"):
         returned(codec, older)
+
+
+@pytest.mark.parametrize("base", ["Enum", "Flag"])
+def test_a_member_of_an_older_definition_is_not_stored_as_another_member(notebook, base):
+    notebook.run(f"State = enum.{base}('State', 'NEW DONE')")
+    codec, older = value_codec(notebook.State), notebook.State
+    notebook.run(f"State = enum.{base}('State', 'NEW RUNNING DONE')")
+    assert returned(codec, older.NEW) is notebook.State.NEW
+    with pytest.raises(marram.InvalidType, match=r"RUNNING.*defined again"):
+        returned(codec, older.DONE)
 
 
 @pytest.mark.parametrize("name", CELLS)

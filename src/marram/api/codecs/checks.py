@@ -8,10 +8,11 @@ These are losses, and raise ValueError:
 * a secret of pydantic that was written as stars
 * NaN or infinity that was written as null
 * a field of a subclass that the declared class does not have
-* a key of a dict that a class of msgspec has no field for
+* a key of a dict that its TypedDict, or a class of msgspec, has no field for
 * a member of a union that is read as another member, and is then unequal
 * an enum's member or a named tuple of another class, whose values would get other names
-* a time, a UUID or the like that stays a string, because nothing validates it (SQLModel's tables)
+* a time or the like that stays a string, or a model that stays a dict, because nothing validates it
+  (SQLModel's tables)
 * a string in a field of bytes, or the reverse, which msgspec takes for base 64
 * a time, a number or another value of the standard library that pydantic or msgspec does not read
   back equal, such as a regular expression with flags. The program's own serializers may change it
@@ -332,6 +333,8 @@ def _losses(given: Any, found: Any, model: Model, expected: Expected) -> Iterato
                 if not are_same(part, found_part):  # spares most parts the look at their types
                     losses = _losses(part, found_part, model, expected.of_part(given, place))
                     yield from (f"{place}: {loss}" for loss in losses)
+            elif lacking := expected.typed_dict_without(place):
+                yield f"{lacking.__name__} has no key {place!r}: add it, or drop the key"
             elif not isinstance(given, Mapping):  # a serializer may leave out a key on purpose
                 yield (
                     f"{type(given).__name__} would come back as {type(found).__name__}, without "
@@ -360,9 +363,9 @@ def _loss_of_whole(given: Any, found: Any, model: Model, expected: Expected) -> 
     was, becomes = expected.classes_of(given), expected.classes_of(found)
     if becomes and not was and {type(given), type(found)} == {str, bytes}:
         return f"{change}, through base 64: give the type that the field declares"
-    if was and becomes and was != becomes and found is not None:
+    if was and becomes and was != becomes and (found is not None or _is_null(given)):
         return f"{change}, because JSON does not tell these members of a union apart: declare one"
-    if was and not becomes and type(found) is str and _is_standard(given):
+    if was and not becomes and _is_left_as_json(given, found):
         return f"{change}, because its field is not validated: use a model that validates it"
     kind = type(found)
     is_alike = (was & becomes) - {object} or isinstance(given, Number if kind is float else kind)
@@ -370,6 +373,18 @@ def _loss_of_whole(given: Any, found: Any, model: Model, expected: Expected) -> 
     if is_checked and not _survives(given, kind, model):
         return f"{given!r:.100} would come back as {found!r:.100}: convert it first"
     return ""
+
+
+def _is_null(value: object) -> bool:
+    """Return whether an enum's member or a root model is null in JSON, without any serializer."""
+    return getattr(value, "value" if isinstance(value, Enum) else "root", value) is None
+
+
+def _is_left_as_json(given: object, found: object) -> bool:
+    """Return whether `found` is only the JSON of `given`. For an enum, a model may ask for that."""
+    if type(found) is dict:
+        return _fields_of(given) is not None
+    return type(found) is str and _is_standard(given)
 
 
 def _names_in(value: object) -> Iterable[str]:

@@ -33,6 +33,11 @@ class Expected:
         classes = {dict if is_typed_dict(kind) else kind for kind, _ in self._members}
         return classes.intersection(type(value).__mro__)
 
+    def typed_dict_without(self, key: object) -> type | None:
+        """Return a member that is a TypedDict, and does not declare this key."""
+        kinds = (kind for kind, _ in self._members if is_typed_dict(kind))
+        return next((kind for kind in kinds if key not in _field_types(kind)), None)
+
     def of_keys(self) -> Expected:
         """Return what is expected of the keys of a mapping."""
         return Expected(

@@ -234,7 +234,9 @@ def _enum(kind: Any) -> Shape:
 
     def write(value: Any) -> Any:
         if type(value) is not kind and newest(type(value)) is kind:
-            value = read(value.value)
+            older, value = value, read(value.value)
+            if value.name != older.name:
+                raise ValueError(f"it would come back as {value!r:.60}")
         written = instance(value, kind).value
         if isinstance(written, tuple | list | dict):
             written = through_json(written)

@@ -124,6 +124,13 @@ def _no_default(kind: type, name: str) -> ValueError:
     return ValueError(f"the stored {kind.__name__} has no {name}: give that field a default")
 
 
+def _default(kind: type, name: str, field: Any, fields: dict[str, Any]) -> object:
+    """Return the default of a field of pydantic, whose factory may take the other fields."""
+    if field.is_required():
+        raise _no_default(kind, name)
+    return field.get_default(call_default_factory=True, validated_data=fields)
+
+
 def _member_state(member: enum.Enum) -> Any:
     if isinstance(member, enum.Flag):
         return member.value
@@ -196,6 +203,8 @@ def _dataclass(kind: Any, state: Any) -> Any:
             _restore_behind_setter(made, field.name, given[field.name])
         elif field.name in given:
             object.__setattr__(made, field.name, given[field.name])
+        elif type(field.default).__module__ == "pydantic.fields":  # Field() has the real default
+            object.__setattr__(made, field.name, _default(kind, field.name, field.default, given))
         elif field.default is not dataclasses.MISSING:
             object.__setattr__(made, field.name, field.default)
         elif field.default_factory is not dataclasses.MISSING:
@@ -231,10 +240,8 @@ def _model(kind: Any, state: Any) -> Any:
             fields[name] = given[name]
         elif extras and name in _fields(extras):  # it has become a field
             fields[name] = extras.pop(name)
-        elif not field.is_required():
-            fields[name] = field.get_default(call_default_factory=True, validated_data=fields)
         else:
-            raise _no_default(kind, name)
+            fields[name] = _default(kind, name, field, fields)
     if extras is None and kind.model_config.get("extra") == "allow":
         extras = {}
     if kind.__private_attributes__:

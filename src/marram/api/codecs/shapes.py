@@ -207,8 +207,8 @@ def _dict(kind: type, key: Shape, item: Shape) -> Shape | None:
         def converted(value: Any) -> dict[object, object]:
             pairs = instance(value, given).items()
             found = {convert(name): _at(name, work, part) for name, part in pairs}
-            if convert is name_of and len(found) < len(pairs):
-                raise ValueError('two keys would become the same string: use the format "auto"')
+            if convert is name_of and len(set(map(key_of, found))) < len(pairs):
+                raise ValueError('two keys would come back as one: use the format "auto"')
             return found
 
         return converted
@@ -373,7 +373,7 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
     names = [name.encode() for name in fields]
     parameters = signature_of(kind).parameters.values()
     places = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
-    is_positional = bool(fields) and places == fields
+    is_positional = bool(fields) and places == fields and not has_built_in_base(kind)
     known[kind] = shape = Shape(write, read, read_column, load_column, fields=frozenset(fields))
     hints = _hints(kind)
     for name, hint in hints.items():

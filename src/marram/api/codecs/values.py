@@ -85,9 +85,11 @@ def encoded(codec: Codec[Any], value: Any, what: str) -> bytes:
         raise InvalidType(f"the {what} {_too_deep()}") from None
     except (ValueError, TypeError, ArithmeticError, StopIteration) as error:  # see REFUSALS
         raise InvalidType(f"the {what} {value!r:.60} does not fit its format: {error}") from error
+    if type(data) is bytes:
+        return data
     if data is None:  # compare_and_set() would delete the key
         raise InvalidType(f"the codec has returned None for the {what}: return bytes")
-    return data
+    return bytes(data) if isinstance(data, bytearray | memoryview) else data  # it may be reused
 
 
 def decoded(codec: Codec[Any], data: bytes, key: object) -> Any:
