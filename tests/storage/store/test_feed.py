@@ -143,8 +143,8 @@ def test_the_events_of_a_batch_of_range_deletions_take_one_pass_over_it() -> Non
 def test_a_feed_raises_log_gone_at_swapdb_or_restarts_with_a_copy() -> None:
     store = open_store(MemoryEnv())
     store.wait(store.write(Batch(None, [put(1, b"k", b"v"), swap(0, 1)])))
-    with pytest.raises(LogGone, match="SWAPDB"):
-        told(store, b"", "0-0")
+    with pytest.raises(LogGone, match=r"SWAPDB .*: begin with a snapshot$"):
+        told(store, b"", "0-0")  # a feed from the log's beginning would meet it again
     feed = Feed(store, Scope(0), read_feed_position("0-0"), may_copy=True)
     assert [event.kind for event in feed.read(9)] == ["delete_range", "put"]
     store.close()
@@ -191,7 +191,7 @@ def test_removed_logs_are_refused_and_a_copy_holds_the_logs_it_needs() -> None:
     store.checkpoint()
     store.wait(store.write(Batch(None, [put(0, b"later", b"v")])))
     store.checkpoint()
-    with pytest.raises(LogGone, match="begin"):
+    with pytest.raises(LogGone, match="begin with a snapshot, or after 1-600"):
         told(store, b"", "1-5")
     with pytest.raises(LogGone, match="2-601 is not here"):  # of a history that went on elsewhere
         told(store, b"", "2-601")

@@ -32,7 +32,7 @@ from marram.errors import Forked, LogGone, Moved, StoreFailed
 from marram.foundation.coding.batch import batch_end, decode
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import entry_of, flat
-from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of
+from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of, read_feed_position
 from marram.foundation.coding.live import TYPE_NAMES
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.slots import slot_of
@@ -198,15 +198,23 @@ class _Cursor:
                     if self.is_within_read:  # the next read decides whether to start over
                         yield from self._end_read()
                     if not self.may_copy:
-                        oldest = self._store.position_at(self._store.history.oldest)
-                        where = f"begin with a snapshot, or after {oldest}"
-                        raise LogGone(f"{error}: {where}") from error
+                        raise LogGone(f"{error}: {self._way_out()}") from error
                     after = None
         finally:
             with suppress(Forked):  # the parent holds them
                 if pin is not None:
                     self._store.release(pin)
                 self._store.history.unhold(self._name)
+
+    def _way_out(self) -> str:
+        """Say how to go on after LogGone. The log's beginning helps only a feed that is before it.
+
+        Any other would get events again, or those of another history.
+        """
+        at, oldest = read_feed_position(self.position), self._store.history.oldest
+        if at.sequence - bool(at.part) >= oldest:
+            return "begin with a snapshot"
+        return f"begin with a snapshot, or after {self._store.position_at(oldest)}"
 
     def _end_read(self) -> Iterator[None]:
         """End a read early; but not for an import of slots, which takes that for the log's end."""
