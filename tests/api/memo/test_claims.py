@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import subprocess
+import sys
 import threading
 import time
 import warnings
@@ -188,3 +190,23 @@ def test_a_loop_that_is_dropped_without_closing_is_not_kept(db):
         while dropped() is not None and time.monotonic() < deadline:  # its thread may still have it
             gc.collect()
     assert dropped() is None
+
+
+@pytest.mark.slow
+def test_a_forked_child_can_use_the_loop_of_its_parent(tmp_path):
+    script = f"""
+import asyncio, os, signal, sys, marram
+
+async def double(number):
+    return 2 * number
+
+with marram.open(sys.argv[1], shared=True) as db, asyncio.Runner() as runner:
+    memoized = db.memoize()(double)
+    runner.run(memoized(1))
+    if not (child := os.fork()):
+        signal.alarm({int(DEADLINE_S)})
+        os._exit(runner.run(memoized(2)))
+    print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+"""
+    ran = subprocess.run([sys.executable, "-c", script, tmp_path], capture_output=True, check=True)
+    assert ran.stdout == b"4\n"

@@ -113,12 +113,14 @@ class Bound(NamedTuple):
     """A bound value, in a cell that is empty until the variable is assigned.
 
     is_self: it is the object of a method, or a callable object.
+    code: for a variable of a closure, that of the function.
     """
 
     name: str
     cell: CellType
     keyless: Keyless = Keyless.BY_CLASS
     is_self: bool = False
+    code: CodeType | None = None
 
     @property
     def is_assigned(self) -> bool:
@@ -181,7 +183,7 @@ def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
             if _is_only_added_to(layer.__code__, name, cell):
                 yield Bound(name, CellType(object()), Keyless.QUIET)  # ignore= accepts its name
             elif name != "__class__":  # super() needs it, and the function's name has it
-                yield Bound(name, cell, _keyless_in(layer))
+                yield Bound(name, cell, _keyless_in(layer), code=layer.__code__)
             if cell != CellType() and type(cell.cell_contents) is FunctionType:
                 yield from _attributes_read(layer, cell.cell_contents)
     elif issubclass(kind, partial):
@@ -195,7 +197,8 @@ def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
         yield from _bound_into_object(layer)
     elif not issubclass(kind, type):
         owner = getattr(layer, "__self__", None) if _is_routine(layer) else layer
-        if owner is not None and type(owner) is not ModuleType:
+        # A built-in function has its module as its `self`.
+        if owner is not None and (kind is MethodType or type(owner) is not ModuleType):
             name = "cls" if issubclass(type(owner), type) else "self"
             yield Bound(name, CellType(owner), is_self=True)
 
@@ -241,6 +244,12 @@ def _uses_of(code: CodeType, name: str) -> set[str]:
     return uses.union(*(_uses_of(each, name) for each in code.co_consts if type(each) is CodeType))
 
 
+def _assigns(code: CodeType, name: str) -> bool:
+    """Return whether some code assigns a variable of its closure, such as a counter of calls."""
+    steps = dis.get_instructions(code)
+    return any(step.opname == "STORE_DEREF" and step.argval == name for step in steps)
+
+
 def _is_only_added_to(code: CodeType, name: str, cell: CellType) -> bool:
     """Return whether a variable is a list or set that the code never reads, such as a log."""
     if cell == CellType() or type(cell.cell_contents) not in (list, set):
@@ -283,6 +292,7 @@ class _Late(NamedTuple):
 
     bound: Bound
     path: str
+    ignored: Set[str]
     variable: list[Form]
 
 
@@ -298,6 +308,7 @@ class BoundForms(Forms):
         self.late: list[_Late] = []
         self._own_layers = own_layers
         self._own_cells: list[CellType] = []
+        self._found: list[tuple[Bound, object]] = []  # each variable that was read, and its value
         self._functions: list[Any] = []  # those that were met: they may refer to each other
         self._keyless = Keyless.BY_CLASS
         self._doubts: dict[str, str] = {}  # for each path that its form does not identify, why
@@ -307,12 +318,21 @@ class BoundForms(Forms):
         self._own_cells = [each.cell for each in bound]
         return [self._variable(each, each.name) for each in bound]
 
+    def is_outdated(self) -> bool:
+        """Return whether a variable was assigned again since it was read, by other code."""
+        return any(
+            each.cell.cell_contents is not value and not _assigns(each.code, each.name)
+            for each, value in self._found
+            if each.code is not None and each.is_assigned
+        )
+
     def read_late(self) -> bool:
         """Fill in the forms of the variables that are assigned by now; return whether any is."""
         waiting, self.late = self.late, []
         is_changed = False
         for each in waiting:
             if each.bound.is_assigned:
+                self._ignored = each.ignored
                 each.variable[-1] = self._read(each.bound, each.path)
                 is_changed = True
             else:
@@ -338,8 +358,10 @@ class BoundForms(Forms):
         variable: list[Form] = ["", bound.name, NOTHING]
         if bound.is_assigned:
             variable[-1] = self._read(bound, path)
+            if path not in self._ignored:
+                self._found.append((bound, bound.cell.cell_contents))
         else:
-            self.late.append(_Late(bound, path, variable))
+            self.late.append(_Late(bound, path, self._ignored, variable))
         return variable
 
     def _read(self, bound: Bound, path: str) -> Form:
@@ -416,8 +438,8 @@ class BoundForms(Forms):
         if (number := _index(function, self._functions)) is not None:
             return ["again", number]
         self._functions.append(function)
-        layers = layers_of(function)
-        names, bound = self._parts(layers, path)
+        layers, ignored = layers_of(function), self._ignored
+        names, bound = self._parts(layers, path)  # it adds what a memoized function ignores
         keyless = self._keyless
         if keyless is Keyless.IN_LIBRARY and not is_from_library(layers[-1]):  # such as a callback
             keyless = Keyless.LEFT_OUT
@@ -426,6 +448,7 @@ class BoundForms(Forms):
             for each in bound
             if _index(each.cell, self._own_cells) is None
         ]
+        self._ignored = ignored  # the other items of a list have the same path
         if self._is_own_code(layers[-1]) and all(each[-1] is NOTHING for each in variables):
             return NOTHING  # a recursive function has itself in its closure, with its decorators
         return ["function", names, [*variables]]

@@ -93,6 +93,7 @@ _computing: ContextVar[frozenset[Any]] = ContextVar("marram_computing", default=
 
 _executors: Final[WeakValueDictionary[int, Executor]] = WeakValueDictionary()
 """The threads of each loop, by its id. They end when nothing refers to their executor."""
+in_child(_executors.clear)  # a child may go on with its parent's loop, but has none of its threads
 
 
 class _ClaimOutcome(NamedTuple):
@@ -289,6 +290,7 @@ class Results:
         import asyncio
         from concurrent.futures import ThreadPoolExecutor
 
+        notice_fork()
         self._db._load_for_threads()
         loop = asyncio.get_running_loop()
         if (executor := _executors.get(id(loop))) is None:

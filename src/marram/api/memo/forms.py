@@ -52,8 +52,10 @@ NOTHING: Final[Form] = ["nothing"]
 _BY_REPR: Final = frozenset(("datetime", "decimal", "fractions", "pathlib", "uuid", "ipaddress"))
 """Modules whose public classes have a repr() that describes them fully, but for a foreign zone."""
 
-_EXTENDED: Final = frozenset((dict, list, set, frozenset, deque, tuple, str, bytes, int, float))
-"""The bases that give a dataclass a content beside its attributes."""
+_EXTENDED: Final = frozenset(
+    (dict, list, set, frozenset, deque, tuple, str, bytes, bytearray, int, float, complex)
+)
+"""Bases that give a dataclass a content beside its attributes, and that can copy it."""
 
 _LIBRARIES: Final = frozenset(("abc", "builtins", "msgspec", "pydantic", "typing"))
 _GENERATED: Final = frozenset(
@@ -215,6 +217,10 @@ class Forms(ABC):
         for base in type(value).__mro__:
             if base in _EXTENDED and (content := base(value)):
                 found.append(["", self.of(content, path)])
+            elif base is BaseException and value.args:
+                found.append(["", self._attribute(value.args, f"{path}.args")])
+            elif package_of(base) in _BY_REPR and "__repr__" in vars(base):
+                found.append(["", vars(base)["__repr__"](value)])
         return found + self._other_attributes(value, names, path)
 
     def _other_attributes(self, value: object, fields: Container[str], path: str) -> list[Form]:

@@ -5,6 +5,10 @@ Two functions from one factory have the same name and code, and differ only in w
 call, a counter of calls would defeat the cache. A variable that is assigned after the `def` is read
 at the first call that finds it. Globals and code do not count; record.py notices other code.
 
+Rule first-call-counts: if a variable was assigned again before the first call, or an attribute was
+added, all values are read again. That is so in a loop, whose variables have the last turn's values
+at the `def`. A variable that the function assigns itself, such as a counter, does not cause this.
+
 Release 0.4 counted only some variables of the outermost closure. These have kept their form and
 their place, so a function that binds nothing else has kept its keys.
 
@@ -19,8 +23,8 @@ Threading: any thread.
 from __future__ import annotations
 
 import threading
-from collections.abc import Set
-from functools import lru_cache
+from collections.abc import Callable, Set
+from functools import lru_cache, partial
 from hashlib import blake2b
 from inspect import Signature, getargs
 from types import FunctionType
@@ -78,28 +82,42 @@ class Identity:
                 f"{name} has no argument or bound value {', '.join(unknown)} to ignore. "
                 "Give a tuple of names; with one name it needs a comma, as in ignore=('log',)"
             )
-        if key is not None:
-            if replaced := sorted(path for path in ignore if path.partition(".")[0] not in names):
-                raise InvalidArgument(
-                    f"key= replaces all arguments of {name}: "
-                    f"take {', '.join(replaced)} out of ignore="
-                )
-            bound = _beside_key(bound, key)
+        replaced = sorted(path for path in ignore if path.partition(".")[0] not in names)
+        if key is not None and replaced:
+            raise InvalidArgument(
+                f"key= replaces all arguments of {name}: take {', '.join(replaced)} out of ignore="
+            )
         # With key=, a call's key has no defaults. The keywords of a partial are among them.
+        counted: list[Bound] = []
         if key is not None or tracks_code:
             keyless = Keyless.QUIET if key is None else Keyless.LEFT_OUT  # or else a call checks it
-            bound += [bound_default(n, defaults[n], keyless) for n in defaults if n not in ignore]
+            counted = [bound_default(n, defaults[n], keyless) for n in defaults if n not in ignore]
         self.ignored = ignore - parameters.keys()  # a decorator's variable may have such a name
         self._name = name
         self._silenced = set(ignore)
         self._lock = threading.RLock()
-        forms = BoundForms(self.ignored, layers)
         self._unfinished: _Reading | None = None  # guarded by _lock
-        self._update(_Reading(forms, forms.of_own(bound)))
+        self._at_first_call: Callable[[], None] | None = None
+
+        def read(bound: list[Bound]) -> BoundForms:
+            forms = BoundForms(self.ignored, layers)
+            own = bound if key is None else _beside_key(bound, key)
+            self._update(_Reading(forms, forms.of_own(own + counted)))
+            return forms
+
+        def read_if_outdated(forms: BoundForms) -> None:
+            present = bound_into(layers, defaults)
+            if len(present) != len(bound) or forms.is_outdated():
+                with self._lock:
+                    if self._at_first_call is not None:  # or else another thread was first
+                        read(present)
+                        self._at_first_call = None
+
+        self._at_first_call = partial(read_if_outdated, read(bound))
 
     def digest(self, arguments: list[bytes]) -> bytes:
         """Return the hash, in hex, of a JSON array of the bound values and these further items."""
-        if self._late:
+        if self._late or self._at_first_call:
             self._read_late()
         begun, comma = self._begun
         state = begun.copy()
@@ -110,7 +128,7 @@ class Identity:
         """Warn if the function has had the same keys under other decorators."""
         decorators = decorators_of(function)
         names = ", ".join(str(decorator_name(each)) for each in decorators) or "none"
-        seen = _seen(prefix, self.digest([]), _code_of(layers_of(function)[-1]))
+        seen = _seen(prefix, self._begun[0].digest(), _code_of(layers_of(function)[-1]))
         seen.setdefault(tuple(map(_code_of, decorators)), names)
         if len(seen) > 1:
             warn_once(
@@ -124,7 +142,7 @@ class Identity:
         if type(inner) is not FunctionType:
             return
         code = inner.__code__
-        seen = _seen(prefix, self.digest([]), (code.co_filename, repr(getargs(code))))
+        seen = _seen(prefix, self._begun[0].digest(), (code.co_filename, repr(getargs(code))))
         seen.setdefault(code.co_firstlineno, str(code.co_firstlineno))
         if len(seen) > 1:
             warn_once(
@@ -143,6 +161,9 @@ class Identity:
         self._begin()
 
     def _read_late(self) -> None:
+        if (at_first_call := self._at_first_call) is not None:
+            at_first_call()
+            self._at_first_call = None
         if any(each.is_assigned for each in self._late):
             with self._lock:
                 if self._unfinished is not None and self._unfinished.forms.read_late():

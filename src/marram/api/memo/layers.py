@@ -91,7 +91,7 @@ def is_from_library(value: object) -> bool:
             return True
         file = str(getattr(sys.modules.get(module), "__file__", ""))
     package = module.partition(".")[0]
-    is_installed = "-packages" in file  # site-packages, dist-packages
+    is_installed = "site-packages" in file or "dist-packages" in file
     return is_installed or package == "marram" or package in sys.stdlib_module_names
 
 

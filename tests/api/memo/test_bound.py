@@ -1,0 +1,158 @@
+"""A function's key has the values that its first call computes with, and no other's ignore=."""
+
+from __future__ import annotations
+
+import datetime
+import decimal
+import json
+import math
+import types
+from dataclasses import dataclass
+from functools import wraps
+
+import pytest
+
+import marram
+
+
+@pytest.fixture(scope="module")
+def db(tmp_path_factory):
+    with marram.open(tmp_path_factory.mktemp("store"), durability="none") as db:
+        yield db
+
+
+def declared_first(db, value):
+    rate = None
+
+    @db.memoize()
+    def answer():
+        return rate
+
+    rate = value
+    return answer
+
+
+def through_a_helper(db, value):
+    rate = None
+
+    def helper():
+        return rate
+
+    @db.memoize()
+    def answer():
+        return helper()
+
+    rate = value
+    return answer
+
+
+def last_of_a_loop(db, value):
+    functions = []
+    for rate in (0, value):
+
+        @db.memoize()
+        def answer():
+            return rate  # noqa: B023 - all functions see the last value
+
+        functions.append(answer)
+    return functions[0]
+
+
+def as_an_attribute(db, value):
+    @db.memoize()
+    def answer():
+        return answer.rate
+
+    answer.rate = value
+    return answer
+
+
+@pytest.mark.parametrize(
+    "make", [declared_first, through_a_helper, last_of_a_loop, as_an_attribute]
+)
+def test_what_is_assigned_between_the_def_and_the_first_call_counts(db, make):
+    assert [make(db, value)() for value in (2, 3, 0)] == [2, 3, 0]
+    assert make(db, 2).forget()
+
+
+def test_a_variable_that_a_loop_assigns_after_the_def_counts_in_each_turn(db):
+    found = []
+    for value in (2, 3):
+
+        @db.memoize()
+        def answer():
+            return rate  # noqa: B023 - it is called within the turn
+
+        rate = value
+        found.append(answer())
+    assert found == [2, 3]
+
+
+def test_what_is_assigned_after_the_first_call_does_not_count(db):
+    rate = 2
+
+    @db.memoize()
+    def answer():
+        return rate
+
+    assert answer() == 2
+    rate = 3
+    assert answer() == 2
+
+
+def test_a_counter_that_another_function_has_raised_does_not_count(db):
+    calls = 0
+
+    def count():
+        nonlocal calls
+        calls += 1
+        return calls
+
+    first, second = (db.memoize()(count) for _ in range(2))
+    assert [first(), second()] == [1, 1]
+
+
+def test_a_memoized_helper_does_not_ignore_the_variables_of_the_others_in_a_list(db):
+    def logged(setting):
+        return db.memoize(name="logged", ignore=("setting",))(lambda: setting and None)
+
+    def scaled(setting):
+        return lambda: setting
+
+    run = db.memoize(name="run")(lambda steps: [step() for step in steps])
+    assert [run([logged(1), scaled(n)]) for n in (2, 3)] == [[None, 2], [None, 3]]
+    assert run.key([logged(1)]) == run.key([logged(2)])
+
+
+@pytest.mark.parametrize(
+    ("base", "one", "other"),
+    [
+        (Exception, ("a",), ("b",)),
+        (datetime.date, (2026, 1, 1), (2026, 1, 2)),
+        (decimal.Decimal, (1,), (2,)),
+        (complex, (1,), (2,)),
+        (bytearray, (b"a",), (b"b",)),
+    ],
+)
+def test_a_dataclass_counts_by_the_content_of_its_base(db, monkeypatch, base, one, other):
+    kind = dataclass(init=False)(type("Extended", (base,), {}))
+    monkeypatch.setitem(globals(), "Extended", kind)  # a local class would get a warning
+    key = db.memoize(name="f")(lambda value: 0).key
+    assert key(kind(*one)) == key(kind(*one)) != key(kind(*other))
+
+
+def test_a_module_counts_as_the_self_of_a_method(db):
+    key = db.memoize(name="f")(lambda value: 0).key
+    assert key(types.MethodType(repr, json)) != key(types.MethodType(repr, math))
+
+
+def test_a_folder_is_no_library_because_its_name_ends_in_packages(db):
+    client = types.SimpleNamespace(model="a")
+
+    @wraps(lambda: 0)
+    def wrapper():
+        return client.model
+
+    wrapper.__code__ = wrapper.__code__.replace(co_filename="/srv/our-packages/shop.py")
+    with pytest.warns(RuntimeWarning, match="client"):
+        db.memoize(name="shop")(wrapper)
