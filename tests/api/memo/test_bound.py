@@ -88,6 +88,18 @@ def test_a_variable_that_a_loop_assigns_after_the_def_counts_in_each_turn(db):
     assert found == [2, 3]
 
 
+def test_the_attributes_of_an_ignored_function_do_not_count(db):
+    def make(value):
+        @db.memoize(ignore=("answer",))
+        def answer():
+            return answer.started
+
+        answer.started = value
+        return answer
+
+    assert make(2).key() == make(3).key()
+
+
 def test_what_is_assigned_after_the_first_call_does_not_count(db):
     rate = 2
 

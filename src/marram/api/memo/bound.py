@@ -114,6 +114,7 @@ class Bound(NamedTuple):
 
     is_self: it is the object of a method, or a callable object.
     code: for a variable of a closure, that of the function.
+    holder: for a function's attribute, the variable that has this function.
     """
 
     name: str
@@ -121,6 +122,7 @@ class Bound(NamedTuple):
     keyless: Keyless = Keyless.BY_CLASS
     is_self: bool = False
     code: CodeType | None = None
+    holder: str = ""
 
     @property
     def is_assigned(self) -> bool:
@@ -185,7 +187,8 @@ def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
             elif name != "__class__":  # super() needs it, and the function's name has it
                 yield Bound(name, cell, _keyless_in(layer), code=layer.__code__)
             if cell != CellType() and type(cell.cell_contents) is FunctionType:
-                yield from _attributes_read(layer, cell.cell_contents)
+                for each in _attributes_read(layer, cell.cell_contents):
+                    yield each._replace(holder=name)
     elif issubclass(kind, partial):
         for name, value in zip(_positional_names(layer.func), layer.args, strict=False):
             yield Bound(name, CellType(value))

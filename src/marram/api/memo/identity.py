@@ -102,6 +102,7 @@ class Identity:
         def read(bound: list[Bound]) -> BoundForms:
             forms = BoundForms(self.ignored, layers)
             own = bound if key is None else _beside_key(bound, key)
+            own = [each for each in own if each.holder not in self.ignored]
             self._update(_Reading(forms, forms.of_own(own + counted)))
             return forms
 
