@@ -6,10 +6,11 @@ Each child is told how many signals to take; it ends with what went wrong, or wi
 from __future__ import annotations
 
 import gc
+import itertools
 import subprocess
 import sys
 import threading
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -170,6 +171,48 @@ def test_a_batch_is_applied_without_interpreted_code(tmp_path: Path, engine: str
             sys.settrace(tracer)
         assert store.last == last + 1
         assert not called
+
+
+@pytest.mark.skipif(state() != "compiled", reason="interpreted, every write is shielded")
+@pytest.mark.parametrize("is_pinned", [False, True])
+def test_a_collection_is_changed_whole_wherever_a_handler_raises(
+    tmp_path: Path, is_pinned: bool
+) -> None:
+    left, tracer = 0, sys.gettrace()  # that of coverage.py
+
+    def interrupt(*_: object) -> None:  # at the start of each interpreted function
+        nonlocal left
+        left -= 1
+        if not left:
+            raise KeyboardInterrupt
+
+    with marram.open(tmp_path / "data", durability="none") as db:
+        members, fields = db.set(b"set"), db.hash(b"hash")
+        changes = [
+            lambda: members.__ixor__({b"a", b"b"}),
+            lambda: fields.increment(b"n"),
+            lambda: fields.expire(b"n", 1000),
+            lambda: fields.pop(b"n"),
+            lambda: db.list(b"list").append(b""),
+            lambda: db.sorted_set(b"scores").increment(b"a"),
+        ]
+        for change in changes:
+            for steps in itertools.count(1):
+                db.clear()
+                members.add(b"a")
+                fields.update({b"n": b"0", b"other": b""})
+                db.list(b"list").append(b"")
+                db.sorted_set(b"scores").put(b"a", 0)
+                left = steps
+                with db.snapshot() if is_pinned else nullcontext(), suppress(KeyboardInterrupt):
+                    sys.settrace(interrupt)
+                    try:
+                        change()
+                    finally:
+                        sys.settrace(tracer)
+                assert len(members) == 1
+                if left:
+                    break
 
 
 def test_a_lease_can_be_ended_again_wherever_a_handler_raised(tmp_path: Path) -> None:

@@ -24,6 +24,7 @@ from marram.errors import StoreFailed, StoreFull
 from marram.foundation.arguments import check_value
 from marram.foundation.coding.batch import Batch, Change, changes_of
 from marram.foundation.env.api import Env
+from marram.foundation.env.uninterrupted import shielded
 from marram.foundation.native.bulks import Bulks
 from marram.foundation.protocol.replies import ErrorReply, NullArray, Pairs, Reply, loose
 from marram.storage.store.keyspace_reader import KeyspaceReader
@@ -54,9 +55,17 @@ class Handlers:
         env: Env = self._store.env
         return env
 
-    @shielded_read
     def run(self, call: Call[T]) -> T:
         """Return the value of a call. Raises WrongType, the call's own errors, and as db.put()."""
+        return self._run_several(call) if len(call.commands) > 1 else self._run(call)
+
+    @shielded
+    def _run_several(self, call: Call[T]) -> T:
+        """One command is written in compiled code, but a signal handler could come between two."""
+        return self._run(call)
+
+    @shielded_read
+    def _run(self, call: Call[T]) -> T:
         if not call.commands:
             return call.read([])
         store = self._store

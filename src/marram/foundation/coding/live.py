@@ -173,7 +173,8 @@ def edited(entry: Stored | None, type_: int, steps: bytes, sequence: int) -> Ent
     live = decoded(entry, type_, sequence)
     live.apply(steps)
     deadline_ms = entry.deadline_ms if type(entry) is Entry and entry.type == type_ else 0
-    return Entry(live, deadline_ms, type_)  # type: ignore[arg-type]
+    # Entry() is interpreted, so a signal handler could raise in the middle of a batch.
+    return tuple.__new__(Entry, (live, deadline_ms, type_))
 
 
 def edit_bytes(live: Collection, steps_bytes: int, pinned: int) -> int:
