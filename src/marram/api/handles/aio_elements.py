@@ -25,7 +25,7 @@ from marram.foundation.arguments import MISSING
 
 
 class AsyncHash(AsyncHashMethods):
-    """A mapping of fields to values, in insertion order."""
+    """A mapping of fields to values; in insertion order, unless it has had more than 512."""
 
     __slots__ = ()
 

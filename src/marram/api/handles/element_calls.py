@@ -153,7 +153,7 @@ def hash_count(key: bytes) -> Call[int]:
 
 
 def hash_fields(key: bytes) -> Call[list[bytes]]:
-    """Return all fields, in insertion order."""
+    """Return all fields, in the hash's order."""
     return _asks(key, [b"HKEYS", key], _strings)
 
 

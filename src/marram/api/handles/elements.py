@@ -48,7 +48,7 @@ PIECE: Final = knob("handles.elements.piece", 1000)
 
 
 class Hash(HashMethods, MutableMapping[bytes, bytes]):  # type: ignore[misc]  # update() has no kwargs
-    """A mapping of fields to values, in insertion order."""
+    """A mapping of fields to values; in insertion order, unless it has had more than 512."""
 
     __slots__ = ()
     __copy__ = HashMethods.copy
