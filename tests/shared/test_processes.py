@@ -133,6 +133,34 @@ def test_a_process_without_standard_streams_starts_an_owner(tmp_path: Path) -> N
         assert db[b"k"] == b"v"
 
 
+WITHOUT_STREAMS = """
+import contextlib, marram, os, sys
+
+def write_and_print(db):
+    db.increment(b"n")
+    for fd in range(3):
+        with contextlib.suppress(OSError):
+            os.write(fd, b"working\\n" * 50)
+    db.increment(b"n")
+
+os.closerange(0, 3)
+with marram.open(sys.argv[1], durability="none") as db:  # whose log is mapped
+    write_and_print(db)
+with marram.open(sys.argv[1], shared=True, linger=0.1) as db:
+    write_and_print(db)
+    db._sharing.call_owner()
+    write_and_print(db)
+"""
+
+
+@pytest.mark.slow
+def test_what_a_process_prints_to_closed_streams_reaches_no_store(tmp_path: Path) -> None:
+    subprocess.run([sys.executable, "-c", WITHOUT_STREAMS, str(tmp_path / "data")], check=True)
+    wait_ended(tmp_path / "data")
+    with marram.open(tmp_path / "data") as db:
+        assert db[b"n"] == b"6"
+
+
 @pytest.mark.slow
 def test_an_owner_that_ends_in_between_is_not_noticed(tmp_path: Path) -> None:
     with open_shared(tmp_path, durability="none", near_bytes=0) as db:

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import socket
 
+from marram.foundation.env.descriptors import socket_above_standard
+
 
 def connected(host: str, port: int, timeout_s: float | None) -> socket.socket:
     """Open a blocking connection. Raises OSError."""
-    sock = socket.create_connection((host, port), timeout_s)
+    sock = socket_above_standard(socket.create_connection((host, port), timeout_s))
     try:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

@@ -17,6 +17,7 @@
     paths.py          `~` and URLs in the paths that people write
     installation.py   the command that installs an extra
     limits.py         how many more files the process may open
+    descriptors.py    keeping files and sockets off the numbers of the standard streams
     file_users.py     which user new files belong to
     forks.py          noticing a fork, and resetting what the child has inherited
     green.py          threads and waits under gevent and eventlet

@@ -20,6 +20,7 @@ from threading import get_ident
 from typing import Any, Final
 
 from marram.foundation.env.api import MappedRange
+from marram.foundation.env.descriptors import would_be_standard
 from marram.foundation.env.uninterrupted import own_threads
 from marram.foundation.knobs import knob
 from marram.foundation.native.pages import cached, expect, write_back
@@ -145,6 +146,8 @@ class PosixFile:
 
     def window(self, offset: int, size: int) -> MappedRange | None:
         if not self._has_windows:
+            return None
+        if not _NO_COPY and would_be_standard(self.fd):  # mmap() keeps a copy of the descriptor
             return None
         # Write the range once with pwrite(), so that any failure happens here, where it can be
         # reported, and without the GIL. This also brings the pages into memory: copying 192 bytes

@@ -31,6 +31,7 @@ from marram.errors import Unsupported
 from marram.foundation.env import forks
 from marram.foundation.env.children import ISOLATED, is_python, isolated_variables, module_paths
 from marram.foundation.env.current import system
+from marram.foundation.env.descriptors import above_standard, socket_above_standard
 from marram.foundation.env.file import NO_FD
 from marram.foundation.env.file_users import admit_to_socket, open_file
 from marram.foundation.env.polling import wait_readable
@@ -39,7 +40,6 @@ if TYPE_CHECKING:
     from marram.foundation.env.greeting import Secrets
 
 _BACKLOG: Final = 511
-_STANDARD_MAX: Final = 2
 
 # The fork happens in a fresh process with one thread. That process exits, and orphans its child.
 # A host such as uWSGI has descriptors that exec() leaves open, so they are closed here.
@@ -95,7 +95,7 @@ class Descriptor:
 
     def socket(self) -> socket.socket:
         """Return a copy of a socket's descriptor, which the caller closes. Raises OSError."""
-        return socket.socket(fileno=os.dup(self.fd))
+        return socket.socket(fileno=above_standard(os.dup(self.fd)))
 
     def close(self) -> None:
         """Close it; idempotent."""
@@ -117,19 +117,7 @@ class Descriptor:
 def _keep(make: Callable[[], Sequence[int]]) -> list[Descriptor]:
     """Call make() while no other thread can fork, and wrap the descriptors that it opens."""
     with forks.postponed():
-        return [Descriptor(_above_standard(fd)) for fd in make()]
-
-
-def _above_standard(fd: int) -> int:
-    """Move the descriptor to a higher number if it is 0, 1 or 2.
-
-    A daemon may have closed its standard streams, and a new process gets its own at these numbers.
-    """
-    if fd > _STANDARD_MAX:
-        return fd
-    higher = fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, _STANDARD_MAX + 1)
-    os.close(fd)
-    return higher
+        return [Descriptor(above_standard(fd)) for fd in make()]
 
 
 def _forget_in_child() -> None:
@@ -226,7 +214,7 @@ def listen(directory: str, name: str) -> Descriptor:
 
 def reach(directory: str, name: str) -> socket.socket | None:
     """Connect to the Unix socket; return None if no process listens there. Raises OSError."""
-    sock = socket.socket(socket.AF_UNIX)
+    sock = socket_above_standard(socket.socket(socket.AF_UNIX))
     try:
         with _short(directory) as folder:
             sock.connect(f"{folder}/{name}")
