@@ -110,6 +110,16 @@ def test_a_unique_put_in_a_transaction_conflicts_with_the_take_of_the_waiting_jo
         jobs.put("new", on=plain(batch), unique="k")
 
 
+def test_a_unique_put_does_not_rely_on_a_job_that_has_run_since_its_transaction_began(db):
+    jobs = queue(db, "x", "str")
+    jobs.put("old", unique="k")
+    with pytest.raises(marram.Conflict), db.transaction() as t:  # which writes nothing else
+        t.get(b"{x}setting")
+        jobs.take().done()
+        jobs.put("new", on=plain(t), unique="k")
+    assert db.count() == 0
+
+
 def test_a_job_that_is_ahead_overtakes_only_the_jobs_of_that_time(db):
     jobs = queue(db, "x", "str")
     for value, ahead in (("old", 2 * HOUR), ("now", 0), ("behind", -HOUR), ("ahead", HOUR)):

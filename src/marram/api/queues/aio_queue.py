@@ -48,7 +48,6 @@ from marram.api.recipes.coroutines import (
 from marram.api.recipes.leases import checked_ttl
 from marram.api.recipes.stepping import Stepper
 from marram.commands import queue_steps as steps
-from marram.commands.steps import Argument
 from marram.errors import InvalidArgument, InvalidType
 from marram.former_names import former_module
 from marram.foundation.arguments import NOT_GIVEN, Duration, renamed, to_seconds
@@ -140,7 +139,7 @@ class AsyncQueue(Generic[V]):
         """
         id_, due_ms, data = self._new_job(value, delay, attempts, unique, ahead)
         if unique is not None:
-            return (await self._add_unique((id_, due_ms, data), on))[0].decode()
+            return (await self._add_unique(id_, due_ms, data, on)).decode()
         job, state = (self._keys.job + id_, data), (self._keys.waiting(id_, due_ms), b"0")
         if on is None and self._terms.sql is not None:
             await self._terms.sql.add(*job, *state)
@@ -336,13 +335,18 @@ class AsyncQueue(Generic[V]):
             for pair in pairs:
                 await done(on.put(*pair))
 
-    async def _add_unique(self, args: tuple[Argument, ...], on: Writer | None) -> list[bytes]:
+    async def _add_unique(self, id_: bytes, due_ms: int, data: bytes, on: Writer | None) -> bytes:
+        """Return the id of the job that waits."""
+        args = id_, due_ms, data
         if on is None or on is self._db:
-            return await self._steps.run(steps.ADD, args)
+            return (await self._steps.run(steps.ADD, args))[0]
         if not is_transaction(on):
             what = "a batch cannot read the queue" if isinstance(on, BatchWrites) else f"not {on!r}"
             raise InvalidArgument(f"with unique=, on= needs a transaction: {what}")
-        return await self._steps.run_on(on, steps.ADD, args)
+        (waiting,) = await self._steps.run_on(on, steps.ADD, args)
+        if waiting != id_:  # it may have run by now, but only a commit that writes can conflict
+            on.delete(self._keys.job + id_)
+        return waiting
 
 
 former_module(AsyncQueue)
