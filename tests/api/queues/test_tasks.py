@@ -13,7 +13,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from datetime import date
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NewType
 from weakref import WeakValueDictionary
 
 import pydantic
@@ -221,6 +221,36 @@ def test_a_parameter_can_get_an_annotation_while_its_jobs_wait(db):
     for kind, value in ((date, date.min), (bytes, b"abc"), (dict[int, int], {1: 2})):
         assert deployed(db, echo, annotated(kind), value).get(0) == value
     assert deployed(db, echo, annotated(int), date.min).status == "READY"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "value"),
+    [
+        (bytes, str, b"abc"),
+        (str, bytes, "abcd"),
+        (Any, bytes, "abcd"),
+        (bytes | None, str | None, b"abc"),
+        (list[str], list[bytes], ["abcd"]),
+        (dict[str, NewType("Digest", bytes)], dict[str, str], {"a": b"abc"}),
+    ],
+)
+def test_bytes_and_text_are_not_taken_for_each_other_after_a_deployment(db, old, new, value):
+    assert deployed(db, annotated(old), annotated(new), value).status == "READY"
+    assert "cannot be decoded" in db.queue("x").entries()[0].reason
+    result = deployed(db, echo, annotated(old, "return"), value)
+    reader = db.queue("x").task(annotated(new, "return"), name="task")
+    with pytest.raises(marram.WrongType):
+        reader.get_result(result.id).get(0)
+
+
+def test_an_annotation_with_bytes_can_be_widened_while_its_jobs_wait(db):
+    for old, new, value in (
+        (bytes, bytes | None, b"abc"),
+        (bytes | None, str | None, None),
+        (list[int], list[int] | bytes, [1]),
+        (str | bytes, str | bytes, "not base 64"),
+    ):
+        assert deployed(db, annotated(old), annotated(new), value).get(0) == value
 
 
 def test_a_typed_view_is_refused_as_on_because_it_would_hide_the_job(db, jobs):

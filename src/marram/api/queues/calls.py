@@ -13,6 +13,8 @@ A job outlasts the code that has stored it, so it does not rely on the reader's 
 * "by_place" says how many were given by place, because a decorator can tell.
 * "typed" lists the values that only an annotation can decode. Without one they are refused, since
   "auto" would return a date as its text.
+* "base64" lists those of them whose annotation has bytes. In JSON these look like text, so an
+  annotation without bytes refuses such a value, and one with bytes decodes no other as base 64.
 
 Not here: which functions a queue has (registry.py), and the keys (docs/formats/queue.md).
 Threading: any thread.
@@ -23,12 +25,12 @@ from __future__ import annotations
 import inspect
 import json
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from inspect import BoundArguments, Parameter
 from types import NoneType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, get_args
 
 from marram.api.codecs.plain import NotPlain
 from marram.api.codecs.shapes import shape_of
@@ -86,25 +88,25 @@ class Function:
         stored: dict[str, object] = {"task": self.name, "args": unnamed, "kwargs": named}
         if len(args) < len(bound.args):
             stored["by_place"] = len(args)
-        return _json(stored, typed)
+        return self._json(stored, typed)
 
     def decode_call(self, stored: Mapping[str, Any]) -> Call:
         """Return the call in a job's JSON. Raises one of REFUSALS."""
         args, kwargs = stored.get("args", []), stored.get("kwargs", {})
         if not (isinstance(args, list) and isinstance(kwargs, dict)):
             raise ValueError('"args" must be an array, and "kwargs" an object')
-        bound = self._bind(args, kwargs, partial(self._read, stored.get("typed", ())))
+        bound = self._bind(args, kwargs, partial(self._read, stored))
         return Call(self, bound.arguments, *_split(bound, stored.get("by_place", len(bound.args))))
 
     def encode_result(self, value: object) -> bytes:
         """Return a result record. Raises InvalidType."""
         typed: set[str] = set()
-        return _json({"task": self.name, "value": self._write(typed, _RETURN, value)}, typed)
+        return self._json({"task": self.name, "value": self._write(typed, _RETURN, value)}, typed)
 
     def decode_result(self, record: bytes) -> Any:
         """Return the value in a result record. Raises one of REFUSALS."""
         stored = json.loads(record)
-        return self._read(stored.get("typed", ()), _RETURN, stored["value"])
+        return self._read(stored, _RETURN, stored["value"])
 
     # -- private -----------------------------------------------------------------------------------
 
@@ -130,12 +132,24 @@ class Function:
         return bound
 
     @cached_property
-    def _codecs(self) -> dict[str, Codec[Any]]:
-        """By parameter. They are made at the first use, when the module has defined its classes."""
+    def _kinds(self) -> dict[str, object]:
+        """By parameter. They are resolved at the first use, when the module has all its classes."""
         names = getattr(inspect.unwrap(self.call), "__globals__", {})
         annotations = {name: each.annotation for name, each in self._signature.parameters.items()}
         annotations[_RETURN] = self._signature.return_annotation
-        return {name: _codec_of(annotation, names) for name, annotation in annotations.items()}
+        return {name: _kind_of(annotation, names) for name, annotation in annotations.items()}
+
+    @cached_property
+    def _codecs(self) -> dict[str, Codec[Any]]:
+        return {name: _codec_of(kind) for name, kind in self._kinds.items()}
+
+    @cached_property
+    def _with_bytes(self) -> set[str]:
+        return {name for name, kind in self._kinds.items() if _has_bytes(kind)}
+
+    def _json(self, stored: dict[str, object], typed: set[str]) -> bytes:
+        lists = {"typed": sorted(typed), "base64": sorted(typed & self._with_bytes)}
+        return _dumps(stored | {member: names for member, names in lists.items() if names}).encode()
 
     def _write(self, typed: set[str], parameter: str, value: object) -> object:
         """Return a value as it is stored. Add its parameter to `typed` if it belongs there."""
@@ -156,14 +170,21 @@ class Function:
             typed.add(parameter)
         return stored
 
-    def _read(self, typed: Container[str], parameter: str, stored: Any) -> Any:
-        codec = self._codecs[parameter]
+    def _read(self, whole: Mapping[str, Any], parameter: str, stored: Any) -> Any:
+        """Return the value that `stored` stands for. whole: the job or the record that has it."""
+        codec, typed = self._codecs[parameter], whole.get("typed", ())
+        had_bytes, has_bytes = parameter in whole.get("base64", ()), parameter in self._with_bytes
         if codec is _AUTO and parameter in typed:
             raise ValueError(
                 f"{_what(parameter)} was stored by an annotation that this code lacks, or imports "
                 "only for type checkers"
             )
+        if had_bytes and not has_bytes:
+            raise ValueError(f"{_what(parameter)} was stored by an annotation that had bytes")
         if not _is_binary(stored):
+            # Encoding refuses a str in the place of bytes, which decoding would take for base 64.
+            if has_bytes and not had_bytes and codec is not _AUTO:
+                return codec.decode(codec.encode(stored))
             return codec.decode(_dumps(stored).encode())
         data = b64decode(stored[_BINARY])
         if codec is not _AUTO and parameter not in typed:  # the annotation is newer than the job
@@ -176,10 +197,6 @@ def _split(bound: BoundArguments, count: int) -> tuple[Sequence[object], dict[st
     args = bound.args
     named = dict(zip(list(bound.arguments)[count:], args[count:], strict=False))
     return args[:count], named | bound.kwargs
-
-
-def _json(stored: dict[str, object], typed: set[str]) -> bytes:
-    return _dumps(stored | {"typed": sorted(typed)} if typed else stored).encode()
 
 
 def _embedded(data: bytes) -> object:
@@ -199,12 +216,26 @@ def _is_binary(stored: object) -> bool:
     return isinstance(stored, dict) and _BINARY in stored
 
 
-def _codec_of(annotation: object, names: dict[str, Any]) -> Codec[Any]:
-    """Return the codec for an annotation. names: those of its module."""
+def _kind_of(annotation: object, names: dict[str, Any]) -> object:
+    """Return the type that an annotation names. names: those of its module."""
     try:
-        kind = resolved(annotation, names)
+        return resolved(annotation, names)
     except Exception:  # it may have names that exist only for type checkers
-        kind = Any
+        return Any
+
+
+def _has_bytes(kind: object) -> bool:
+    """Whether a type has bytes, other than in the fields of a class."""
+    parts = [kind]
+    for part in parts:
+        inner = [*get_args(part), getattr(part, "__supertype__", None)]  # that of a NewType
+        with suppress(NameError):
+            inner.append(getattr(part, "__value__", None))  # that of an alias, which can recur
+        parts += [each for each in inner if each not in parts]
+    return bytes in parts or bytearray in parts
+
+
+def _codec_of(kind: Any) -> Codec[Any]:
     if kind in (str, bytes):  # whose own codecs write no JSON
         shape = shape_of(kind)
         return Codec(
