@@ -596,6 +596,31 @@ def test_a_job_is_not_done_if_its_decorated_handler_yields(db):
         assert states(jobs) == [("dead", 1, "InvalidType: the handler yields, so it has not run")]
 
 
+def test_a_job_is_not_done_if_its_coroutine_only_returns_the_work(tmp_path):
+    async def coroutine(job): ...
+
+    async def generator(job):
+        yield
+
+    async def main():
+        async with marram.open_async(tmp_path / "async", durability="none") as db:
+            for hidden in (coroutine, generator):
+
+                async def handler(job, call=hidden):
+                    return call(job)
+
+                jobs, tasks = (db.queue(hidden.__name__ + each, attempts=1) for each in "12")
+                await jobs.put(1)
+                await tasks.task(handler, keep=0).enqueue(1)
+                await marram.AsyncWorker({jobs: handler, tasks: None}).run(until_empty=True)
+                for entry in (*await jobs.entries(), *await tasks.entries()):
+                    reasons.append(entry.reason)
+
+    reasons = []
+    asyncio.run(main())
+    assert [reason.endswith("so it has not run") for reason in reasons] == [True] * 4
+
+
 # -- on the caller's thread ------------------------------------------------------------------------
 
 

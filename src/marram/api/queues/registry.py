@@ -87,8 +87,12 @@ def _record(function: Function, job: Delivery[Any], value: object) -> None:
             raise
 
 
-async def _record_awaited(function: Function, job: Delivery[Any], value: Awaitable[object]) -> None:
-    _record(function, job, await value)
+async def _record_awaited(
+    function: Function, job: Delivery[Any], call: Awaitable[object]
+) -> object:
+    value = await call
+    _record(function, job, value)
+    return value
 
 
 def _redefines(call: Callable[..., Any], former: Callable[..., Any]) -> bool:

@@ -25,7 +25,7 @@ from marram.api.queues.workers.plan import Plan
 from marram.api.queues.workers.routes import Route, check_distinct, handlers_of, job_of, route_of
 from marram.api.queues.workers.run import Run
 from marram.api.queues.workers.schedules import Schedule, times_of
-from marram.api.queues.workers.shell import CLEAN_UP_S, Shell, Work
+from marram.api.queues.workers.shell import CLEAN_UP_S, Shell, Work, check_has_run
 from marram.api.queues.workers.slots import Slot
 from marram.errors import InvalidType
 from marram.former_names import former_module
@@ -149,7 +149,8 @@ async def _outcome(route: Route, job: Delivery[object]) -> BaseException | None:
         result = route.run(job)
         if not isawaitable(result):
             raise InvalidType("the handler is no coroutine function: use marram.Worker")
-        await result
+        if (returned := await result) is not None:
+            check_has_run(returned)
     except KeyboardInterrupt:  # a signal handler of the program's has raised it here
         raise
     except BaseException as error:

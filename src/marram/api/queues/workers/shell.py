@@ -5,12 +5,14 @@ Threading: as the implementation.
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Awaitable, Callable
 from typing import Final, Generic, Protocol, TypeVar
 
 from marram.api.queues.deliveries import Delivery
 from marram.api.queues.workers.routes import Route
 from marram.api.queues.workers.slots import Slot
+from marram.errors import InvalidType
 
 T = TypeVar("T")
 
@@ -72,3 +74,17 @@ class Shell(Protocol):
     async def finish(self) -> None:
         """End what start() has begun, and wait a little for handlers that were interrupted."""
         ...
+
+
+def check_has_run(returned: object) -> None:
+    """Raise InvalidType if a handler has only returned its work. A decorator can hide that."""
+    if inspect.isasyncgen(returned) or (
+        inspect.isgenerator(returned) and inspect.getgeneratorstate(returned) == inspect.GEN_CREATED
+    ):
+        raise InvalidType("the handler yields, so it has not run")
+    if (
+        inspect.iscoroutine(returned)
+        and inspect.getcoroutinestate(returned) == inspect.CORO_CREATED
+    ):
+        returned.close()
+        raise InvalidType("the handler has not awaited its coroutine, so it has not run")

@@ -17,13 +17,13 @@ import sys
 import threading
 import traceback
 from contextlib import suppress
-from inspect import GEN_CREATED, getgeneratorstate, isasyncgen, isawaitable, isgenerator
+from inspect import isawaitable
 from typing import Final, Generic, TypeVar
 
 from marram.api.queues.deliveries import Delivery
 from marram.api.queues.workers.plan import Plan
 from marram.api.queues.workers.routes import Route
-from marram.api.queues.workers.shell import CLEAN_UP_S, Shell, Work
+from marram.api.queues.workers.shell import CLEAN_UP_S, Shell, Work, check_has_run
 from marram.api.queues.workers.slots import Slot
 from marram.api.recipes.coroutines import finished
 from marram.errors import InvalidType
@@ -77,7 +77,11 @@ class Threads(Shell):
         try:
             returned = route.run(job)
             if returned is not None:
-                _check_has_run(returned)
+                if isawaitable(returned):
+                    raise InvalidType(
+                        "the handler has returned an awaitable: use marram.AsyncWorker"
+                    )
+                check_has_run(returned)
         except BaseException as error:  # sys.exit() and a cancellation fail only this job
             failure = error
         if fork_count() != forks:
@@ -158,13 +162,3 @@ class SameThread(Threads):
         if self._plan.owns_process and not self._has_left.is_set():
             exit_child(failure)
         self._outcome.put_nowait(failure)
-
-
-def _check_has_run(returned: object) -> None:
-    """Raise InvalidType if a handler has only returned its work. A decorator can hide that."""
-    if isawaitable(returned):
-        raise InvalidType("the handler has returned an awaitable: use marram.AsyncWorker")
-    if isasyncgen(returned) or (
-        isgenerator(returned) and getgeneratorstate(returned) == GEN_CREATED
-    ):
-        raise InvalidType("the handler yields, so it has not run")

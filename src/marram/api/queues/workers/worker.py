@@ -111,6 +111,7 @@ class Worker:
         """Claim no more jobs, and set `should_stop` of those that run. It does not wait.
 
         run() returns when they have ended, or after `grace` seconds. It then releases the others.
+        If the worker is not running, its next run() returns at once.
         """
         self._plan.stop()
 
