@@ -341,6 +341,27 @@ def test_a_second_suspect_is_never_taken_so_a_crash_cannot_cost_it_an_attempt(db
     assert ("put", "put") not in itertools.pairwise(changes)
 
 
+def test_a_second_suspect_waits_until_the_end_of_the_first_is_stored(db, monkeypatch):
+    jobs, run, left = db.queue("x", attempts=2), Stepper.run, []
+    jobs.put_many(range(2))
+    lose(db, jobs, 2)
+
+    def turns_of_the_second():
+        return sum(entry.attempts for entry in jobs.entries() if entry.value == 1)
+
+    def slow_to_end(self, step, *args):
+        if step in (DONE, DONE_AND_TAKE) and not left:
+            left.append(None)
+            before = turns_of_the_second()
+            until(lambda: turns_of_the_second() not in (before, before + 1), "its next turns")
+            left[:] = [entry.value for entry in jobs.entries()]
+        return run(self, step, *args)
+
+    monkeypatch.setattr(Stepper, "run", slow_to_end)
+    marram.Worker({db.queue("x"): lambda job: None}, concurrency=2).run(until_empty=True)
+    assert sorted(left) == [0, 1]
+
+
 def test_a_job_is_no_longer_suspect_once_its_handler_has_released_it(db):
     jobs, together = db.queue("x", attempts=2), threading.Barrier(2)
     jobs.put_many(range(2))

@@ -122,7 +122,7 @@ class Slots:
             self._move(slot, State.CLAIMING)
 
     def reserve_for_suspect(self, slot: Slot) -> bool:
-        """Return whether a slot may claim a suspect. No other then may, until that has run."""
+        """Return whether a slot may claim a suspect. No other may until its end is stored."""
         with self._lock:
             self._for_suspect = self._for_suspect or slot
             return self._for_suspect is slot
@@ -179,7 +179,7 @@ class Slots:
         self._counts[slot.state] -= 1
         self._counts[state] += 1
         slot.state = state
-        if self._for_suspect is slot and state in (State.ENDING, State.FREE):
+        if self._for_suspect is slot and state is State.FREE:
             self._for_suspect = None
 
     def _report_deadline(self) -> None:
