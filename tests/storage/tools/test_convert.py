@@ -7,9 +7,11 @@ import pytest
 import marram
 from marram.foundation.coding.batch import PUT, Batch, expire, put
 from marram.foundation.coding.entry import TYPE_STRING
+from marram.foundation.coding.event import FeedPosition, Scope
 from marram.foundation.coding.position import Position
 from marram.foundation.options import Options
 from marram.storage.store.opening import open_store
+from marram.storage.store.read.feed import Feed
 from marram.storage.store.store import Store
 from marram.storage.tools.convert import convert
 from marram.storage.tools.verify import verify_directory
@@ -93,6 +95,24 @@ def test_the_copy_holds_the_same_rows_at_the_same_position(engine: str) -> None:
     assert copy.position == position
     copy.wait(copy.write(Batch(None, [put(0, b"new", b"v")])))
     assert copy.position == Position(position.epoch, position.sequence + 1)
+    copy.close()
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_feed_that_resumes_in_the_copy_reports_what_expired_meanwhile(engine: str) -> None:
+    env = MemoryEnv()
+    store = filled(env, engine)
+    position = FeedPosition(*store.position)
+    store.close()
+    env.advance(50)
+
+    convert(env, "/source", "/copy", "memory", compression="zlib")
+
+    copy = opened(env, "/copy")
+    copy.expire_due(10)
+    copy.wait(copy.last)
+    events = Feed(copy, Scope(0), position).read(10)
+    assert [(event.key, event.is_expired) for event in events] == [(b"soon", True)]
     copy.close()
 
 

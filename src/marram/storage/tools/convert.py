@@ -9,6 +9,7 @@ source still works. Both may be written from now on, and would then have differe
 same positions; with the same id, one could be mistaken for a replica of the other. The price is
 that a replica cannot switch to the copy by its position, and has to start from a full copy.
 Positions continue from the source's, so those that programs have saved still compare correctly.
+Expired rows are copied too: a watch that resumes in the copy has yet to get their deletion.
 
 Not here: the engines' file formats.
 Threading: one thread, which holds the source's lock.
@@ -42,7 +43,7 @@ _NO_LOCK = contextlib.nullcontext()
 
 
 class Converted(NamedTuple):
-    """What the copy is. keys: in all keyspaces but the server's own."""
+    """What the copy is. keys: the unexpired ones, in all keyspaces but the server's own."""
 
     position: Position
     keys: int
@@ -145,11 +146,11 @@ def _write(
 
     def counted(rows: list[Row]) -> list[Row]:
         nonlocal keys
-        keys += sum(row[0] < DATABASES for row in rows)
+        keys += sum(row[0] < DATABASES and not 0 < row[3] <= origin.time_ms for row in rows)
         return rows
 
     try:
-        slices = rows_of(pin, origin.time_ms, _NO_LOCK, check, progress)
+        slices = rows_of(pin, 0, _NO_LOCK, check, progress)
         own = origin._replace(store_id=env.random_bytes(16))  # a new id; the header says why
         write_first_generation(env, target, options, own, map(counted, slices), epoch)
     finally:
