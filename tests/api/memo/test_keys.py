@@ -725,6 +725,17 @@ CELLS = [
     "class Model(pydantic.BaseModel): words: int = 1",
     "class Model(pydantic.BaseModel): words: int = pydantic.Field(1, description='a')",
     "class Model(pydantic.BaseModel): words: int = pydantic.Field(1, gt=0)",
+    *(
+        f"class Model(pydantic.BaseModel): word: str = pydantic.Field({setting})"
+        for name in ("pattern", "title", "validation_alias", "serialization_alias")
+        for setting in (f"{name}='a'", f"{name}='b'")
+    ),
+    "class Model(pydantic.BaseModel): word: str = pydantic.Field(examples=['a'])",
+    "class Model(pydantic.BaseModel): word: str = pydantic.Field(examples=['b'])",
+    "class Model(pydantic.BaseModel, extra='allow'): word: str",
+    "class Model(pydantic.BaseModel, extra='forbid'): word: str",
+    "class Model(msgspec.Struct, tag='a'): word: str",
+    "class Model(msgspec.Struct, tag='b'): word: str",
     "class Model(pydantic.BaseModel): words: list = pydantic.Field(default_factory=lambda: [1])",
     "class Model(pydantic.BaseModel): words: list = pydantic.Field(default_factory=lambda: [2])",
     "@pydantic.dataclasses.dataclass\nclass Model: words: int = pydantic.Field(3)",

@@ -1,7 +1,7 @@
 """The forms of types: an annotation by the names in it, and a class by its fields.
 
-A class that is passed as a schema decides a result by its fields' names, types, defaults and
-descriptions, and by those of the classes in them. Its methods and its docstring do not count.
+A class that is passed as a schema decides a result by its fields' names, types and settings,
+and by those of the classes in them. Its methods and its docstring do not count.
 
 Not here: the forms of the defaults themselves (bound.py).
 Threading: pure functions.
@@ -26,7 +26,7 @@ from marram.api.codecs.declared import (
     is_named_tuple,
 )
 from marram.api.codecs.plain_classes import name_of
-from marram.api.memo.forms import Form
+from marram.api.memo.forms import Form, state_of
 
 
 def annotation_form(annotation: object) -> Form:
@@ -76,9 +76,9 @@ def _settings(kind: Any) -> dict[str, list[object]]:
         return {name: [member.value] for name, member in kind.__members__.items()}
     if is_model(kind) or hasattr(kind, "__pydantic_fields__"):  # also pydantic's dataclasses
         fields = kind.model_fields if is_model(kind) else kind.__pydantic_fields__
-        return {
-            name: [each.default, each.default_factory, each.alias, each.description, *each.metadata]
-            for name, each in fields.items()
+        config = getattr(kind, "model_config" if is_model(kind) else "__pydantic_config__", {})
+        return {"": sorted(config.items())} | {
+            name: _settings_of_pydantic(each) for name, each in fields.items()
         }
     if dataclasses.is_dataclass(kind):
         return {
@@ -87,7 +87,19 @@ def _settings(kind: Any) -> dict[str, list[object]]:
         }
     if hasattr(kind, "__struct_fields__"):
         defaults = [getattr(each, "factory", each) for each in kind.__struct_defaults__]
-        return {"": [kind.__struct_encode_fields__, *defaults]}
+        config = kind.__struct_config__
+        return {"": [kind.__struct_encode_fields__, config.tag_field, config.tag, *defaults]}
     if is_named_tuple(kind):
         return {"": [kind._fields, *getattr(kind, "_field_defaults", {}).values()]}
     return {"": [kind.__required_keys__]}
+
+
+def _settings_of_pydantic(field: Any) -> list[object]:
+    """Return the arguments of a Field(). Some, such as pattern=, are in objects without a form."""
+    given = [
+        (name, value)
+        for holder in (field, *field.metadata)
+        for name, value in state_of(holder, ("annotation", "metadata"))
+        if value is not None and not name.startswith("_")
+    ]
+    return [*given, *field.metadata]
