@@ -67,8 +67,23 @@ def as_an_attribute(db, value):
     return answer
 
 
+def as_a_helpers_attribute(db, value):
+    def helper():
+        pass
+
+    helper.rate = None
+
+    @db.memoize()
+    def answer():
+        return helper.rate
+
+    helper.rate = value
+    return answer
+
+
 @pytest.mark.parametrize(
-    "make", [declared_first, through_a_helper, last_of_a_loop, as_an_attribute]
+    "make",
+    [declared_first, through_a_helper, last_of_a_loop, as_an_attribute, as_a_helpers_attribute],
 )
 def test_what_is_assigned_between_the_def_and_the_first_call_counts(db, make):
     assert [make(db, value)() for value in (2, 3, 0)] == [2, 3, 0]

@@ -5,9 +5,9 @@ Two functions from one factory have the same name and code, and differ only in w
 call, a counter of calls would defeat the cache. A variable that is assigned after the `def` is read
 at the first call that finds it. Globals and code do not count; record.py notices other code.
 
-Rule first-call-counts: if a variable was assigned again before the first call, or an attribute was
-added, all values are read again. That is so in a loop, whose variables have the last turn's values
-at the `def`. A variable that the function assigns itself, such as a counter, does not cause this.
+Rule first-call-counts: if a variable or a function's attribute was assigned before the first call,
+all values are read again. That is so in a loop, whose variables have the last turn's values at the
+`def`. A variable that the function assigns itself, such as a counter, does not cause this.
 
 Release 0.4 counted only some variables of the outermost closure. These have kept their form and
 their place, so a function that binds nothing else has kept its keys.
@@ -108,7 +108,7 @@ class Identity:
 
         def read_if_outdated(forms: BoundForms) -> None:
             present = bound_into(layers, defaults)
-            if len(present) != len(bound) or forms.is_outdated():
+            if _attributes(present) != _attributes(bound) or forms.is_outdated():
                 with self._lock:
                     if self._at_first_call is not None:  # or else another thread was first
                         read(present)
@@ -184,6 +184,11 @@ class Identity:
     def _begin(self) -> None:
         """Hash the bound values, so that large ones cost a call nothing."""
         self._begun = blake2b(b"[" + self._items, digest_size=16), b"," if self._items else b""
+
+
+def _attributes(bound: list[Bound]) -> list[tuple[str, int]]:
+    """Return the names and the values' ids of the attributes among some bound values."""
+    return [(each.name, id(each.cell.cell_contents)) for each in bound if each.holder]
 
 
 def _beside_key(bound: list[Bound], key: object) -> list[Bound]:
