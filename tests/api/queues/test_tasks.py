@@ -13,7 +13,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from datetime import date
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, NewType
+from typing import TYPE_CHECKING, Annotated, Any, NewType
 from weakref import WeakValueDictionary
 
 import pydantic
@@ -217,6 +217,31 @@ def test_a_scalar_outlasts_its_annotation(db, value):
     assert deployed(db, annotated(type(value)), echo, value).get(0) == value
 
 
+def test_a_value_does_not_lose_its_annotation_by_moving_to_or_from_kwargs(db):
+    def named(value: date): ...
+    def bare(**others): ...
+    def dates(**others: date): ...
+    def one_bare(value, **others: date): ...
+
+    for old, new in ((named, bare), (dates, one_bare)):
+        db.clear()
+        db.queue("x").task(old, name="task").enqueue(value=date.min)
+        newer = db.queue("x")
+        newer.task(new, name="task")
+        work(newer)
+        assert ["'value' was stored by an" in each.reason for each in newer.entries()] == [True]
+
+
+def test_a_keyword_may_have_the_name_of_a_positional_only_parameter(jobs):
+    @jobs.task
+    def task(data: bytes, /, **others):
+        return data, others
+
+    result = task.enqueue(b"abc", data="abcd")
+    work(jobs)
+    assert result.get(0) == (b"abc", {"data": "abcd"})
+
+
 def test_a_parameter_can_get_an_annotation_while_its_jobs_wait(db):
     for kind, value in ((date, date.min), (bytes, b"abc"), (dict[int, int], {1: 2})):
         assert deployed(db, echo, annotated(kind), value).get(0) == value
@@ -232,6 +257,9 @@ def test_a_parameter_can_get_an_annotation_while_its_jobs_wait(db):
         (bytes | None, str | None, b"abc"),
         (list[str], list[bytes], ["abcd"]),
         (dict[str, NewType("Digest", bytes)], dict[str, str], {"a": b"abc"}),
+        (bytes, str | bytes, b"abc"),
+        (tuple[str, bytes], tuple[bytes, str], ("abcd", b"abc")),
+        (tuple[bytes, ...], tuple[bytes, str], (b"abc", b"abc")),
     ],
 )
 def test_bytes_and_text_are_not_taken_for_each_other_after_a_deployment(db, old, new, value):
@@ -246,6 +274,7 @@ def test_bytes_and_text_are_not_taken_for_each_other_after_a_deployment(db, old,
 def test_an_annotation_with_bytes_can_be_widened_while_its_jobs_wait(db):
     for old, new, value in (
         (bytes, bytes | None, b"abc"),
+        (list[bytes], list[Annotated[NewType("Digest", bytes), "of a file"]], [b"abc"]),
         (bytes | None, str | None, None),
         (list[int], list[int] | bytes, [1]),
         (str | bytes, str | bytes, "not base 64"),

@@ -13,8 +13,9 @@ A job outlasts the code that has stored it, so it does not rely on the reader's 
 * "by_place" says how many were given by place, because a decorator can tell.
 * "typed" lists the values that only an annotation can decode. Without one they are refused, since
   "auto" would return a date as its text.
-* "base64" lists those of them whose annotation has bytes. In JSON these look like text, so an
-  annotation without bytes refuses such a value, and one with bytes decodes no other as base 64.
+* "base64" has the outline of each of these annotations that has bytes. In JSON bytes look like
+  text, so only an annotation with the same outline reads such a value, and it decodes no other as
+  base 64.
 
 Not here: which functions a queue has (registry.py), and the keys (docs/formats/queue.md).
 Threading: any thread.
@@ -29,8 +30,8 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from inspect import BoundArguments, Parameter
-from types import NoneType
-from typing import Any, Final, NamedTuple, get_args
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin
 
 from marram.api.codecs.plain import NotPlain
 from marram.api.codecs.shapes import shape_of
@@ -81,14 +82,14 @@ class Function:
 
     def encode_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
         """Return a job's value. Raises InvalidType."""
-        typed: set[str] = set()
+        typed: dict[str, str] = {}
         bound = self._bind(args, kwargs, partial(self._write, typed))
         kinds = (self._signature.parameters[name].kind for name in bound.arguments)
         unnamed, named = _split(bound, len(args) if any(k in _ONLY_BY_PLACE for k in kinds) else 0)
         stored: dict[str, object] = {"task": self.name, "args": unnamed, "kwargs": named}
         if len(args) < len(bound.args):
             stored["by_place"] = len(args)
-        return self._json(stored, typed)
+        return _json(stored, typed)
 
     def decode_call(self, stored: Mapping[str, Any]) -> Call:
         """Return the call in a job's JSON. Raises one of REFUSALS."""
@@ -100,13 +101,14 @@ class Function:
 
     def encode_result(self, value: object) -> bytes:
         """Return a result record. Raises InvalidType."""
-        typed: set[str] = set()
-        return self._json({"task": self.name, "value": self._write(typed, _RETURN, value)}, typed)
+        typed: dict[str, str] = {}
+        stored = self._write(typed, _RETURN, _RETURN, value)
+        return _json({"task": self.name, "value": stored}, typed)
 
     def decode_result(self, record: bytes) -> Any:
         """Return the value in a result record. Raises one of REFUSALS."""
         stored = json.loads(record)
-        return self._read(stored, _RETURN, stored["value"])
+        return self._read(stored, _RETURN, _RETURN, stored["value"])
 
     # -- private -----------------------------------------------------------------------------------
 
@@ -114,21 +116,25 @@ class Function:
         self,
         args: Sequence[object],
         kwargs: Mapping[str, object],
-        convert: Callable[[str, object], object],
+        convert: Callable[[str, str, object], object],
     ) -> BoundArguments:
-        """Bind the arguments, and replace each by convert(the name of its parameter, argument)."""
+        """Bind the arguments, and replace each by convert(its parameter, its label, argument).
+
+        The label is its keyword. Where it can have none, it is "/" and its parameter.
+        """
         try:
             bound = self._signature.bind(*args, **kwargs)
         except TypeError as error:
             raise InvalidType(f"{self.name}(): {error}") from None
         for name, given in bound.arguments.items():
             kind = self._signature.parameters[name].kind
+            label = f"/{name}" if kind in _ONLY_BY_PLACE else name
             if kind is Parameter.VAR_POSITIONAL:
-                bound.arguments[name] = [convert(name, each) for each in given]
+                bound.arguments[name] = [convert(name, label, each) for each in given]
             elif kind is Parameter.VAR_KEYWORD:
-                bound.arguments[name] = {key: convert(name, each) for key, each in given.items()}
+                bound.arguments[name] = {key: convert(name, key, given[key]) for key in given}
             else:
-                bound.arguments[name] = convert(name, given)
+                bound.arguments[name] = convert(name, label, given)
         return bound
 
     @cached_property
@@ -144,15 +150,13 @@ class Function:
         return {name: _codec_of(kind) for name, kind in self._kinds.items()}
 
     @cached_property
-    def _with_bytes(self) -> set[str]:
-        return {name for name, kind in self._kinds.items() if _has_bytes(kind)}
+    def _outlines(self) -> dict[str, str]:
+        """By parameter: the names in its annotation, such as "list bytes"; "" without bytes."""
+        outlines = {name: _names_in(kind) for name, kind in self._kinds.items()}
+        return {name: " ".join(each) if "bytes" in each else "" for name, each in outlines.items()}
 
-    def _json(self, stored: dict[str, object], typed: set[str]) -> bytes:
-        lists = {"typed": sorted(typed), "base64": sorted(typed & self._with_bytes)}
-        return _dumps(stored | {member: names for member, names in lists.items() if names}).encode()
-
-    def _write(self, typed: set[str], parameter: str, value: object) -> object:
-        """Return a value as it is stored. Add its parameter to `typed` if it belongs there."""
+    def _write(self, typed: dict[str, str], parameter: str, label: str, value: object) -> object:
+        """Return a value as it is stored. Add its label and outline to `typed` if it needs that."""
         codec = self._codecs[parameter]
         try:
             data = codec.encode(value)
@@ -167,27 +171,27 @@ class Function:
             raise InvalidType(f"{what} cannot be stored: {cause}") from error
         stored = _embedded(data)
         if codec is not _AUTO and not (type(value) in _SCALARS and stored == value):
-            typed.add(parameter)
+            typed[label] = self._outlines[parameter]
         return stored
 
-    def _read(self, whole: Mapping[str, Any], parameter: str, stored: Any) -> Any:
+    def _read(self, whole: Mapping[str, Any], parameter: str, label: str, stored: Any) -> Any:
         """Return the value that `stored` stands for. whole: the job or the record that has it."""
         codec, typed = self._codecs[parameter], whole.get("typed", ())
-        had_bytes, has_bytes = parameter in whole.get("base64", ()), parameter in self._with_bytes
-        if codec is _AUTO and parameter in typed:
+        had_bytes, has_bytes = dict(whole.get("base64", {})).get(label), self._outlines[parameter]
+        if codec is _AUTO and label in typed:
             raise ValueError(
-                f"{_what(parameter)} was stored by an annotation that this code lacks, or imports "
+                f"{_what(label)} was stored by an annotation that this code lacks, or imports "
                 "only for type checkers"
             )
-        if had_bytes and not has_bytes:
-            raise ValueError(f"{_what(parameter)} was stored by an annotation that had bytes")
+        if had_bytes and had_bytes != has_bytes:
+            raise ValueError(f"{_what(label)} was stored by another annotation, which had bytes")
         if not _is_binary(stored):
             # Encoding refuses a str in the place of bytes, which decoding would take for base 64.
             if has_bytes and not had_bytes and codec is not _AUTO:
                 return codec.decode(codec.encode(stored))
             return codec.decode(_dumps(stored).encode())
         data = b64decode(stored[_BINARY])
-        if codec is not _AUTO and parameter not in typed:  # the annotation is newer than the job
+        if codec is not _AUTO and label not in typed:  # the annotation is newer than the job
             data = codec.encode(_AUTO.decode(data))
         return codec.decode(data)
 
@@ -199,6 +203,13 @@ def _split(bound: BoundArguments, count: int) -> tuple[Sequence[object], dict[st
     return args[:count], named | bound.kwargs
 
 
+def _json(stored: dict[str, object], typed: Mapping[str, str]) -> bytes:
+    """Return a job or a record. typed: the outlines of its typed values, by label."""
+    outlines = {label: outline for label, outline in typed.items() if outline}
+    members = {"typed": sorted(typed), "base64": outlines}
+    return _dumps(stored | {name: each for name, each in members.items() if each}).encode()
+
+
 def _embedded(data: bytes) -> object:
     """Return what stands for an encoding inside JSON."""
     with suppress(ValueError, RecursionError):
@@ -208,8 +219,8 @@ def _embedded(data: bytes) -> object:
     return {_BINARY: b64encode(data).decode()}
 
 
-def _what(parameter: str) -> str:
-    return "the result" if parameter == _RETURN else f"the argument {parameter!r}"
+def _what(label: str) -> str:
+    return "the result" if label == _RETURN else f"the argument {label.removeprefix('/')!r}"
 
 
 def _is_binary(stored: object) -> bool:
@@ -224,15 +235,22 @@ def _kind_of(annotation: object, names: dict[str, Any]) -> object:
         return Any
 
 
-def _has_bytes(kind: object) -> bool:
-    """Whether a type has bytes, other than in the fields of a class."""
-    parts = [kind]
-    for part in parts:
-        inner = [*get_args(part), getattr(part, "__supertype__", None)]  # that of a NewType
-        with suppress(NameError):
-            inner.append(getattr(part, "__value__", None))  # that of an alias, which can recur
-        parts += [each for each in inner if each not in parts]
-    return bytes in parts or bytearray in parts
+def _names_in(kind: object, outer: tuple[object, ...] = ()) -> list[str]:
+    """Return the names of the types in a type, in order, but without None and classes' fields.
+
+    outer: the types around it, because an alias can recur.
+    """
+    if kind is NoneType or any(kind is each for each in outer):
+        return []
+    origin = get_origin(kind)
+    inner = list(get_args(kind)[: 1 if origin is Annotated else None])
+    with suppress(NameError):  # what a NewType or an alias stands for
+        inner += [getattr(kind, at) for at in ("__supertype__", "__value__") if hasattr(kind, at)]
+    names = [name for each in inner for name in _names_in(each, (*outer, kind))]
+    if inner and origin in (None, Annotated, Union, UnionType):
+        return names
+    name = "bytes" if kind is bytearray else getattr(origin or kind, "__name__", None)
+    return [name, *names] if isinstance(name, str) else names
 
 
 def _codec_of(kind: Any) -> Codec[Any]:
