@@ -275,6 +275,27 @@ def test_a_task_that_cannot_be_imported_waits_for_a_newer_worker(
     assert app.add.get_result(new.id).return_value == 1
 
 
+def test_failed_imports_and_stops_do_not_add_up_to_dead_workers(
+    app: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(_: Any) -> None:
+        raise KeyboardInterrupt
+
+    new, backend = app.add.enqueue(1), app.add.get_backend()
+    for hours in (1, 2):  # as many as the site's attempts
+        with monkeypatch.context() as older:
+            older.delattr(app, "add")
+            assert backend.work("default", 30.0)
+        later_ms = int(time.time() + hours * 3600) * 1000
+        monkeypatch.setattr(marram.Handle, "_wall_ms", lambda _, now_ms=later_ms: now_ms)
+    for _ in range(2):
+        with monkeypatch.context() as stopped, pytest.raises(KeyboardInterrupt):
+            stopped.setattr("marram.adapters.django_tasks._call", interrupt)
+            backend.work("default", 30.0)
+    assert backend.work("default", 30.0)
+    assert app.add.get_result(new.id).status == "SUCCESSFUL"
+
+
 def test_values_and_failures_are_as_with_djangos_own_backend(app: Any) -> None:
     def outcome(result: Any) -> tuple[Any, ...]:
         errors = [error.exception_class_path for error in result.errors]

@@ -63,6 +63,7 @@ _TIMES = ("enqueued_at", "started_at", "finished_at", "last_attempted_at")
 _WEEK_S = 7 * 86400.0
 _PRIORITY_STEP_S = 3600
 _GRACE_S = 25.0
+_UNLOADED = "cannot be loaded"
 _BACKOFF_S = 60.0  # so that the attempts of a task that cannot be imported outlast a deployment
 
 
@@ -189,14 +190,16 @@ class MarramBackend(BaseTaskBackend):
             result = _read(job.id, data)
         except Exception as error:  # a newer worker may have its function
             _logger.error("task %s cannot be loaded: %s", job.id, error)
-            job.retry(reason=f"cannot be loaded: {error}")
+            job.retry(reason=f"{_UNLOADED}: {error}")
             return
         deaths, pid = min(len(result.worker_ids), job.attempt - job.releases - 1), _pid()
-        if deaths < self._attempts:
+        # Failed imports use attempts too, so a task is given up only after its worker has died.
+        gives_up = deaths >= self._attempts and not hosting.last_reason(job).startswith(_UNLOADED)
+        if not gives_up:
             self._start(job, result)
         try:
             close_old_connections()  # before the signals, whose receivers may use the database
-            if deaths >= self._attempts:
+            if gives_up:
                 raise RuntimeError("its workers died")
             _signals.task_started.send(type(self), task_result=result)
             _set(result, _return_value=_call(result))

@@ -45,6 +45,11 @@ def take(former: Queue[bytes], queue: Queue[bytes], timeout: Duration | None) ->
             posix_env().wait(max(0, min(time_left(), outage.pause_s())))
 
 
+def last_reason(job: Job[bytes]) -> str:
+    """Return why a job has last failed; "" if it never has."""
+    return job._delivery._deliveries.reason
+
+
 def update(job: Job[bytes], value: bytes) -> None:
     """Replace the value of a job that still exists, unless the store is away or full."""
     terms = job._delivery.terms
