@@ -408,6 +408,43 @@ def test_a_job_is_completed_if_the_transaction_that_was_to_do_that_has_failed(db
         until(lambda: not any(jobs.counts()), "the job to be completed")
 
 
+@pytest.mark.parametrize("failure", ["conflict", "last conflict of run()", "rollback"])
+def test_a_job_is_not_completed_without_the_effect_of_its_transaction(db, failure):
+    def handle(job):
+        def effect(t):
+            t.put(b"effect", t.get(b"setting", b""))
+            job.done(on=t)
+            if job.attempt < 3:
+                t.rollback() if failure == "rollback" else db.put(b"setting", b"new")
+
+        with suppress(marram.Conflict):
+            if failure == "last conflict of run()":
+                db.run(effect, attempts=2)
+            else:
+                with db.transaction() as t:
+                    effect(t)
+
+    jobs = db.queue("x", backoff=0)
+    jobs.put(1)
+    with jobs.take() as job:
+        handle(job)
+    assert states(jobs) == [("ready", 1, "Error: the transaction of done(on=...) did not commit")]
+    marram.Worker({jobs: handle}).run(until_empty=True)
+    assert (b"effect" in db, states(jobs)) == (True, [])
+
+
+def test_a_lease_is_renewed_while_its_job_is_decoded(db):
+    def decode(data):
+        ((lease, _),) = db.scan(b"marram-queues/{x}/held/")
+        db.expire(lease, 3600)
+        until(lambda: db.ttl(lease) < 60, "a renewal")
+        return data
+
+    jobs = db.queue("x", marram.Codec(bytes, decode), lease=2.4)
+    jobs.put(b"slow")
+    assert jobs.take().attempt == 1
+
+
 def test_a_jobs_block_may_end_before_the_transaction_that_completes_it(db):
     jobs = db.queue("x")
     jobs.put(1)

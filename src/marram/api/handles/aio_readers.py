@@ -262,7 +262,7 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
     must be in one shard, as for a snapshot.
     """
 
-    __slots__ = ("_db", "_done", "_has_ended", "_has_failed", "_shows_writes")
+    __slots__ = ("_db", "_done", "_has_ended", "_has_failed", "_is_repeated", "_shows_writes")
 
     def __init__(self, db: AsyncBatchTarget, reader: AsyncReader) -> None:
         """Use transaction() of a handle."""
@@ -271,6 +271,7 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
         self._done = ReadsAndWrites(reader.limits)
         self._has_ended = False
         self._has_failed = False  # commit() has begun, and has not succeeded
+        self._is_repeated = False  # it has conflicted, and run() goes on with another one
         self._shows_writes = True  # also after the commit, but not once they are discarded
 
     def put(

@@ -102,9 +102,13 @@ class Claims:
             return None
         id_, state, data = claimed
         job: Delivery[V] = Delivery(self.terms, id_, state)
+        job.keep()  # first, because a program's own codec may be slow
         try:
             job.value = decoded(values, data, id_.decode())
-        except Exception as error:  # a program's own codec may raise anything
+        except BaseException as error:  # and may raise anything
+            job.lease.end()
+            if not isinstance(error, Exception):
+                raise
             if not skips:
                 await job.retry(None, str(error))
                 raise
@@ -113,7 +117,6 @@ class Claims:
             with suppress(Error):  # otherwise the lease expires
                 await job.retry(max(_UNDECODABLE_DELAY_S, job.backoff_s), reason)
             return None
-        job.keep()
         return job
 
     async def wait(self, timeout_s: float) -> bool:

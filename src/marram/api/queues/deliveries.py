@@ -126,6 +126,14 @@ class Delivery(Generic[V]):
         return bool(self.ending) or (on is not None and on._shows_writes)
 
     @property
+    def failure(self) -> Error | None:
+        """Why it must not be completed although its handler has returned: its effect is missing."""
+        on = self._transaction
+        if on is None or on._is_repeated or self.has_ended:
+            return None
+        return Error("the transaction of done(on=...) did not commit")
+
+    @property
     def is_overdue(self) -> bool:
         """Whether it is past its time limit."""
         deadline_ns = self.deadline_ns
@@ -239,6 +247,7 @@ class Delivery(Generic[V]):
         """End the job at the end of its `with` block."""
         if self.lease.is_inherited:
             return
+        error = self.failure if error is None else error
         try:
             if error is not None:
                 # Also after done(on=...), because that transaction may yet fail.

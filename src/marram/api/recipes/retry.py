@@ -72,6 +72,7 @@ async def run(
             await done(transaction.rollback())
             if not attempts:
                 raise
+            transaction._is_repeated = True
         except BaseException:
             await done(transaction.rollback())
             raise

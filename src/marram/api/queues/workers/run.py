@@ -224,6 +224,7 @@ class Run:
         error = await self._shell.call(slot, source.route, job)
         if not self._slots.finish(slot, job):
             return None
+        error = job.failure if error is None else error
         if error is not None:
             logger.error("%s has failed", job, exc_info=error)
         claimed = None
