@@ -7,6 +7,7 @@ conditional.py      DB's commit_if(); compiled
 snapshot.py         the reader of a snapshot, and the scans
 transaction.py      the commits of batches and transactions; the write lock
 handlers.py         runs the commands of hashes, lists, sets and sorted sets without a server
+progress.py         runs a program's progress function where it cannot hold the store up
 watch.py            the source of events for db.watch()
 bucket.py           marram.open() and db.backup() with a bucket
 preloading.py       imports optional modules before a thread of marram's needs them
