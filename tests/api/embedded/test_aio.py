@@ -9,6 +9,7 @@ import os
 import pickle
 import threading
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -254,6 +255,25 @@ def test_a_loop_that_ends_without_closing_leaves_a_store_that_opens(tmp_path):
     kept[0].blocking.close()
     with marram.open(tmp_path / "d") as db:
         assert db[b"k"] == b"v"
+
+
+def test_a_read_on_another_threads_loop_leaves_a_write_waiting_for_its_commit(tmp_path):
+    async def main() -> None:
+        async with marram.open_async(tmp_path / "d") as db:
+            await db.put(b"committed", b"v")
+
+            def write_and_be_preempted() -> None:
+                db._db.put(b"k", b"v")
+                with ThreadPoolExecutor(1) as other:
+                    reads.append(other.submit(asyncio.run, db.get(b"committed")))
+
+            await db._write(write_and_be_preempted)
+
+            assert db.blocking.stats()["unsettled_batches"] == 0
+            assert reads[0].result() == b"v"
+
+    reads: list[Any] = []
+    run(main)
 
 
 def test_a_handle_is_not_pickled(tmp_path):

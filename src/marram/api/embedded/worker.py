@@ -11,7 +11,8 @@ Rule no-default-executor: opening a handle, and its reads, writes and waits, use
 asyncio's default executor. A program's own work may fill it, and leases would expire meanwhile. The
 one exception is asyncio's own lookup of a server's host name, for a new connection.
 
-Threading: Worker.run() and LoopCommitter on the loop's thread; the jobs on the worker's.
+Threading: Worker.run() and LoopCommitter on the loop's thread, but for the reads of other loops;
+the jobs on the worker's.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
+from threading import get_ident, main_thread
 from typing import TypeVar
 
 from marram.errors import OutcomeUnknown
@@ -125,7 +127,8 @@ class LoopCommitter:
         self._worker = worker
         self._loop = asyncio.get_running_loop()
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
-        self.noted: int = 0  # by note(), since the last reach_noted(); 0 for none
+        # By note(), since the last reach_noted(). By thread: another one's loop may read meanwhile.
+        self.noted: dict[int | None, int] = {}
         self._armed = False  # _flush() is scheduled
         self._busy = False  # the worker has a job
 
@@ -140,11 +143,14 @@ class LoopCommitter:
 
     def note(self, position: int) -> None:
         """The Wait of a DB that runs on the loop: remember the position, and don't block."""
-        self.noted = max(self.noted, position)
+        if position:
+            # Without a loop, this is the helper that runs a call for the main thread (shields.py).
+            thread = get_ident() if asyncio._get_running_loop() else main_thread().ident
+            self.noted[thread] = max(self.noted.get(thread, 0), position)
 
     async def reach_noted(self) -> None:
-        """Wait until the noted position is committed. Raises OutcomeUnknown."""
-        position, self.noted = self.noted, 0
+        """Wait until this thread's noted position is committed. Raises OutcomeUnknown."""
+        position = self.noted.pop(get_ident(), 0)
         if position <= self._store.committed:
             return
         self._check_loop()
