@@ -130,6 +130,18 @@ def test_a_handle_keeps_its_directory_when_a_link_to_that_changes(
     wait_ended(tmp_path / "one")
 
 
+@pytest.mark.slow
+def test_a_redis_client_keeps_its_directory_when_a_link_to_that_changes(tmp_path: Path) -> None:
+    link = link_to_one_of_two(tmp_path)
+    with marram.redis(link, store={"linger": LINGER_S}) as client:
+        assert client.get(b"k") == b"one"
+        link.unlink()
+        link.symlink_to("two")
+        client.connection_pool.disconnect()
+        assert client.get(b"k") == b"one"
+    wait_ended(tmp_path / "one")
+
+
 def test_a_backup_is_made_beside_the_link_that_was_opened(tmp_path: Path) -> None:
     (tmp_path / "disk" / "store").mkdir(parents=True)
     (tmp_path / "data").symlink_to("disk/store")
