@@ -16,10 +16,12 @@ from hypothesis import strategies as st
 
 import marram
 from marram.api.client import elements as sent_elements
+from marram.api.embedded.handlers import Handlers
 from marram.api.handles import aio_elements, element_calls, elements
 from marram.api.handles.keyed import Keyed
 from marram.commands.call import Call
 from marram.server.control.table import TABLE
+from marram.testing import FakeClock
 from tests.api.client.faces import APART, FACES, Face, opened, url_of
 from tests.api.client.test_calls import REPLIES
 from tests.depth import deep
@@ -575,3 +577,20 @@ def test_a_set_is_cleared_although_its_key_is_longer_than_a_value_may_be(tmp_pat
         db.set(key).add(b"m")
         db.set(key).clear()
         assert key not in db
+
+
+@pytest.mark.parametrize(("kind", "old", "new"), [("hash", b"1", b"2"), ("sorted_set", 1, 2)])
+def test_nothing_expires_between_the_commands_of_a_call(tmp_path, monkeypatch, kind, old, new):
+    clock, reply = FakeClock(), Handlers._reply
+
+    def reply_slowly(*arguments):
+        found = reply(*arguments)
+        clock.advance(61)
+        return found
+
+    with marram.open(tmp_path, durability="none", env=clock.env) as db:
+        collection = getattr(db, kind)(b"k")
+        collection[b"name"] = old
+        db.expire(b"k", 60)
+        monkeypatch.setattr(Handlers, "_reply", reply_slowly)
+        assert collection.setdefault(b"name", new) == old

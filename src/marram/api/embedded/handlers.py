@@ -98,18 +98,19 @@ class Handlers:
             self._depend_on(self._store.write(Batch(None, changes)))
 
     def _replies(self, commands: Sequence[Sequence[bytes]]) -> list[Reply]:
+        now_ms = self._store.now_ms()  # once, so that nothing expires between two commands
         if len(commands) == 1 or sum(_ROWS[command[0]].writes for command in commands) < 2:
-            return [self._reply(command) for command in commands]
+            return [self._reply(command, now_ms) for command in commands]
         writer = self._store.writer
         writer.begin_unit(sum(len(word) for command in commands for word in command))
         try:
-            return [self._reply(command) for command in commands]
+            return [self._reply(command, now_ms) for command in commands]
         finally:
             self._depend_on(writer.end_unit())
 
-    def _reply(self, command: Sequence[bytes]) -> Any:
+    def _reply(self, command: Sequence[bytes], now_ms: int) -> Any:
         row, reader = _ROWS[command[0]], self._store.shared_reader(self._keyspace)
-        reader.begin(self._store.now_ms())
+        reader.begin(now_ms)
         try:
             reply = row.run(reader, list(command))
         except CommandError as error:
