@@ -236,8 +236,9 @@ def test_a_read_that_overlaps_a_hand_over_is_right_or_raises_moved(
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["checkpoint", "backup", "verify"])
 def test_a_long_operation_gives_up_and_can_be_repeated(
-    open_db: Open, path: pathlib.Path, pool: ThreadPoolExecutor, name: str
+    open_db: Open, path: pathlib.Path, pool: ThreadPoolExecutor, name: str, monkeypatch
 ) -> None:
+    monkeypatch.setattr("marram.api.embedded.progress._WAIT_S", PATIENCE_S)
     db = filled(open_db)
     db.put_many(ROWS)
     began = threading.Event()

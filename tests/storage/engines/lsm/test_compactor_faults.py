@@ -36,6 +36,12 @@ def two_tables(env: Env, **options: Any) -> DB:
     return db
 
 
+@pytest.fixture(autouse=True)
+def wait_for_each_report(monkeypatch):
+    """These tests act in the midst of a merge, however slow the machine is."""
+    monkeypatch.setattr("marram.api.embedded.progress._WAIT_S", 60.0)
+
+
 def during_compact(db: DB, act: Callable[[], object], began: Callable[[], bool]) -> None:
     """compact(), and in the midst of a merge another thread that does `act`, which began()."""
     others: list[threading.Thread] = []
