@@ -49,7 +49,7 @@ def sell() -> None:
 
 
 def work() -> None:
-    marram.Worker(jobs).run()
+    marram.Worker(jobs).run(until_empty=True)
 
 
 def start(name: str, function: Callable[[], None]) -> SpawnProcess:
@@ -72,11 +72,12 @@ def main() -> None:
     check("times that the cached price was computed", counts["computed"], 1)
 
     print("2. A worker process runs a task, which multiplies the sales by the price of 3.")
+    income = income_from.enqueue("tea")
+    report = send_report.enqueue()
     worker = start("the first worker", work)
-    check("the task's result", income_from.enqueue("tea").get(timeout=60), 900)
+    check("the task's result", income.get(timeout=60), 900)
 
     print("3. That worker is killed in the middle of its next task, and another one starts.")
-    report = send_report.enqueue()
     while report.status == "READY" and worker.is_alive():
         time.sleep(0.05)
         report.refresh()
@@ -84,7 +85,6 @@ def main() -> None:
     worker.kill()
     worker = start("the second worker", work)
     check("the task was completed by", report.get(timeout=60), "the second worker")
-    worker.terminate()
     worker.join()
 
     print("All checks have passed. The program is examples/demo.py.")
