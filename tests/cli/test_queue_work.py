@@ -121,7 +121,7 @@ def test_processes_empty_the_queue(db, tmp_path, function):
     db.queue("jobs").put_many(range(20))
     with working(tmp_path, f"app:{function}", "--processes", "2", "--until-empty") as process:
         code, log = outcome(process)
-    assert (code, log.count(" is done, after ")) == (0, 20), log
+    assert (code, log.count(" is done; it ran ")) == (0, 20), log
     assert all(" INFO " in line for line in log.splitlines()), log
     assert (db[b"done"], db.queues()) == (b"20", [])
 

@@ -351,7 +351,7 @@ def test_mistakes_are_refused_at_once(db, jobs):
         (lambda: db.queue("typed", int).task(echo), "has a type"),
         (lambda: handled.task(echo), "has a handler"),
         (lambda: marram.Worker({jobs: print}), "takes no handler"),
-        (lambda: marram.Worker([jobs, db.queue("empty")]), "has no tasks"),
+        (lambda: marram.Worker([jobs, db.queue("empty")]), "has no tasks.*import the module"),
         (lambda: marram.Worker([jobs, again]), "two objects"),
         (lambda: marram.Worker({db.queue("x"): print, jobs: None}), "two objects"),
         (lambda: task.using(delay=-1).enqueue(1), "delay"),

@@ -583,7 +583,7 @@ def test_the_start_and_each_end_are_logged_and_lost_and_dead_jobs_are_warnings(d
     reason = "ZeroDivisionError: division by zero"
     caplog.set_level(logging.INFO, "marram.queue")
     marram.Worker({db.queue("x"): lambda job: 1 / job.value}).run(until_empty=True)
-    assert [(each.levelname, each.message.partition(", after")[0]) for each in caplog.records] == [
+    assert [(each.levelname, each.message.partition("; it ran")[0]) for each in caplog.records] == [
         ("INFO", "the worker starts: queues ['x'], schedules [], concurrency 1"),
         ("WARNING", f"job {dead} of the queue 'x' has lost its worker, and is dead"),
         ("WARNING", f"job {lost} of the queue 'x' has lost its worker, and will run again"),

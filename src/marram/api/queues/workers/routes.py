@@ -55,8 +55,9 @@ def route_of(
         )
     if not callable(handler):
         raise InvalidType(
-            f"the queue {queue.name!r} has no tasks, and its handler is no function: give a "
-            f"handler for each queue, as in {{mails: send}}, not {handler!r:.60}"
+            f"the queue {queue.name!r} has no tasks, and its handler is no function: import "
+            "the module that defines its tasks, or give a handler for each queue, as in "
+            f"{{mails: send}}, not {handler!r:.60}"
         )
     if isgeneratorfunction(handler) or isasyncgenfunction(handler):
         raise InvalidType(f"the handler for {queue.name!r} yields, so it would never run")

@@ -318,4 +318,4 @@ async def _abandon(job: Delivery[object], stack: str) -> None:
 def _log_end(job: Delivery[object]) -> None:
     if logger.isEnabledFor(INFO) and job.has_ended:
         seconds = (job.terms.db._clock.monotonic_ns() - job.taken_ns) / 1e9
-        logger.info("%s %s, after %.3f s", job, job.ending or DONE_TEXT, seconds)
+        logger.info("%s %s; it ran for %.3f s", job, job.ending or DONE_TEXT, seconds)
