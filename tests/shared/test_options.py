@@ -58,6 +58,13 @@ def test_options_end_with_the_last_handle_however_it_ends(data):
         assert db.stats()["durability"] == "sync"
 
 
+def test_a_refusal_of_other_options_says_that_the_own_handles_count(data):
+    remedy = "all handles, also those of this process"
+    with shared(data, max_bytes=1 << 20), pytest.raises(marram.InvalidArgument, match=remedy):
+        shared(data, max_bytes=2 << 20)
+    shared(data, max_bytes=2 << 20).close()
+
+
 def test_a_redis_client_holds_the_options_until_it_is_closed(data):
     with marram.redis(data, store={**CHOSEN, "linger": 0.1}) as client:
         client.ping()
