@@ -7,7 +7,7 @@ import pytest
 from marram.commands.hashes import _sample_fields
 from marram.foundation.coding.batch import delete, edit
 from marram.foundation.coding.collections import ADD, HASH, REMOVE, UNTIL, number
-from marram.foundation.native.elements import step
+from marram.foundation.native.elements import op
 from marram.foundation.protocol.replies import ErrorReply
 from tests.differential.inprocess import InProcess
 
@@ -131,12 +131,12 @@ def test_who_sets_a_field_takes_its_deadline_and_who_counts_leaves_it(
 def test_a_deadline_is_logged_alone(server: InProcess) -> None:
     says(server, "HPEXPIRE h 5 FIELDS 1 a")
     until = number(NOW_MS + 5)
-    assert server.changes == [edit(0, b"h", HASH, step(UNTIL, [until, b"a"]), True)]
+    assert server.changes == [edit(0, b"h", HASH, op(UNTIL, [until, b"a"]), True)]
     says(server, "HINCRBY h a 1")
-    steps = step(ADD, [b"a", b"2"]) + step(UNTIL, [until, b"a"])
-    assert server.changes == [edit(0, b"h", HASH, steps)]
+    ops = op(ADD, [b"a", b"2"]) + op(UNTIL, [until, b"a"])
+    assert server.changes == [edit(0, b"h", HASH, ops)]
     says(server, "HEXPIRE h 0 FIELDS 1 a")
-    assert server.changes == [edit(0, b"h", HASH, step(REMOVE, [b"a"]), True)]
+    assert server.changes == [edit(0, b"h", HASH, op(REMOVE, [b"a"]), True)]
     says(server, "HEXPIRE h 0 FIELDS 2 b c")
     assert server.changes == [delete(0, b"h")]
 

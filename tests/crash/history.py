@@ -35,8 +35,8 @@ from marram.foundation.coding.collections import (
     PUSH_TAIL,
     SET,
     SORTED_SET,
+    op,
     score_bytes,
-    step,
 )
 from marram.foundation.coding.entry import Entry, deadline_of, entry_of, flat
 from marram.foundation.coding.live import edited
@@ -209,11 +209,11 @@ class History:
             kind = ADD
         if type_ == SORTED_SET:
             words[::2] = [score_bytes(float(word)) for word in words[::2]]
-        steps = step(kind, words)
+        ops = op(kind, words)
         value, deadline = state.get((0, key), (b"", 0))
-        edited_to = edited(Entry(value, deadline, type_), type_, steps, 0)
+        edited_to = edited(Entry(value, deadline, type_), type_, ops, 0)
         state[0, key] = (flat(edited_to).value, deadline)
-        self._commit([edit(0, key, type_, steps)], state)
+        self._commit([edit(0, key, type_, ops)], state)
 
     def _delete(self) -> None:
         key = self.random.choice(KEYS)

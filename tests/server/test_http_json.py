@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
-from marram.server.listeners.http import bodies, json_steps
+from marram.server.listeners.http import bodies, json_slices
 from marram.server.listeners.http.bodies import Limits
-from marram.server.listeners.http.json_steps import PIECE, Document, Steps, in_turns
+from marram.server.listeners.http.json_slices import PIECE, Document, Sliced, in_turns
 from marram.server.listeners.operations import OPS_MAX, Check, Delete, Put
 from marram.server.listeners.refused import Refused
 from tests.depth import SEED, deep
@@ -25,10 +25,10 @@ LIMITS = Limits(max_key_bytes=8, max_value_bytes=16, max_ops=3)
 FUZZ_CASES = deep(50_000)
 
 
-def finish(steps: Steps[Any]) -> Any:
+def finish(slices: Sliced[Any]) -> Any:
     while True:
         try:
-            next(steps)
+            next(slices)
         except StopIteration as end:
             return end.value
 
@@ -37,7 +37,7 @@ def document(body: bytes, chunk_bytes: int = 5000) -> Document:
     return Document(deque(body[at : at + chunk_bytes] for at in range(0, len(body), chunk_bytes)))
 
 
-def at_once(read: Callable[..., Steps[Any]]) -> Callable[..., Any]:
+def at_once(read: Callable[..., Sliced[Any]]) -> Callable[..., Any]:
     return lambda body, *args: finish(read(document(body), *args))
 
 
@@ -270,11 +270,11 @@ def test_a_text_in_pieces_is_read_as_it_is_at_once(monkeypatch: pytest.MonkeyPat
     for body in texts:
         text = " " * draw.randrange(8) + body.decode(errors="replace")
         if "9" * 9 not in text:  # a number has to fit in a piece
-            monkeypatch.setattr(json_steps, "PIECE", PIECE)
+            monkeypatch.setattr(json_slices, "PIECE", PIECE)
             expected = parsed(text, PIECE)
-            monkeypatch.setattr(json_steps, "PIECE", draw.randrange(24, 48))
+            monkeypatch.setattr(json_slices, "PIECE", draw.randrange(24, 48))
             size = draw.randrange(1, 60)
-            assert parsed(text, size) == expected, (text, json_steps.PIECE, size)
+            assert parsed(text, size) == expected, (text, json_slices.PIECE, size)
 
 
 def test_an_error_in_a_large_body_is_reported_where_it_is() -> None:
@@ -300,16 +300,16 @@ def test_a_large_value_is_decoded_in_pieces_and_as_strictly() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("end", [b"]]}", b"no JSON"])
-def test_a_large_body_is_freed_in_steps_and_without_the_collector(end: bytes) -> None:
+def test_a_large_body_is_freed_in_slices_and_without_the_collector(end: bytes) -> None:
     body, seen = document(b'{"a": [[' + b"[1]," * 70_000 + b"1" + end), []
 
-    def reader(given: Document) -> Steps[None]:
+    def reader(given: Document) -> Sliced[None]:
         try:
             yield from given.parse(OPS_MAX)
         finally:
             seen.append(gc.isenabled())
-            steps = given._free()
-            given._free = lambda: (seen.append(step) for step in steps)  # type: ignore[method-assign]
+            slices = given._free()
+            given._free = lambda: (seen.append(each) for each in slices)  # type: ignore[method-assign]
 
     with suppress(ValueError):
         asyncio.run(body.read(reader))
@@ -332,17 +332,17 @@ def test_too_many_operations_are_refused_before_the_rest_is_read() -> None:
     assert refusal(read_batch, body, LIMITS)[0] == 413
 
 
-def test_other_tasks_run_between_the_steps() -> None:
+def test_other_tasks_run_between_the_slices() -> None:
     async def main() -> None:
         other = asyncio.ensure_future(asyncio.sleep(0))
 
-        def steps() -> Steps[str]:
+        def slices() -> Sliced[str]:
             for _ in range(10_000_000):
                 if other.done():
                     return "it ran"
                 yield
             return "it waited"
 
-        assert await in_turns(steps()) == "it ran"
+        assert await in_turns(slices()) == "it ran"
 
     asyncio.run(main())

@@ -17,7 +17,7 @@ _COUNTS = (2, 3, 5, 8)
 SPECIAL = {
     # Sizes whose names don't say so.
     "coding.checksum.long": _SIZES,
-    "http.json_steps.piece": _SIZES,
+    "http.json_slices.piece": _SIZES,
     "log.tail.read_max": _SIZES,
     "log.writer.prewritten_frame_max": _SIZES,
     "log.writer.stored_max": _SIZES,

@@ -1,5 +1,5 @@
 from marram.foundation.coding.batch cimport Batch, delete_of, edit_of
-from marram.foundation.native.elements cimport Table, step
+from marram.foundation.native.elements cimport Table, op
 from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 cpdef add(KeyspaceReader reader, bytes key, int type_, int kind, items)

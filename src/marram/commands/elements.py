@@ -1,10 +1,10 @@
 """Helpers for the commands on collections: hashes, lists, sets, sorted sets and streams.
 
 They build the changes that add or remove elements, pick random elements, scan with a cursor, name
-Redis's encodings, and write a row in short form. A change to a collection consists of steps. Each
-step has a `kind`, such as ADD or POP_HEAD, and `items`.
+Redis's encodings, and write a row in short form. A change to a collection consists of ops. Each
+op has a `kind`, such as ADD or POP_HEAD, and `items`.
 
-Not here: the collections themselves, and their steps (foundation/coding/collections.py).
+Not here: the collections themselves, and their ops (foundation/coding/collections.py).
 Threading: pure functions.
 """
 
@@ -24,7 +24,7 @@ from marram.commands.spec import (
 from marram.foundation.coding.batch import PUT, Batch, Change, delete, delete_of, edit, edit_of
 from marram.foundation.coding.collections import HASH, LIST, SET
 from marram.foundation.coding.streams import STREAM
-from marram.foundation.native.elements import Table, step
+from marram.foundation.native.elements import Table, op
 from marram.foundation.protocol.replies import Reply
 from marram.foundation.thresholds import Thresholds
 from marram.storage.store.keyspace_reader import KeyspaceReader
@@ -40,7 +40,7 @@ def add(
     reader: KeyspaceReader, key: bytes, type_: int, kind: int, items: Sequence[bytes]
 ) -> Change:
     """The change that adds elements to a collection."""
-    return edit(reader.keyspace, key, type_, step(kind, items))
+    return edit(reader.keyspace, key, type_, op(kind, items))
 
 
 def take(
@@ -49,7 +49,7 @@ def take(
     """The change that removes elements. left: how many remain; if none, the key is deleted."""
     if not left:
         return delete(reader.keyspace, key)
-    return edit(reader.keyspace, key, type_, step(kind, items), True)
+    return edit(reader.keyspace, key, type_, op(kind, items), True)
 
 
 def adding(
@@ -62,7 +62,7 @@ def adding(
     first: int = 0,
 ) -> Batch:
     """A batch of `reply` and one change, as add() would build it from items[first:]."""
-    return edit_of(reply, reader.keyspace, key, type_, step(kind, items, first), False)
+    return edit_of(reply, reader.keyspace, key, type_, op(kind, items, first), False)
 
 
 def taking(
@@ -77,7 +77,7 @@ def taking(
     """A batch of `reply` and one change, as take() would build it."""
     if not left:
         return delete_of(reply, reader.keyspace, key)
-    return edit_of(reply, reader.keyspace, key, type_, step(kind, items), True)
+    return edit_of(reply, reader.keyspace, key, type_, op(kind, items), True)
 
 
 def store(
@@ -85,7 +85,7 @@ def store(
 ) -> list[Change]:
     """The changes that replace a key's value by a new collection, or delete it if that is empty."""
     if items:
-        return [(PUT, reader.keyspace, key, step(kind, items), 0, type_)]
+        return [(PUT, reader.keyspace, key, op(kind, items), 0, type_)]
     return [delete(reader.keyspace, key)] if reader.exists(key) else []
 
 

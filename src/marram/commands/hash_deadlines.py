@@ -30,7 +30,7 @@ from marram.commands.spec import (
 )
 from marram.foundation.coding.batch import Batch, Change, edit
 from marram.foundation.coding.collections import ADD, HASH, REMOVE, UNTIL, Hash, number
-from marram.foundation.native.elements import step
+from marram.foundation.native.elements import op
 from marram.foundation.protocol.replies import Reply
 from marram.storage.store.clock import store_time, wall_time
 from marram.storage.store.keyspace_reader import KeyspaceReader
@@ -82,8 +82,8 @@ def _deadline_changes(
     if 0 < at_ms <= reader.now_ms:  # it has passed already
         return [take(reader, key, HASH, REMOVE, fields, hash_.count() - len(fields))]
     time = number(at_ms)
-    steps = step(UNTIL, [item for field in fields for item in (time, field)])
-    return [edit(reader.keyspace, key, HASH, steps, takes_away=True)]
+    ops = op(UNTIL, [item for field in fields for item in (time, field)])
+    return [edit(reader.keyspace, key, HASH, ops, takes_away=True)]
 
 
 # -- setting ---------------------------------------------------------------------------------------

@@ -5,7 +5,7 @@ from marram.foundation.coding.collections cimport Hash
 from marram.commands.elements cimport adding, by_presence, taking
 from marram.commands.spec cimport integer
 from marram.foundation.native.digits cimport decimal
-from marram.foundation.native.elements cimport step
+from marram.foundation.native.elements cimport op
 from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 cdef Hash _EMPTY

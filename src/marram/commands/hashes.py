@@ -33,7 +33,7 @@ from marram.foundation.coding.batch import Batch, edit_of
 from marram.foundation.coding.collections import ADD, HASH, REMOVE, UNTIL, Hash, number
 from marram.foundation.native.bulks import ARRAY, MAP
 from marram.foundation.native.digits import decimal
-from marram.foundation.native.elements import NAMES, VALUES, step
+from marram.foundation.native.elements import NAMES, VALUES, op
 from marram.foundation.protocol.replies import OK, Pairs, Reply
 from marram.storage.store.keyspace_reader import KeyspaceReader
 
@@ -162,8 +162,8 @@ def _replacing(
     at_ms = hash_.deadline(args[2])
     if not at_ms:  # HOT
         return adding(reply, reader, args[1], HASH, ADD, [args[2], value])
-    steps = step(ADD, [args[2], value]) + step(UNTIL, [number(at_ms), args[2]])
-    return edit_of(reply, reader.keyspace, args[1], HASH, steps, False)
+    ops = op(ADD, [args[2], value]) + op(UNTIL, [number(at_ms), args[2]])
+    return edit_of(reply, reader.keyspace, args[1], HASH, ops, False)
 
 
 def _float(text: bytes, refusal: str) -> long_double.Number:

@@ -38,7 +38,7 @@ from marram.foundation.coding.collections import (
     number,
 )
 from marram.foundation.knobs import knob
-from marram.foundation.native.elements import step
+from marram.foundation.native.elements import op
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, Reply
 from marram.storage.store.keyspace_reader import KeyspaceReader
 
@@ -49,7 +49,7 @@ _NO_RANK: Final = (
 )
 _FAR: Final = 2**62
 _SLICE: Final = knob("commands.lists.slice", 128)  # elements fetched at a time while searching
-_FIRST, _LAST = (step(kind, []) for kind in (POP_HEAD, POP_TAIL))  # the steps that pop one element
+_FIRST, _LAST = (op(kind, []) for kind in (POP_HEAD, POP_TAIL))  # the ops that pop one element
 
 
 def _list_at(reader: KeyspaceReader, key: bytes) -> List | None:

@@ -62,7 +62,7 @@ def _zset_at(reader: KeyspaceReader, key: bytes) -> SortedSet:
 
 
 def items_of(pairs: Iterable[Pair]) -> list[bytes]:
-    """The items of a step that adds members. As in Redis, a score of -0 is stored as 0."""
+    """The items of an op that adds members. As in Redis, a score of -0 is stored as 0."""
     return [item for score, member in pairs for item in (score_bytes(score or 0.0), member)]
 
 

@@ -31,7 +31,7 @@ from marram.foundation.coding.streams import (
     Group,
     Stream,
 )
-from marram.foundation.native.elements import step
+from marram.foundation.native.elements import op
 from marram.foundation.protocol.replies import OK, Reply
 from marram.storage.store.keyspace_reader import KeyspaceReader
 
@@ -64,7 +64,7 @@ def _xgroup_create(reader: KeyspaceReader, args: Args) -> Batch:
         last = id_of(args[4])
     if stream is not None and name in stream.groups:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    return Batch(OK, [stream_edit(reader, key, [step(GROUP, [name, last, number(read + 1)])])])
+    return Batch(OK, [stream_edit(reader, key, [op(GROUP, [name, last, number(read + 1)])])])
 
 
 def _entries_read(text: bytes) -> int:
@@ -95,9 +95,7 @@ def _xgroup_setid(reader: KeyspaceReader, args: Args) -> Batch:
         read = _entries_read(args[6])
     stream, _ = _known_group(reader, args)
     last = {b"$": stream.last, b"-": NO_ID, b"+": LAST_ID}.get(args[4]) or id_of(args[4])
-    return Batch(
-        OK, [stream_edit(reader, args[2], [step(GROUP, [args[3], last, number(read + 1)])])]
-    )
+    return Batch(OK, [stream_edit(reader, args[2], [op(GROUP, [args[3], last, number(read + 1)])])])
 
 
 def _xgroup_destroy(reader: KeyspaceReader, args: Args) -> Reply | Batch:
@@ -107,7 +105,7 @@ def _xgroup_destroy(reader: KeyspaceReader, args: Args) -> Reply | Batch:
         raise CommandError(_NO_KEY)
     if args[3] not in stream.groups:
         return 0
-    return Batch(1, [stream_edit(reader, args[2], [step(NO_GROUP, [args[3]])], takes_away=True)])
+    return Batch(1, [stream_edit(reader, args[2], [op(NO_GROUP, [args[3]])], takes_away=True)])
 
 
 def _xgroup_createconsumer(reader: KeyspaceReader, args: Args) -> Reply | Batch:
@@ -116,7 +114,7 @@ def _xgroup_createconsumer(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     if args[4] in group.consumers:
         return 0
     items = [args[3], args[4], number(wall_ms(reader))]
-    return Batch(1, [stream_edit(reader, args[2], [step(CONSUMER, items)])])
+    return Batch(1, [stream_edit(reader, args[2], [op(CONSUMER, items)])])
 
 
 def _xgroup_delconsumer(reader: KeyspaceReader, args: Args) -> Reply | Batch:
@@ -125,7 +123,7 @@ def _xgroup_delconsumer(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     if args[4] not in group.consumers:
         return 0
     count = group.consumers[args[4]].count
-    change = stream_edit(reader, args[2], [step(NO_CONSUMER, args[3:5])], takes_away=True)
+    change = stream_edit(reader, args[2], [op(NO_CONSUMER, args[3:5])], takes_away=True)
     return Batch(count, [change])
 
 

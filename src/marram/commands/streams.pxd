@@ -6,7 +6,7 @@ from marram.commands.spec cimport integer
 from marram.commands.stream_ids cimport id_of, new_id
 from marram.foundation.native.bulks cimport Bulks
 from marram.foundation.native.digits cimport id_text, next_id
-from marram.foundation.native.elements cimport step
+from marram.foundation.native.elements cimport op
 from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 

@@ -56,7 +56,7 @@ from marram.foundation.coding.streams import (
     Stream,
 )
 from marram.foundation.native.digits import id_text, next_id
-from marram.foundation.native.elements import step
+from marram.foundation.native.elements import op
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, ByKey, Reply
 from marram.storage.store.keyspace_reader import KeyspaceReader
 
@@ -82,13 +82,13 @@ def stream_at(reader: KeyspaceReader, key: bytes) -> Stream | None:
 
 
 def stream_edit(
-    reader: KeyspaceReader, key: bytes, steps: Sequence[bytes], *, takes_away: bool = False
+    reader: KeyspaceReader, key: bytes, ops: Sequence[bytes], *, takes_away: bool = False
 ) -> Change:
-    """The change that applies `steps` to a stream.
+    """The change that applies `ops` to a stream.
 
     takes_away: the change is reported with the event for removed elements, not for added ones.
     """
-    return edit(reader.keyspace, key, STREAM, b"".join(steps), takes_away=takes_away)
+    return edit(reader.keyspace, key, STREAM, b"".join(ops), takes_away=takes_away)
 
 
 def wall_ms(reader: KeyspaceReader) -> int:
@@ -129,8 +129,8 @@ def xadd(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     if not trimmed:
         return adding(id_text(made), reader, args[1], STREAM, ADD, entry)
     changes = [
-        stream_edit(reader, args[1], [step(ADD, entry)]),
-        stream_edit(reader, args[1], [step(TRIM, [number(trimmed)])], takes_away=True),
+        stream_edit(reader, args[1], [op(ADD, entry)]),
+        stream_edit(reader, args[1], [op(TRIM, [number(trimmed)])], takes_away=True),
     ]
     return Batch(id_text(made), changes)
 
@@ -171,7 +171,7 @@ def xdel(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     found = [id_ for id_ in dict.fromkeys(map(id_of, args[2:])) if stream.get(id_) is not None]
     if not found:
         return 0
-    return Batch(len(found), [stream_edit(reader, args[1], [step(REMOVE, found)], takes_away=True)])
+    return Batch(len(found), [stream_edit(reader, args[1], [op(REMOVE, found)], takes_away=True)])
 
 
 def xtrim(reader: KeyspaceReader, args: Args) -> Reply | Batch:
@@ -186,7 +186,7 @@ def xtrim(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     if not trimmed:
         return 0
     return Batch(
-        trimmed, [stream_edit(reader, args[1], [step(TRIM, [number(trimmed)])], takes_away=True)]
+        trimmed, [stream_edit(reader, args[1], [op(TRIM, [number(trimmed)])], takes_away=True)]
     )
 
 
@@ -225,7 +225,7 @@ def xsetid(reader: KeyspaceReader, args: Args) -> Batch:
         number(stream.added if added is None else added),
         stream.most_deleted if deleted is None else deleted,
     ]
-    return Batch(OK, [stream_edit(reader, args[1], [step(SET_LAST, items)])])
+    return Batch(OK, [stream_edit(reader, args[1], [op(SET_LAST, items)])])
 
 
 # -- reading ---------------------------------------------------------------------------------------
@@ -370,13 +370,13 @@ def xreadgroup(reader: KeyspaceReader, args: Args) -> Reply | Batch:
             group = None if stream is None else stream.groups.get(wanted.group)
             if stream is None or group is None:  # it was deleted while the client was blocked
                 raise CommandError(_GROUP_DELETED)
-            steps: list[bytes] = []
+            ops: list[bytes] = []
             if text != b">":
                 ids = _pending_after(group, wanted.consumer, id_of(text), wanted.limit)
                 shown = _entries_reply(stream, ids)
                 there = [id_ for id_, (_, entry) in zip(ids, shown, strict=True) if entry]
                 again = _Claim(wall_ms(reader))
-                steps = _claimed(stream, group, wanted.group, wanted.consumer, there, again)[1]
+                ops = _claimed(stream, group, wanted.group, wanted.consumer, there, again)[1]
             else:
                 last, read = reached.get(key, (group.last, group.read))
                 ids = [] if last == LAST_ID else stream.ids(next_id(last), LAST_ID, wanted.limit)
@@ -386,10 +386,10 @@ def xreadgroup(reader: KeyspaceReader, args: Args) -> Reply | Batch:
                 for id_ in ids:
                     read = read_after(stream, read, id_)
                 reached[key] = ids[-1], read
-                steps = _delivery_steps(wanted, ids, read, wall_ms(reader))
+                ops = _delivery_ops(wanted, ids, read, wall_ms(reader))
             found.append((key, shown))
             names = [wanted.group, wanted.consumer]
-            changes += _delivery_changes(reader, key, group, names, steps, is_any=True)
+            changes += _delivery_changes(reader, key, group, names, ops, is_any=True)
         return Batch(ByKey(found), changes) if found else NULL_ARRAY
 
     return _read_or_wait(reader, wanted, attempt, _STREAM_DELETED)
@@ -408,34 +408,34 @@ def _delivery_changes(
     key: bytes,
     group: Group,
     names: Args,
-    steps: list[bytes],
+    ops: list[bytes],
     *,
     is_any: bool,
 ) -> list[Change]:
-    """The changes of a delivery to a consumer: `steps`, and the consumer's own update.
+    """The changes of a delivery to a consumer: `ops`, and the consumer's own update.
 
     names: the group's name and the consumer's. is_any: the consumer gets entries, or rereads its
     pending ones; it is then created if it is new, and its seen time is updated.
     """
     changes: list[Change] = []
     if is_any:
-        seen = step(CONSUMER, [*names, number(wall_ms(reader))])
+        seen = op(CONSUMER, [*names, number(wall_ms(reader))])
         if names[1] in group.consumers:
-            steps = [seen, *steps]
+            ops = [seen, *ops]
         else:
             changes.append(stream_edit(reader, key, [seen]))
-    if steps:  # takes_away selects Events.removed, which is empty for these commands: no event
-        changes.append(stream_edit(reader, key, steps, takes_away=True))
+    if ops:  # takes_away selects Events.removed, which is empty for these commands: no event
+        changes.append(stream_edit(reader, key, ops, takes_away=True))
     return changes
 
 
-def _delivery_steps(wanted: _Read, ids: list[bytes], read: int, now_ms: int) -> list[bytes]:
-    """The steps that deliver new entries to a consumer. read: the group's new entries-read."""
-    steps = [step(GROUP, [wanted.group, ids[-1], number(read + 1)])]
+def _delivery_ops(wanted: _Read, ids: list[bytes], read: int, now_ms: int) -> list[bytes]:
+    """The ops that deliver new entries to a consumer. read: the group's new entries-read."""
+    ops = [op(GROUP, [wanted.group, ids[-1], number(read + 1)])]
     if not wanted.no_ack:
         now, one = number(now_ms), number(1)
-        steps += [step(PENDING, [wanted.group, wanted.consumer, id_, now, one]) for id_ in ids]
-    return steps
+        ops += [op(PENDING, [wanted.group, wanted.consumer, id_, now, one]) for id_ in ids]
+    return ops
 
 
 def _group(
@@ -465,7 +465,7 @@ def xack(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     if not ids:
         return 0
     return Batch(
-        len(ids), [stream_edit(reader, args[1], [step(ACK, [args[2], *ids])], takes_away=True)]
+        len(ids), [stream_edit(reader, args[1], [op(ACK, [args[2], *ids])], takes_away=True)]
     )
 
 
@@ -520,25 +520,25 @@ class _Claim(NamedTuple):
 def _claimed(
     stream: Stream, group: Group, name: bytes, consumer: bytes, ids: list[bytes], how: _Claim
 ) -> tuple[list[bytes], list[bytes]]:
-    """Claim entries for a consumer; return the ids that it gets, and the steps.
+    """Claim entries for a consumer; return the ids that it gets, and the ops.
 
     A pending entry that was deleted from the stream is acknowledged instead.
     """
     given: list[bytes] = []
-    steps: list[bytes] = []
+    ops: list[bytes] = []
     for id_ in ids:
         if stream.get(id_) is None:
             if id_ in group.pending:
-                steps.append(step(ACK, [name, id_]))
+                ops.append(op(ACK, [name, id_]))
             continue
         it = group.pending.get(id_) or Delivery(consumer, 0, 1)
         count = how.deliveries
         if count is None:
             count = min(it.count + (not how.just_id), _COUNT_MAX)
         items = [name, consumer, id_, number(how.time_ms), number(count)]
-        steps.append(step(PENDING, items))
+        ops.append(op(PENDING, items))
         given.append(id_)
-    return given, steps
+    return given, ops
 
 
 def _is_due(stream: Stream, group: Group, id_: bytes, until_ms: int) -> bool:
@@ -582,12 +582,12 @@ def xclaim(reader: KeyspaceReader, args: Args) -> Batch:
         for id_ in dict.fromkeys(ids)
         if (_is_due(stream, group, id_, until_ms) if id_ in group.pending else how.forces)
     ]
-    found, steps = _claimed(stream, group, args[2], args[3], wanted, how)
+    found, ops = _claimed(stream, group, args[2], args[3], wanted, how)
     if last is not None and last > group.last:
-        steps.append(step(GROUP, [args[2], last, number(group.read + 1)]))
+        ops.append(op(GROUP, [args[2], last, number(group.read + 1)]))
     reply = [id_text(id_) for id_ in found] if how.just_id else _entries_reply(stream, found)
     return Batch(
-        reply, _delivery_changes(reader, args[1], group, args[2:4], steps, is_any=bool(found))
+        reply, _delivery_changes(reader, args[1], group, args[2:4], ops, is_any=bool(found))
     )
 
 
@@ -615,14 +615,12 @@ def xautoclaim(reader: KeyspaceReader, args: Args) -> Batch:
             break
         if _is_due(stream, group, id_, now_ms - least_ms):
             wanted.append(id_)
-    found, steps = _claimed(
-        stream, group, args[2], args[3], wanted, _Claim(now_ms, just_id=just_id)
-    )
+    found, ops = _claimed(stream, group, args[2], args[3], wanted, _Claim(now_ms, just_id=just_id))
     deleted = [id_text(id_) for id_ in wanted if stream.get(id_) is None]
     shown = [id_text(id_) for id_ in found] if just_id else _entries_reply(stream, found)
     reply = [id_text(onward), shown, deleted]
     return Batch(
-        reply, _delivery_changes(reader, args[1], group, args[2:4], steps, is_any=bool(found))
+        reply, _delivery_changes(reader, args[1], group, args[2:4], ops, is_any=bool(found))
     )
 
 

@@ -23,7 +23,7 @@ from marram.foundation.coding.batch import (
     puts_of,
 )
 from marram.foundation.coding.entry import Entry
-from marram.foundation.coding.live import check_steps
+from marram.foundation.coding.live import check_ops
 from tests.depth import deep
 
 keys = st.binary(max_size=40)
@@ -113,7 +113,7 @@ def test_a_huge_declared_length_costs_no_memory() -> None:
     ("fields", "message"),
     [
         ((8, 0, 0, 0, 1, 1), "a change of kind 8 is of a later release"),
-        ((7, 0, 0, 0, 1, 1), "a string has no steps"),
+        ((7, 0, 0, 0, 1, 1), "a string has no ops"),
         ((7, 0, 4, 0, 1, 1), "cut short"),
         ((0, 0, 0, 0, 1, 1), "a change of no kind"),
         ((1, 0, 16, 0, 1, 1), "a value of type 16 is of a later"),
@@ -172,7 +172,7 @@ def decode_clearly(data: bytes) -> list[Change]:
         if not known or (kind == 6 and extra > 16) or (value is None and kind != 5):
             raise ValueError("unknown")
         if kind == 7:
-            check_steps(type_, value or b"")
+            check_ops(type_, value or b"")
         found.append((kind, keyspace, key, value, extra, type_))
     if data:
         raise Cut

@@ -1,4 +1,4 @@
-"""Live collections, their steps and their bytes (collections.py, live.py)."""
+"""Live collections, their ops and their bytes (collections.py, live.py)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from marram.foundation.coding.collections import (
 )
 from marram.foundation.coding.entry import MAX_MS, Entry
 from marram.foundation.coding.live import (
-    check_steps,
+    check_ops,
     decoded,
     edit_in_place,
     edited,
@@ -63,7 +63,7 @@ from marram.foundation.coding.streams import (
     Stream,
 )
 from marram.foundation.native import elements
-from marram.foundation.native.elements import step
+from marram.foundation.native.elements import op
 
 WORDS = st.binary(max_size=3)
 PAIRS = st.lists(st.tuples(WORDS, WORDS), max_size=6)
@@ -72,7 +72,7 @@ PLACES = st.integers(0, 8).map(number)
 IDS = st.integers(0, 9).map(lambda n: n.to_bytes(16, "big"))
 NAMES = st.sampled_from([b"a", b"b"])
 
-STEPS = {
+OPS = {
     HASH: PAIRS.map(lambda pairs: (ADD, [half for pair in pairs for half in pair]))
     | st.tuples(st.just(REMOVE), st.lists(WORDS, max_size=4))
     | st.lists(st.tuples(PLACES, WORDS), max_size=6).map(
@@ -137,15 +137,15 @@ def content(held: object) -> object:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("type_", STEPS)
+@pytest.mark.parametrize("type_", OPS)
 @given(data=st.data())
 def test_a_collection_and_its_bytes_say_the_same(type_: int, data: st.DataObject) -> None:
     live = decoded(None, type_, 1)
-    for kind, items in data.draw(st.lists(STEPS[type_], max_size=8)):
-        steps = step(kind, items)
-        check_steps(type_, steps)
+    for kind, items in data.draw(st.lists(OPS[type_], max_size=8)):
+        ops = op(kind, items)
+        check_ops(type_, ops)
         before, older = content(live), live.copy(2)
-        live.apply(steps)
+        live.apply(ops)
         assert content(older) == before
         assert len(live) == (len(bytes(live)) if live.count() or type_ == STREAM else 0)
     again = decoded(Entry(bytes(live), 0, type_), type_, 3)
@@ -153,14 +153,14 @@ def test_a_collection_and_its_bytes_say_the_same(type_: int, data: st.DataObject
     assert bytes(again) == bytes(live)
 
 
-@pytest.mark.parametrize("type_", STEPS)
-@given(steps=st.binary(max_size=40))
-def test_what_is_checked_can_be_applied(type_: int, steps: bytes) -> None:
+@pytest.mark.parametrize("type_", OPS)
+@given(ops=st.binary(max_size=40))
+def test_what_is_checked_can_be_applied(type_: int, ops: bytes) -> None:
     try:
-        check_steps(type_, steps)
+        check_ops(type_, ops)
     except ValueError:
         return
-    decoded(None, type_, 1).apply(steps)  # checked steps never fail
+    decoded(None, type_, 1).apply(ops)  # checked ops never fail
 
 
 def test_a_list_does_what_a_list_does() -> None:
@@ -173,41 +173,41 @@ def test_a_list_does_what_a_list_does() -> None:
         (DROP, [number(2), number(1)]),
         (POP_TAIL, [number(1)]),
     ):
-        live.apply(step(kind, items))
+        live.apply(op(kind, items))
     assert content(live) == [b"A", b"c"]
 
 
 def test_a_hash_says_when_its_first_field_is_due() -> None:
     live = decoded(None, HASH, 1)
-    live.apply(step(ADD, [b"a", b"1", b"b", b"2", b"c", b"3"]))
+    live.apply(op(ADD, [b"a", b"1", b"b", b"2", b"c", b"3"]))
     assert first_due_of(live, HASH) == first_due_of(bytes(live), HASH) == 0
-    live.apply(step(UNTIL, [number(9), b"a", number(5), b"b", number(2), b"missing"]))
+    live.apply(op(UNTIL, [number(9), b"a", number(5), b"b", number(2), b"missing"]))
     assert first_due_of(live, HASH) == first_due_of(bytes(live), HASH) == 5
     assert isinstance(live, Hash)
     assert (live.due(4, 9), live.due(9, 9), live.due(9, 1)) == ([], [b"b", b"a"], [b"b"])
-    live.apply(step(ADD, [b"b", b"4"]) + step(REMOVE, [b"a"]))  # both drop the deadline
+    live.apply(op(ADD, [b"b", b"4"]) + op(REMOVE, [b"a"]))  # both drop the deadline
     assert live.deadlines is None
-    assert bytes(live) == step(ADD, [b"b", b"4", b"c", b"3"])
+    assert bytes(live) == op(ADD, [b"b", b"4", b"c", b"3"])
 
 
 def test_fields_deadlines_by_another_clock_stay_deadlines() -> None:
-    steps = step(UNTIL, [number(5), b"a", number(MAX_MS), b"b", number(0), b"c"])
+    ops = op(UNTIL, [number(5), b"a", number(MAX_MS), b"b", number(0), b"c"])
     for ahead_ms, times in ((10, (15, MAX_MS, 0)), (-10, (1, MAX_MS - 10, 0))):
         items = [
             half
             for at_ms, field in zip(times, (b"a", b"b", b"c"), strict=True)
             for half in (number(at_ms), field)
         ]
-        assert by_clock(HASH, steps, ahead_ms) == step(UNTIL, items)
+        assert by_clock(HASH, ops, ahead_ms) == op(UNTIL, items)
 
 
 def test_what_remains_of_a_hash_is_what_removing_would_leave() -> None:
     whole, left = Hash(0), Hash(0)
-    whole.apply(step(ADD, [b"a", b"1", b"b", b"2", b"c", b"3"]))
-    whole.apply(step(UNTIL, [number(5), b"b", number(6), b"c"]))
+    whole.apply(op(ADD, [b"a", b"1", b"b", b"2", b"c", b"3"]))
+    whole.apply(op(UNTIL, [number(5), b"b", number(6), b"c"]))
     assert remaining(whole, 4) is whole
     shown = remaining(whole, 5)
-    left.apply(step(ADD, [b"a", b"1", b"c", b"3"]))
+    left.apply(op(ADD, [b"a", b"1", b"c", b"3"]))
     assert (shown.count(), shown.weight()) == (left.count(), left.weight())
     assert (shown.names(), shown.values()) == (left.names(), left.values())
     assert shown.halves() == left.halves()
@@ -218,42 +218,42 @@ def test_what_remains_of_a_hash_is_what_removing_would_leave() -> None:
 
 
 def test_what_is_pinned_is_left_as_it_is() -> None:
-    held = edited(None, SET, step(ADD, [b"a"]), 5)
+    held = edited(None, SET, op(ADD, [b"a"]), 5)
     live = live_in(held, SET)
     assert live is not None
-    assert edit_in_place(live, step(ADD, [b"b"]), 5) is None  # it is pinned
-    after = live_in(edited(held, SET, step(ADD, [b"b"]), 6), SET)
+    assert edit_in_place(live, op(ADD, [b"b"]), 5) is None  # it is pinned
+    after = live_in(edited(held, SET, op(ADD, [b"b"]), 6), SET)
     assert after is not None
     assert live.count() == 1
-    assert edit_in_place(after, step(ADD, [b"c"]), 5) == 5
+    assert edit_in_place(after, op(ADD, [b"c"]), 5) == 5
     assert after.count() == 3
 
 
 @pytest.mark.parametrize(
-    ("type_", "steps"),
+    ("type_", "ops"),
     [
         (9, b""),
         (SET, b"\1"),
-        (SET, step(PUSH_HEAD, [])),
-        (HASH, step(ADD, [b"field"])),
-        (HASH, step(UNTIL, [number(1)])),
-        (HASH, step(UNTIL, [b"1", b"field"])),
-        (HASH, step(DUE, [])),
-        (SET, step(UNTIL, [number(1), b"member"])),
-        (SORTED_SET, step(ADD, [struct.pack(">d", math.nan), b"a"])),
-        (LIST, step(POP_HEAD, [b"1"])),
-        (LIST, step(REPLACE, [])),
-        (LIST, step(INSERT, [number(1)])),
+        (SET, op(PUSH_HEAD, [])),
+        (HASH, op(ADD, [b"field"])),
+        (HASH, op(UNTIL, [number(1)])),
+        (HASH, op(UNTIL, [b"1", b"field"])),
+        (HASH, op(DUE, [])),
+        (SET, op(UNTIL, [number(1), b"member"])),
+        (SORTED_SET, op(ADD, [struct.pack(">d", math.nan), b"a"])),
+        (LIST, op(POP_HEAD, [b"1"])),
+        (LIST, op(REPLACE, [])),
+        (LIST, op(INSERT, [number(1)])),
         (SET, struct.pack("<BI", ADD, 2**32 - 1)),
         (SET, struct.pack("<BII", ADD, 1, 99) + b"x"),
     ],
 )
-def test_damaged_steps_are_refused(type_: int, steps: bytes) -> None:
+def test_damaged_ops_are_refused(type_: int, ops: bytes) -> None:
     with pytest.raises(ValueError, match=r"\w"):
-        check_steps(type_, steps)
+        check_ops(type_, ops)
 
 
-@pytest.mark.parametrize("type_", STEPS)
+@pytest.mark.parametrize("type_", OPS)
 def test_what_comes_from_outside_is_no_empty_collection(type_: int) -> None:
     if type_ == STREAM:
         assert made_by(type_, b"") == bytes(Stream(0))

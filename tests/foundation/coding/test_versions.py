@@ -15,8 +15,8 @@ from marram.foundation.coding.live import decoded, read_slices
 from marram.foundation.native.elements import (
     defer_freeing,
     free_some,
-    read_steps,
-    step,
+    op,
+    read_ops,
     unfreed,
 )
 from tests.depth import SEED, deep
@@ -34,28 +34,28 @@ def test_every_copy_equals_a_collection_that_was_never_copied(name: str) -> None
         random = Random(seed)
         edits = Edits(type_, random)
         first = edits.filling(random.choice((100, 140, 520, 1500)))
-        # Each version beside all the steps that led to it.
+        # Each version beside all the ops that led to it.
         versions = [(decoded(Entry(first, 0, type_), type_, 0), first)]
         for turn in range(60):
             at = -1 if random.random() < 0.85 else random.randrange(len(versions))
-            live, steps = versions[at]
+            live, ops = versions[at]
             if random.random() < 0.5:
-                versions.append((live.copy(turn), steps))
+                versions.append((live.copy(turn), ops))
                 at = -1
             more = edits.change()
             versions[at][0].apply(more)
-            versions[at] = versions[at][0], steps + more
+            versions[at] = versions[at][0], ops + more
             if len(versions) > 1 and random.random() < 0.2:
                 del versions[random.randrange(len(versions))]
             if turn % 8 == 0:
                 check_equal(type_, *random.choice(versions), seed)
-        for live, steps in random.sample(versions, min(6, len(versions))):
-            check_equal(type_, live, steps, seed)
+        for live, ops in random.sample(versions, min(6, len(versions))):
+            check_equal(type_, live, ops, seed)
 
 
-def check_equal(type_: int, live: object, steps: bytes, seed: int) -> None:
+def check_equal(type_: int, live: object, ops: bytes, seed: int) -> None:
     model = decoded(None, type_, 0)
-    model.apply(steps)
+    model.apply(ops)
     found = flat(Entry(live, 0, type_)).value  # type: ignore[arg-type]
     assert found == bytes(model), seed
     assert len(live) == len(model), seed  # type: ignore[arg-type]
@@ -81,8 +81,8 @@ def test_a_large_collection_is_decoded_and_encoded_in_slices_while_its_copies_ch
 
     assert flat(Entry(live, 0, type_), change).value == value  # type: ignore[arg-type]
     assert len(newest) > 4
-    sliced = [item for steps in read_slices(type_, value) for _, items in steps for item in items]
-    assert sliced == [item for _, items in read_steps(value) for item in items]
+    sliced = [item for ops in read_slices(type_, value) for _, items in ops for item in items]
+    assert sliced == [item for _, items in read_ops(value) for item in items]
     with pytest.raises(ValueError, match=r"short|fit|end"):
         decoded(Entry(value[:-3], 0, type_), type_, 0)
 
@@ -105,7 +105,7 @@ def test_a_long_collection_is_written_whole_even_if_its_length_is_an_estimate(er
 
 def test_an_original_answers_lookups_after_its_copy_has_changed() -> None:
     scored = [item for n in range(1000) for item in (score_bytes(-n), b"m%d" % n)]
-    live = decoded(Entry(step(ADD, scored), 0, SORTED_SET), SORTED_SET, 0)
+    live = decoded(Entry(op(ADD, scored), 0, SORTED_SET), SORTED_SET, 0)
     uses = {
         "rank": ((b"m5",), 994),
         "score": ((b"m5",), -5.0),
@@ -116,7 +116,7 @@ def test_an_original_answers_lookups_after_its_copy_has_changed() -> None:
         "get": ((b"m5",), score_bytes(-5)),
     }
     for method, (arguments, expected) in uses.items():
-        live.copy(1).apply(step(ADD, [score_bytes(-2000), b"m5", score_bytes(-3000), b"new"]))
+        live.copy(1).apply(op(ADD, [score_bytes(-2000), b"m5", score_bytes(-3000), b"new"]))
         assert getattr(live, method)(*arguments) == expected
 
 
@@ -129,7 +129,7 @@ def test_copies_take_memory_for_what_changed_and_a_long_chain_of_them_can_be_dro
     try:
         for turn in range(count):
             live = live.copy(turn)
-            live.apply(step(ADD, [Edits.name(turn % 7), b"%d" % turn]))
+            live.apply(op(ADD, [Edits.name(turn % 7), b"%d" % turn]))
         assert tracemalloc.get_traced_memory()[1] < 1000 * count
         second = live.copy(0)
         del oldest

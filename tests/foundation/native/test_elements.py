@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from marram.foundation.native.bulks import MAP
-from marram.foundation.native.elements import ORDERED, Ranking, Table, read_steps, step
+from marram.foundation.native.elements import ORDERED, Ranking, Table, op, read_ops
 
 NAMES = st.integers(0, 1200).map(b"%d".__mod__) | st.sampled_from([b"", b"a" * 254, b"b" * 255])
 VALUES = st.sampled_from([b"", b"value", b"v" * 254, b"w" * 300, b"x" * 9000])
@@ -103,11 +103,11 @@ def test_many_come_and_go() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 255), st.lists(st.binary(max_size=9)))))
-def test_steps_read_back(steps: list[tuple[int, list[bytes]]]) -> None:
-    assert read_steps(b"".join(step(*each) for each in steps)) == steps
+def test_ops_read_back(ops: list[tuple[int, list[bytes]]]) -> None:
+    assert read_ops(b"".join(op(*each) for each in ops)) == ops
 
 
 @pytest.mark.parametrize("wrong", [b"\1\0\0", b"\1\1\0\0\0", b"\1\1\0\0\0\2\0\0\0x"])
 def test_what_is_cut_short_is_refused(wrong: bytes) -> None:
     with pytest.raises(ValueError, match=r"short|fit|passes"):
-        read_steps(wrong)
+        read_ops(wrong)

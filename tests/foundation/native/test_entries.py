@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from marram.foundation.native.digits import entry_id, id_text
-from marram.foundation.native.elements import step
+from marram.foundation.native.elements import op
 from marram.foundation.native.entries import Entries
 
 GAPS = st.sampled_from([(0, 1), (0, 200), (1, 0), (300, 5), (2**40, 2**63)])
@@ -14,7 +14,7 @@ GAPS = st.sampled_from([(0, 1), (0, 200), (1, 0), (300, 5), (2**40, 2**63)])
 FIELDS = st.sampled_from(
     [[b"field", b"value"], [b"field", b""], [b"a", b"1", b"b", b"2"], [], [b"f" * 200, b"v" * 3000]]
 )
-STEPS = st.sampled_from(["add", "add", "remove", "trim"])
+OPS = st.sampled_from(["add", "add", "remove", "trim"])
 SIZES = st.sampled_from([0, 1, 127, 300, 700])
 
 
@@ -24,7 +24,7 @@ def test_entries_are_a_dict_in_order(size: int, data: st.DataObject) -> None:
     model: dict[bytes, list[bytes]] = {}
     fields = [b"field", b"value"]
     for turn in range(size + data.draw(st.integers(0, 20))):
-        kind = "add" if turn < size else data.draw(STEPS)
+        kind = "add" if turn < size else data.draw(OPS)
         before, older = (dict(model), entries.copy(2)) if turn >= size else ({}, entries)
         if kind == "add":
             if turn >= size:
@@ -45,11 +45,11 @@ def test_entries_are_a_dict_in_order(size: int, data: st.DataObject) -> None:
             assert not entries.remove(gone)
             del model[gone]
         if turn >= size:
-            kept = b"".join(step(1, [id_, *it]) for id_, it in before.items())
-            assert older.steps(1, 0, len(before)) == kept
-    steps = entries.steps(1, 0, len(model) // 3) + entries.steps(1, len(model) // 3, 2**31)
-    assert steps == b"".join(step(1, [id_, *fields]) for id_, fields in model.items())
-    assert (entries.count(), entries.weight()) == (len(model), len(steps))
+            kept = b"".join(op(1, [id_, *it]) for id_, it in before.items())
+            assert older.ops(1, 0, len(before)) == kept
+    ops = entries.ops(1, 0, len(model) // 3) + entries.ops(1, len(model) // 3, 2**31)
+    assert ops == b"".join(op(1, [id_, *fields]) for id_, fields in model.items())
+    assert (entries.count(), entries.weight()) == (len(model), len(ops))
     places = [b"\0" * 16, b"\xff" * 16, entry_id(ms, number), *list(model)[::97], *list(model)[-2:]]
     start, stop = data.draw(st.tuples(*[st.sampled_from(places)] * 2))
     count, reverse = data.draw(st.sampled_from([-1, 0, 1, 5, 200])), data.draw(st.booleans())

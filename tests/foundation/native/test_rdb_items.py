@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from marram.foundation.native.elements import score_bytes, step
+from marram.foundation.native.elements import op, score_bytes
 from marram.foundation.native.rdb_items import length_of, skip_items, string_of, strings_of
 
 INTEGERS = {
@@ -37,20 +37,20 @@ def test_only_the_plain_spelling_of_an_integer_gets_the_integer_form() -> None:
     assert {text: string_of(text) for text in STRINGS} == STRINGS
 
 
-def test_the_items_of_a_step_are_written_as_strings() -> None:
-    steps = step(1, [*STRINGS])
-    assert strings_of(steps + b"more", 5, len(STRINGS), False) == b"".join(STRINGS.values())
-    assert skip_items(steps + b"more", 5, len(STRINGS)) == len(steps)
+def test_the_items_of_an_op_are_written_as_strings() -> None:
+    ops = op(1, [*STRINGS])
+    assert strings_of(ops + b"more", 5, len(STRINGS), False) == b"".join(STRINGS.values())
+    assert skip_items(ops + b"more", 5, len(STRINGS)) == len(ops)
 
 
 def test_a_score_follows_its_member() -> None:
-    steps = step(1, [score_bytes(1.5), b"m", score_bytes(-2), b"7"])
+    ops = op(1, [score_bytes(1.5), b"m", score_bytes(-2), b"7"])
     expected = b"\1m" + struct.pack("<d", 1.5) + b"\xc0\7" + struct.pack("<d", -2)
-    assert strings_of(steps, 5, 4, True) == expected
+    assert strings_of(ops, 5, 4, True) == expected
 
 
 def test_damaged_items_are_refused() -> None:
-    steps = step(1, [bytes(8), b"m", b"short", b"n"])
-    for given in ((steps, 5, 1), (steps, 5, 4), (steps[:18], 5, 2), (steps, 999, 2)):
+    ops = op(1, [bytes(8), b"m", b"short", b"n"])
+    for given in ((ops, 5, 1), (ops, 5, 4), (ops[:18], 5, 2), (ops, 999, 2)):
         with pytest.raises(ValueError, match=r"score|item"):
             strings_of(*given, True)

@@ -19,8 +19,8 @@ from marram.foundation.coding.collections import (
     SORTED_SET,
     UNTIL,
     number,
+    op,
     score_bytes,
-    step,
 )
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.live import made_by
@@ -31,23 +31,23 @@ from marram.storage.interchange.rdb_reading import BadFooter, NewerForm, OtherTy
 
 ID = (7).to_bytes(16, "big")
 GROUPED = [
-    step(ADD, [ID, b"f", b"v"]),
-    step(GROUP, [b"g", ID, number_bytes(2)]),
-    step(CONSUMER, [b"g", b"ann", number_bytes(5)]),
-    step(PENDING, [b"g", b"ann", ID, number_bytes(5), number_bytes(1)]),
+    op(ADD, [ID, b"f", b"v"]),
+    op(GROUP, [b"g", ID, number_bytes(2)]),
+    op(CONSUMER, [b"g", b"ann", number_bytes(5)]),
+    op(PENDING, [b"g", b"ann", ID, number_bytes(5), number_bytes(1)]),
 ]
 VALUES = {
     TYPE_STRING: b"12345",
-    LIST: made_by(LIST, step(PUSH_TAIL, [b"a", b"-1", b"--1", b"x" * 70])),
-    SET: made_by(SET, step(ADD, [b"a", b"70000"])),
-    HASH: made_by(HASH, step(ADD, [b"f", b"v", b"g", b"1"])),
-    SORTED_SET: made_by(SORTED_SET, step(ADD, [score_bytes(1.5), b"m", score_bytes(2), b"n"])),
+    LIST: made_by(LIST, op(PUSH_TAIL, [b"a", b"-1", b"--1", b"x" * 70])),
+    SET: made_by(SET, op(ADD, [b"a", b"70000"])),
+    HASH: made_by(HASH, op(ADD, [b"f", b"v", b"g", b"1"])),
+    SORTED_SET: made_by(SORTED_SET, op(ADD, [score_bytes(1.5), b"m", score_bytes(2), b"n"])),
     STREAM: made_by(STREAM, b"".join(GROUPED)),
 }
 TIMED = made_by(
     HASH,
-    step(ADD, [b"f", b"v", b"g", b"1", b"h", b"2"])
-    + step(UNTIL, [number(9000), b"f", number(10**12), b"h"]),
+    op(ADD, [b"f", b"v", b"g", b"1", b"h", b"2"])
+    + op(UNTIL, [number(9000), b"f", number(10**12), b"h"]),
 )
 FORMS = [*range(37), 0xF1, 0xF3]
 
@@ -71,7 +71,7 @@ def test_a_stream_comes_back_however_far_apart_its_ids_are() -> None:
     halves = [half.to_bytes(8, "big") for half in (0, 1, 2**63 - 1, 2**63, 2**64 - 1)]
     ids = [ms + sequence for ms in halves for sequence in halves][1:]
     for pair in itertools.combinations(ids, 2):
-        stream = made_by(STREAM, b"".join(step(ADD, [id_, b"f", b"v"]) for id_ in pair))
+        stream = made_by(STREAM, b"".join(op(ADD, [id_, b"f", b"v"]) for id_ in pair))
         assert value_of(payload_of(STREAM, stream)) == (STREAM, stream)
 
 
@@ -83,10 +83,10 @@ def test_deadlines_of_fields_come_back_in_a_version_that_knows_them() -> None:
     words = b"\x81f\x02" + b"\x81v\x02" + b"\xf1\x10\x27\x03" + b"\x81g\x02" + b"\1\1" + b"\0\1"
     packed = struct.pack("<IH", len(words) + 7, 6) + words + b"\xff"
     packed = b"\x19" + number(10000) + bytes((len(packed),)) + packed
-    steps = step(ADD, [b"f", b"v", b"g", b"1"]) + step(UNTIL, [number(10000), b"f"])
-    assert value_of(sealed(packed)) == (HASH, made_by(HASH, steps))
+    ops = op(ADD, [b"f", b"v", b"g", b"1"]) + op(UNTIL, [number(10000), b"f"])
+    assert value_of(sealed(packed)) == (HASH, made_by(HASH, ops))
     flat = b"\x16\2\1f\1v" + number(10000) + b"\1g\1" + b"1" + b"\xff" * 8
-    assert value_of(sealed(flat, 80)) == (HASH, made_by(HASH, steps)), "as Valkey 9 writes it"
+    assert value_of(sealed(flat, 80)) == (HASH, made_by(HASH, ops)), "as Valkey 9 writes it"
 
 
 def test_a_payload_of_any_version_is_read_if_its_form_is_known() -> None:
@@ -105,10 +105,10 @@ def test_a_payload_of_any_version_is_read_if_its_form_is_known() -> None:
 @pytest.mark.parametrize(("last", "read"), [(0, 0), (7, 1), (8, -1), (9, 3)])
 def test_what_a_group_of_redis_6_has_read_is_estimated(last: int, read: int) -> None:
     ids = [number.to_bytes(16, "big") for number in (7, 8, 9)]
-    entries = made_by(STREAM, b"".join(step(ADD, [id_, b"f", b"v"]) for id_ in ids))
+    entries = made_by(STREAM, b"".join(op(ADD, [id_, b"f", b"v"]) for id_ in ids))
     # Without the first id, the greatest deleted id, the number added and that of the groups.
     old = b"\x0f" + payload_of(STREAM, entries)[1:-16] + b"\1\1g\0%c\0\0" % last
-    group = step(GROUP, [b"g", last.to_bytes(16, "big"), number(read + 1)])
+    group = op(GROUP, [b"g", last.to_bytes(16, "big"), number(read + 1)])
     assert value_of(sealed(old, 9)) == (STREAM, made_by(STREAM, entries + group))
 
 
@@ -142,13 +142,13 @@ def read(body: bytes) -> None:
 @pytest.mark.slow
 def test_a_stream_with_many_pending_entries_is_written_in_short_pieces(monkeypatch):
     ids = [each.to_bytes(16, "big") for each in range(1, 12_001)]
-    steps = [step(ADD, [id_, b"field", b"value"]) for id_ in ids]
-    steps.append(step(GROUP, [b"g", ids[-1], number_bytes(1)]))
-    steps += [step(CONSUMER, [b"g", name, number_bytes(5)]) for name in (b"0", b"1", b"idle")]
+    ops = [op(ADD, [id_, b"field", b"value"]) for id_ in ids]
+    ops.append(op(GROUP, [b"g", ids[-1], number_bytes(1)]))
+    ops += [op(CONSUMER, [b"g", name, number_bytes(5)]) for name in (b"0", b"1", b"idle")]
     for id_ in ids:
         consumer = b"%d" % (id_[-1] % 2)
-        steps.append(step(PENDING, [b"g", consumer, id_, number_bytes(7), number_bytes(300)]))
-    value, real, work = made_by(STREAM, b"".join(steps)), rdb.read_slices, []
+        ops.append(op(PENDING, [b"g", consumer, id_, number_bytes(7), number_bytes(300)]))
+    value, real, work = made_by(STREAM, b"".join(ops)), rdb.read_slices, []
     monkeypatch.setattr(rdb, "read_slices", lambda *it: (work.append("r") or s for s in real(*it)))
 
     payload = payload_of(STREAM, value, lambda: work.append("|"))
@@ -187,19 +187,19 @@ def test_the_ziplists_and_text_scores_of_old_redis_versions_are_read() -> None:
     items = list(ZIPLIST_ENTRIES.values())
     packed, pair = ziplist(*ZIPLIST_ENTRIES), ziplist(b"\x01m", b"\x031.5")
     scores = [score_bytes(1.5), b"m", score_bytes(float("inf")), b"n"]
-    for body, type_, steps in (
-        (b"\x0a" + packed, LIST, step(PUSH_TAIL, items)),
-        (b"\x0e\x02" + packed + pair, LIST, step(PUSH_TAIL, [*items, b"m", b"1.5"])),
-        (b"\x0d" + pair, HASH, step(ADD, [b"m", b"1.5"])),
-        (b"\x0c" + pair, SORTED_SET, step(ADD, scores[:2])),
-        (b"\x03\x02\x01m\x031.5\x01n\xfe", SORTED_SET, step(ADD, scores)),
+    for body, type_, ops in (
+        (b"\x0a" + packed, LIST, op(PUSH_TAIL, items)),
+        (b"\x0e\x02" + packed + pair, LIST, op(PUSH_TAIL, [*items, b"m", b"1.5"])),
+        (b"\x0d" + pair, HASH, op(ADD, [b"m", b"1.5"])),
+        (b"\x0c" + pair, SORTED_SET, op(ADD, scores[:2])),
+        (b"\x03\x02\x01m\x031.5\x01n\xfe", SORTED_SET, op(ADD, scores)),
     ):
-        assert value_of(sealed(body, 9)) == (type_, made_by(type_, steps))
+        assert value_of(sealed(body, 9)) == (type_, made_by(type_, ops))
     with pytest.raises(ValueError, match=r"\w"):
         value_of(sealed(b"\x0a" + ziplist(b"\xc1"), 9))
 
 
 @pytest.mark.parametrize("size", [63, 64, 4095, 4096])
 def test_a_stream_round_trips_with_a_value_of_each_listpack_length(size: int) -> None:
-    stream = made_by(STREAM, step(ADD, [ID, b"f", b"v" * size]))
+    stream = made_by(STREAM, op(ADD, [ID, b"f", b"v" * size]))
     assert value_of(payload_of(STREAM, stream)) == (STREAM, stream)

@@ -10,7 +10,7 @@ import pytest
 
 from marram.errors import InvalidArgument
 from marram.foundation.coding.checksum import crc64
-from marram.foundation.coding.collections import ADD, HASH, SET, UNTIL, number, step
+from marram.foundation.coding.collections import ADD, HASH, SET, UNTIL, number, op
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.live import made_by
 from marram.foundation.coding.streams import Stream
@@ -24,7 +24,7 @@ from marram.storage.interchange.rdb_file import (
 )
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "rdb"
-MEMBERS = step(ADD, [b"%06d:" % n for n in range(40_000)])
+MEMBERS = op(ADD, [b"%06d:" % n for n in range(40_000)])
 ROWS: list[Row] = [
     (0, b"text", b"v" * 70, 0, TYPE_STRING),
     (0, b"set", MEMBERS, 1_900_000_000_123, SET),
@@ -47,7 +47,7 @@ def test_a_file_comes_back_and_is_made_in_pieces() -> None:
 def test_a_file_from_before_checksums_is_read() -> None:
     zipmap = b"\x02\x01f\x02\x01v1?\x01g\x01\x00w\xff"  # the first value has an unused byte
     parts = b"\xfe\x00\x00\x01k\x01v\x09\x01h" + bytes([len(zipmap)]) + zipmap
-    fields = made_by(HASH, step(ADD, [b"f", b"v1", b"g", b"w"]))
+    fields = made_by(HASH, op(ADD, [b"f", b"v1", b"g", b"w"]))
     for version in range(1, 5):
         rows = read_file(io.BytesIO(b"REDIS%04d%b\xff" % (version, parts)))
         assert list(rows) == [(0, b"k", b"v", 0, TYPE_STRING), (0, b"h", fields, 0, HASH)]
@@ -77,8 +77,8 @@ def test_what_newer_servers_and_modules_add_is_passed_over() -> None:
     found = list(
         read_file(sealed(b"\xf7" + module + sizes + idle + often + fields + b"\x07\x01m" + module))
     )
-    steps = step(ADD, [b"f", b"v", b"g", b"w"]) + step(UNTIL, [number(4), b"g"])
-    assert found == [(0, b"h", made_by(HASH, steps), 0, HASH), OtherKey(0, b"m", "of a module")]
+    ops = op(ADD, [b"f", b"v", b"g", b"w"]) + op(UNTIL, [number(4), b"g"])
+    assert found == [(0, b"h", made_by(HASH, ops), 0, HASH), OtherKey(0, b"m", "of a module")]
 
 
 @pytest.mark.parametrize("server", ["redis-8.6.2", "redis-8.8.0", "valkey-9.0.3", "valkey-9.1.0"])
@@ -94,7 +94,7 @@ def test_a_file_that_a_newer_server_saved_is_read(server: str) -> None:
     )
     assert (b"once" in rows) == server.startswith("redis"), "a stream with idempotent producers"
     assert rows[b"timed"] == (b"12345", 4_102_444_800_000, TYPE_STRING)
-    deadline = step(UNTIL, [number(4_102_444_800_000), b"f"])
+    deadline = op(UNTIL, [number(4_102_444_800_000), b"f"])
     assert rows[b"fields"][0].endswith(deadline)
     stream = Stream(0)
     stream.apply(rows[b"stream"][0])
@@ -117,7 +117,7 @@ def test_the_hashes_of_redis_8_10_share_the_names_of_their_fields() -> None:
         b"\x1f\1h\1\2\1f\1g\1v\1w",
         b"\x20\1h\7\1v\1w",
     ]
-    row = (0, b"h", made_by(HASH, step(ADD, [b"f", b"v", b"g", b"w"])), 0, HASH)
+    row = (0, b"h", made_by(HASH, op(ADD, [b"f", b"v", b"g", b"w"])), 0, HASH)
     assert list(read_file(sealed(template + b"".join(hashes), b"REDIS0016"))) == [row] * 4
     with pytest.raises(InvalidArgument, match="damaged at byte"):
         list(read_file(sealed(hashes[3], b"REDIS0016")))

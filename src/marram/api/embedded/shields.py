@@ -14,14 +14,14 @@ A method names what it does by a decorator, which chooses the shield:
     decorator          for a call that                                         memory  lsm
     shielded           runs modules that are never compiled       helper       helper  helper
     shielded_read      reads under the lock, and may open a table helper       none    helper
-    shielded_if_plain  stays in compiled modules                  helper       none    none
+    shielded_if_pure   stays in compiled modules                  helper       none    none
     shielded_update    like shielded_read, and takes microseconds deferred     none    helper
-    shielded_write     like shielded_if_plain, in microseconds    deferred     none    none
+    shielded_write     like shielded_if_pure, in microseconds     deferred     none    none
 
 get() takes no lock and changes nothing on the memory engine, so it has no shield there. Nor has it
 one for a committed string in the lsm engine's memtable. Otherwise it is shielded like a write.
 
-`shielded` and `shielded_if_plain` are defined in env/uninterrupted.py, because the store uses them.
+`shielded` and `shielded_if_pure` are defined in env/uninterrupted.py, because the store uses them.
 Threading: any thread. On any thread but the main one a shield is a plain call.
 """
 

@@ -22,7 +22,7 @@ from marram.foundation.coding.entry import Stored, is_string, string_of
 from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
-from marram.foundation.env.uninterrupted import shielded_if_plain
+from marram.foundation.env.uninterrupted import shielded_if_pure
 from marram.foundation.knobs import knob
 from marram.foundation.native.stack import check_stack
 from marram.storage.engines.contract import SLICE_KEYS, Absent, Pin, Rows
@@ -79,14 +79,14 @@ class SnapshotReader(Reader):
         entry = self.held(key)
         return entry if entry is None or isinstance(entry, bytes) else string_of(entry)
 
-    @shielded_if_plain
+    @shielded_if_pure
     def held(self, key: bytes) -> Stored | None:
         """Like get(), but return the stored entry, with its deadline and type (entry.py)."""
         self._check()
         entry = self._pin.get(self._keyspace, key)
         return None if entry is None or is_gone(entry, self._now_ms) else entry
 
-    @shielded_if_plain
+    @shielded_if_pure
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         self._check()
         now_ms = self._now_ms
@@ -175,7 +175,7 @@ class SnapshotReader(Reader):
     def _pairs(self, rows: Rows) -> list[Pair]:
         return _strings(rows)
 
-    @shielded_if_plain
+    @shielded_if_pure
     def _begin(
         self, low: bytes, high: bytes | None, reverse: bool, wanted: int, keys_only: bool
     ) -> Iterator[Rows]:
@@ -190,7 +190,7 @@ class SnapshotReader(Reader):
             keys_only=keys_only,
         )
 
-    @shielded_if_plain
+    @shielded_if_pure
     def _next(self, scan: Iterator[Rows]) -> Rows | None:
         return next(scan, None)
 

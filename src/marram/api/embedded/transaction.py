@@ -34,7 +34,7 @@ from marram.errors import Conflict
 from marram.foundation.coding.batch import DELETE, PUT, Batch, Change, delete, delete_range, put
 from marram.foundation.coding.entry import Stored, deadline_of, is_string, lasts_until, string_of
 from marram.foundation.env.api import Env
-from marram.foundation.env.uninterrupted import shielded_if_plain
+from marram.foundation.env.uninterrupted import shielded_if_pure
 from marram.foundation.native.stack import check_stack
 from marram.storage.engines.contract import Rows
 from marram.storage.store.store import Store
@@ -228,7 +228,7 @@ class HeldLock:
         elif not self.commit_here([], writes, add):
             self.commit_there(writes, add, {})
 
-    @shielded_if_plain
+    @shielded_if_pure
     def commit_here(self, changes: list[Change], writes: Values, add: Mapping[bytes, int]) -> bool:
         """Commit `changes`, or else `writes` and `add`. Return False if the lock has moved."""
         store = self._store
@@ -265,7 +265,7 @@ class HeldLock:
         except AttributeError:  # a signal handler has raised in __init__()
             pass
 
-    @shielded_if_plain
+    @shielded_if_pure
     def _newest(self) -> int:
         """Return the newest sequence number, once the writes that were let through have one."""
         with self._store.lock:

@@ -1,7 +1,7 @@
 """Converts Redis's replies for hashes, lists, sets, sorted sets and streams to stored values.
 
 Owns the command that reads each type, and the conversion of its reply.
-Not here: how a collection is encoded as steps (foundation/coding/collections.py).
+Not here: how a collection is encoded as ops (foundation/coding/collections.py).
 
 Threading: pure functions.
 """
@@ -24,7 +24,7 @@ from marram.foundation.coding.collections import (
 )
 from marram.foundation.coding.live import made_by
 from marram.foundation.coding.streams import CONSUMER, GROUP, PENDING, SET_LAST, STREAM
-from marram.foundation.native.elements import score_bytes, step
+from marram.foundation.native.elements import op, score_bytes
 from marram.storage.interchange.rdb_reading import value_of as payload_value
 
 READS: Final[dict[str, tuple[int, str]]] = {
@@ -62,27 +62,27 @@ def value_of(type_: int, reply: Any) -> bytes | None:
             return made_by(STREAM, b"".join(_stream(reply)))
         if type_ == SORTED_SET:
             pairs = zip(reply[::2], reply[1::2], strict=True)
-            return step(ADD, [half for m, s in pairs for half in (score_bytes(float(s)), m)])
-        return step(PUSH_TAIL if type_ == LIST else ADD, reply)
+            return op(ADD, [half for m, s in pairs for half in (score_bytes(float(s)), m)])
+        return op(PUSH_TAIL if type_ == LIST else ADD, reply)
     except (TypeError, ValueError, LookupError, OverflowError) as error:
         raise ProtocolError(f"a Redis does not answer {reply!r:.60}") from error
 
 
 def _stream(reply: Any) -> Iterator[bytes]:
-    """The steps that make a stream, from XINFO's reply or from XRANGE's."""
+    """The ops that make a stream, from XINFO's reply or from XRANGE's."""
     is_whole = bool(reply) and isinstance(reply[0], bytes)
     about = _by_name(reply) if is_whole else {b"entries": reply}
     entries = about[b"entries"]
     for id_, fields in entries:
-        yield step(ADD, [_id(id_), *fields])
+        yield op(ADD, [_id(id_), *fields])
     if not is_whole:
         return
     added = about.get(b"entries-added", len(entries))  # as Redis 7 has it
     deleted = _id(about.get(b"max-deleted-entry-id", b"0-0"))
-    yield step(SET_LAST, [_id(about[b"last-generated-id"]), number(added), deleted])
+    yield op(SET_LAST, [_id(about[b"last-generated-id"]), number(added), deleted])
     for group in map(_by_name, about[b"groups"]):
         name, read = group[b"name"], group.get(b"entries-read")
-        yield step(
+        yield op(
             GROUP, [name, _id(group[b"last-delivered-id"]), number(0 if read is None else read + 1)]
         )
         seen_ms = {each[b"name"]: each[b"seen-time"] for each in map(_by_name, group[b"consumers"])}
@@ -90,9 +90,9 @@ def _stream(reply: Any) -> Iterator[bytes]:
         if any(consumer == b"" for _, consumer, _, _ in pending):
             seen_ms.setdefault(b"", 0)  # entries that XNACK released belong to no consumer
         for consumer, time_ms in seen_ms.items():
-            yield step(CONSUMER, [name, consumer, number(time_ms)])
+            yield op(CONSUMER, [name, consumer, number(time_ms)])
         for id_, consumer, time_ms, count in pending:
-            yield step(PENDING, [name, consumer, _id(id_), number(time_ms), number(count)])
+            yield op(PENDING, [name, consumer, _id(id_), number(time_ms), number(count)])
 
 
 def _by_name(flat: Sequence[Any]) -> dict[bytes, Any]:

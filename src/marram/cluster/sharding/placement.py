@@ -68,8 +68,8 @@ def plan(weights: Mapping[bytes, float], present: Sequence[bytes]) -> list[Move]
     limits = {shard_id: ceil(share[shard_id] * (1 + SLACK)) for shard_id in crowded}
     for takers in (needy, share):  # shards that are short of slots are served first
         if any(state.count[shard_id] > limits[shard_id] for shard_id in crowded):
-            roomy = [shard_id for shard_id in takers if state.has_room(shard_id)]
-            state.place(_slots_of(state.owners, crowded), roomy, limits)
+            with_room = [shard_id for shard_id in takers if state.has_room(shard_id)]
+            state.place(_slots_of(state.owners, crowded), with_room, limits)
     if needy:
         # Down to SLACK below their share: much from a few shards keeps the runs longer.
         givers = {

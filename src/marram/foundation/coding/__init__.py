@@ -2,7 +2,7 @@
 
 entry.py        what a map stores for a key: plain bytes, or an Entry with a deadline and a type
 batch.py        the batch of changes that is logged and replicated, and its encoding
-collections.py  hashes, lists, sets and sorted sets, and the steps that change them
+collections.py  hashes, lists, sets and sorted sets, and the ops that change them
 streams.py      streams and their consumer groups
 live.py         how a map keeps a collection as an object, and when that is copied
 event.py        the events of the change feed, made from batches

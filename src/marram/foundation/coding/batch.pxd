@@ -90,7 +90,7 @@ cpdef Delete delete_of(object reply, Py_ssize_t keyspace, bytes key)
 
 @cython.locals(made=Edit)
 cpdef Edit edit_of(
-    object reply, Py_ssize_t keyspace, bytes key, int type_, bytes steps, bint takes_away
+    object reply, Py_ssize_t keyspace, bytes key, int type_, bytes ops, bint takes_away
 )
 
 @cython.locals(made=Puts)

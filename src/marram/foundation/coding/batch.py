@@ -13,8 +13,8 @@ because Python builds and unpacks tuples fastest:
                   deadline stays; a missing key counts as an empty string
     DELETE_RANGE  deletes the keys in [key, value), or from key to the end if value is None
     SWAP          number is another keyspace; the two exchange all their keys
-    EDIT          value is the steps that change a collection's elements (collections.py); a missing
-                  key counts as empty; the deadline stays; number is 1 if the steps only remove
+    EDIT          value is the ops that change a collection's elements (collections.py); a missing
+                  key counts as empty; the deadline stays; number is 1 if the ops only remove
                   elements or set deadlines. An EDIT never empties a collection: the key is deleted
                   instead
 
@@ -47,7 +47,7 @@ from typing import Any
 
 from marram.errors import LaterFormat
 from marram.foundation.coding.entry import TYPE_STRING, Stored, entry_of, stored
-from marram.foundation.coding.live import check_steps
+from marram.foundation.coding.live import check_ops
 from marram.foundation.knobs import knob
 
 if False:  # seen by the compiler only
@@ -186,7 +186,7 @@ class Delete(Single):
 @cython.no_gc
 @cython.cclass
 class Edit(Single):
-    """A batch that changes one collection by the steps in `value`. Create it with edit_of()."""
+    """A batch that changes one collection by the ops in `value`. Create it with edit_of()."""
 
     __slots__ = ("takes_away", "type")
 
@@ -341,7 +341,7 @@ def delete_of(reply: Any, keyspace: int, key: bytes) -> Delete:
 
 
 def edit_of(
-    reply: Any, keyspace: int, key: bytes, type_: int, steps: bytes, takes_away: bool
+    reply: Any, keyspace: int, key: bytes, type_: int, ops: bytes, takes_away: bool
 ) -> Edit:
     """The batch of one edit()."""
     made: Edit = Edit.__new__(Edit)
@@ -349,10 +349,10 @@ def edit_of(
     made.keyspace = keyspace
     made.key = key
     made.type = type_
-    made.value = steps
+    made.value = ops
     made.deadline_ms = 0
     made.takes_away = takes_away
-    made.data = _encode_one(_EDIT, keyspace, type_, key, steps, int(takes_away))
+    made.data = _encode_one(_EDIT, keyspace, type_, key, ops, int(takes_away))
     return made
 
 
@@ -390,9 +390,9 @@ def patch(keyspace: int, key: bytes, offset: int, data: bytes) -> Change:
     return (PATCH, keyspace, key, data, offset, 0)
 
 
-def edit(keyspace: int, key: bytes, type_: int, steps: bytes, takes_away: bool = False) -> Change:
+def edit(keyspace: int, key: bytes, type_: int, ops: bytes, takes_away: bool = False) -> Change:
     """The change of a collection's elements."""
-    return (EDIT, keyspace, key, steps, int(takes_away), type_)
+    return (EDIT, keyspace, key, ops, int(takes_away), type_)
 
 
 def delete_range(keyspace: int, start: bytes, stop: bytes | None) -> Change:
@@ -654,7 +654,7 @@ def decode(buffer: bytes, start: int, end: int) -> list[Change]:
         changes.append((kind, keyspace, key, value, number, type_))
         _check(kind, keyspace, type_, number, flags)
         if kind == EDIT:
-            check_steps(type_, value or b"")
+            check_ops(type_, value or b"")
     if at != end:
         raise ValueError("bytes after the last change")
     return changes

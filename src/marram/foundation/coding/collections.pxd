@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t
 
 from marram.foundation.coding.fields cimport u64
 from marram.foundation.native.bulks cimport Bulks
-from marram.foundation.native.elements cimport Names, Ranking, Table, score_bytes, score_of, step
+from marram.foundation.native.elements cimport Names, Ranking, Table, score_bytes, score_of, op
 from marram.foundation.native.queue cimport Queue
 
 cdef int _ADD

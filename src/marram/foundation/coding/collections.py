@@ -1,15 +1,15 @@
-"""Collections: hashes, lists, sets and sorted sets, the steps that change them, and their bytes.
+"""Collections: hashes, lists, sets and sorted sets, the ops that change them, and their bytes.
 
-A change of a collection is logged as steps (EDIT in batch.py). For example, HSET of one field logs
-one step with that field, however large the hash is.
+A change of a collection is logged as operations, or *ops* (EDIT in batch.py). For example, HSET of
+one field logs one op with that field, however large the hash is.
 
-    steps    (kind u8, count u32, then each item: size u32, its bytes) once or more
+    ops    (kind u8, count u32, then each item: size u32, its bytes) once or more
 
-* The bytes of a collection are the steps that build it from nothing: bytes(decoded(t, b)) == b.
+* The bytes of a collection are the ops that build it from nothing: bytes(decoded(t, b)) == b.
 * len() of a collection is the length of its bytes, in O(1).
-* apply() never fails for steps that passed check(), and gives the same result on every node.
+* apply() never fails for ops that passed check(), and gives the same result on every node.
 
-A field of a hash may have a deadline. An UNTIL step sets it, and once it has passed, an ordinary
+A field of a hash may have a deadline. An UNTIL op sets it, and once it has passed, an ordinary
 REMOVE in the log deletes the field. So replay, replicas, checkpoints, copies and watchers handle
 these deadlines without any code for them.
 
@@ -18,7 +18,7 @@ these deadlines without any code for them.
 * The bytes of a hash with deadlines begin with the earliest one (DUE), so a map can read it there.
 * Commands see remaining(), which hides expired fields until they are removed.
 
-Not here: the memory layout of steps and elements (native/elements.py), streams (streams.py), and
+Not here: the memory layout of ops and elements (native/elements.py), streams (streams.py), and
 how a map keeps a collection (live.py).
 
 Threading: under the store's lock.
@@ -42,11 +42,11 @@ from marram.foundation.native.elements import (
     Names,
     Ranking,
     Table,
+    op,
     read_items,
-    read_steps,
+    read_ops,
     score_bytes,
     score_of,
-    step,
 )
 from marram.foundation.native.queue import Queue
 
@@ -59,16 +59,16 @@ LIST, SET, SORTED_SET, HASH = 1, 2, 3, 4
 """The value types other than TYPE_STRING. A number is never reused."""
 
 ADD, REMOVE = 1, 2
-"""Steps of sets, hashes and sorted sets. The items of ADD are members for a set, field and value
+"""Ops of sets, hashes and sorted sets. The items of ADD are members for a set, field and value
 pairs for a hash, and score and member pairs for a sorted set. REMOVE has members or fields."""
 PUSH_HEAD, PUSH_TAIL, POP_HEAD, POP_TAIL, REPLACE, INSERT, DROP = range(3, 10)
-"""Steps of lists. The items are elements for a push; a count for a pop (1 if there is none); an
+"""Ops of lists. The items are elements for a push; a count for a pop (1 if there is none); an
 index and an element for REPLACE and INSERT; and indexes in descending order for DROP."""
 UNTIL, DUE = 18, 19
-"""Steps of hashes. UNTIL has deadline and field pairs; a deadline of 0 means none. DUE has the
+"""Ops of hashes. UNTIL has deadline and field pairs; a deadline of 0 means none. DUE has the
 earliest deadline, and changes nothing.
 
-The numbers 10 to 17 are the steps of streams.
+The numbers 10 to 17 are the ops of streams.
 """
 
 FEW: Final = 128
@@ -84,7 +84,7 @@ _REMOVE, _UNTIL, _HASH = REMOVE, UNTIL, HASH
 
 NUMBER_BYTES: Final = 8
 _SCORE_BYTES: Final = 8
-_HEAD_BYTES: Final = 5  # of a step
+_HEAD_BYTES: Final = 5  # of an op
 _SIZE_BYTES: Final = 4  # before each item
 _DUE_BYTES: Final = _HEAD_BYTES + _SIZE_BYTES + NUMBER_BYTES  # of DUE
 _STARTS_DUE: Final = bytes((DUE,))
@@ -114,7 +114,7 @@ def _drained(items: list[bytes]) -> Iterator[bytes]:
 
 
 def cost(*items: bytes) -> int:
-    """The encoded size in bytes of a step with these items."""
+    """The encoded size in bytes of an op with these items."""
     return _HEAD_BYTES + _weight(*items)
 
 
@@ -130,7 +130,7 @@ def slices(count: int, size_bytes: int) -> Iterator[tuple[int, int]]:
 
 
 def _head(kind: int, count: int) -> bytes:
-    """The start of a step that has `count` items."""
+    """The start of an op that has `count` items."""
     return bytes((kind,)) + count.to_bytes(_SIZE_BYTES, "little")
 
 
@@ -151,7 +151,7 @@ def _scored(ranking: Ranking, start: int, stop: int) -> list[tuple[bytes, bytes]
 
 def _check_elements(kind: int) -> None:
     if kind not in (ADD, REMOVE):
-        raise LaterFormat(f"step {kind} of a collection")
+        raise LaterFormat(f"op {kind} of a collection")
 
 
 @cython.no_gc  # `deadlines` cannot form a cycle, so the hash needs no header for the collector
@@ -179,7 +179,7 @@ class Hash(Table):
             for start, stop in slices(timed.count(), timed.weight()):
                 runs.append(sorted(map(b"".join, _scored(timed, start, stop))))
                 yield b""
-            yield step(DUE, [_ms(min([run[0] for run in runs]))])
+            yield op(DUE, [_ms(min([run[0] for run in runs]))])
         yield _head(ADD, 2 * self.count())
         yield from _encoded(self)
         if timed is not None:
@@ -187,11 +187,11 @@ class Hash(Table):
             ordered = merge(*map(_drained, runs))
             while some := list(islice(ordered, SLICE_ELEMENTS)):
                 items = [item for both in some for item in (_ms(both), both[_SCORE_BYTES:])]
-                yield step(UNTIL, items)[_HEAD_BYTES:]
+                yield op(UNTIL, items)[_HEAD_BYTES:]
 
     @staticmethod
     def check(kind: int, items: list[bytes]) -> None:
-        """Raise ValueError if the kind is unknown, or the items do not fit a step of that kind."""
+        """Raise ValueError if the kind is unknown, or the items do not fit an op of that kind."""
         if kind in (UNTIL, DUE):
             times = items[::2]
             if len(items) != (1 if kind == DUE else 2 * len(times)):
@@ -356,16 +356,16 @@ def remaining(value: Hash, now_ms: int) -> Hash:
     return Remaining(value, now_ms)
 
 
-def by_clock(type_: int, steps: bytes, ahead_ms: int) -> bytes:
-    """Shift the deadlines in steps, or in an encoded value, to a clock that is `ahead_ms` ahead."""
+def by_clock(type_: int, ops: bytes, ahead_ms: int) -> bytes:
+    """Shift the deadlines in ops, or in an encoded value, to a clock that is `ahead_ms` ahead."""
     if not ahead_ms or type_ != HASH:
-        return steps
+        return ops
     parts = []
-    for kind, items in read_steps(steps):
+    for kind, items in read_ops(ops):
         if kind in (UNTIL, DUE):
             times = [read_number(item) for item in items[::2]]
             items[::2] = [number(by_other_clock(at_ms, ahead_ms)) for at_ms in times]
-        parts.append(step(kind, items))
+        parts.append(op(kind, items))
     return b"".join(parts)
 
 
@@ -420,7 +420,7 @@ class SortedSet(Ranking):
         few = min(FEW, self.count())
         first = sorted([(score_of(score), member) for score, member in _scored(self, 0, few)])
         items = [item for score, member in first for item in (score_bytes(score), member)]
-        yield _head(ADD, 2 * self.count()) + step(ADD, items)[_HEAD_BYTES:]
+        yield _head(ADD, 2 * self.count()) + op(ADD, items)[_HEAD_BYTES:]
         yield from _encoded(self, few)
 
     @staticmethod
@@ -459,7 +459,7 @@ class List(Queue):
     def check(kind: int, items: list[bytes]) -> None:
         """See Hash."""
         if not PUSH_HEAD <= kind <= DROP:
-            raise LaterFormat(f"step {kind} of a list")
+            raise LaterFormat(f"op {kind} of a list")
         if kind >= POP_HEAD:
             numbers = items if kind == DROP else items[:1]
             if (not numbers and kind >= REPLACE) or any(len(n) != NUMBER_BYTES for n in numbers):

@@ -77,7 +77,7 @@ class Event(NamedTuple):
           "expire": the key has a new time to live;
           "patch": `value` overwrote part of the string, from byte `number` on, as APPEND and SETBIT
           do; a gap before it is zeros, and a missing key counts as an empty string;
-          "edit": the steps in `value` changed a collection's elements; number is 1 if they only
+          "edit": the ops in `value` changed a collection's elements; number is 1 if they only
           remove;
           "delete_range": the keys in [key, value) were deleted; value None means to the last key;
           "given", "taken": a shard gave slots to the shard `key`, or took them from it with all
@@ -86,7 +86,7 @@ class Event(NamedTuple):
     position: "epoch-sequence". Pass it to watch(after=...) to resume after this event. It is ""
     within the initial copy of the keys, which is usable only once it is complete.
     type: for "put" and "edit", the value's type: "string", "hash", "list", "set", "zset" or
-    "stream". The value of a collection is the steps that build it (docs/formats/batch.md). For
+    "stream". The value of a collection is the ops that build it (docs/formats/batch.md). For
     "delete_range", the slots whose keys were deleted, such as "0-5460,7000"; "" means all.
     """
 
@@ -134,15 +134,15 @@ def change_of(event: Event, keyspace: int, ahead_ms: int) -> Change:
     kind, key, value, number, _, type_ = event
     deadline_ms = by_other_clock(number, ahead_ms) if kind in ("put", "expire") else 0
     if kind == "put":
-        steps = by_clock(TYPE_NUMBERS[type_], value or b"", ahead_ms)
-        return (PUT, keyspace, key, steps, deadline_ms, TYPE_NUMBERS[type_])
+        ops = by_clock(TYPE_NUMBERS[type_], value or b"", ahead_ms)
+        return (PUT, keyspace, key, ops, deadline_ms, TYPE_NUMBERS[type_])
     if kind == "expire":
         return expire(keyspace, key, deadline_ms)
     if kind == "patch":
         return patch(keyspace, key, number, value or b"")
     if kind == "edit":
-        steps = by_clock(TYPE_NUMBERS[type_], value or b"", ahead_ms)
-        return edit(keyspace, key, TYPE_NUMBERS[type_], steps, takes_away=number == 1)
+        ops = by_clock(TYPE_NUMBERS[type_], value or b"", ahead_ms)
+        return edit(keyspace, key, TYPE_NUMBERS[type_], ops, takes_away=number == 1)
     assert kind == "delete", kind
     return delete(keyspace, key)
 

@@ -35,7 +35,7 @@ from marram.foundation.coding.collections import (
 )
 from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, TYPE_STRING, Entry, Pause, Stored
 from marram.foundation.coding.streams import Stream
-from marram.foundation.native.elements import Collection, read_items, read_steps
+from marram.foundation.native.elements import Collection, read_items, read_ops
 
 _CLASSES: Final = {kind.type: kind for kind in (Hash, List, Set, SortedSet, Stream)}
 
@@ -52,31 +52,31 @@ DECODED: Final = 4
 """Roughly how much larger a live value is than its bytes, as a factor."""
 _ELEMENT_BYTES: Final = 100  # the most memory that an element needs in addition to its bytes
 _COPIES_SHARE: Final = state() == "compiled"
-_STEP: Final = struct.Struct("<BI")  # kind, count
+_OP: Final = struct.Struct("<BI")  # kind, count
 
 TYPE_NUMBERS: Final = {name: number for number, name in TYPE_NAMES.items()}
 
 
-def check_steps(type_: int, steps: bytes) -> None:
-    """Raise ValueError unless the steps are valid for the type. Valid steps never fail to apply."""
+def check_ops(type_: int, ops: bytes) -> None:
+    """Raise ValueError unless the ops are valid for the type. Valid ops never fail to apply."""
     of_type = _CLASSES.get(type_)
     if type_ == TYPE_STRING:
-        raise ValueError("a string has no steps")
+        raise ValueError("a string has no ops")
     if of_type is None:
         raise LaterFormat(f"a value of type {type_}")
-    for kind, items in read_steps(steps):
+    for kind, items in read_ops(ops):
         of_type.check(kind, items)
 
 
-def made_by(type_: int, steps: bytes) -> bytes:
-    """Apply untrusted steps to an empty collection, and return the bytes of the result.
+def made_by(type_: int, ops: bytes) -> bytes:
+    """Apply untrusted ops to an empty collection, and return the bytes of the result.
 
-    Raises ValueError if the steps are invalid for the type, or if the result is empty. Only a
+    Raises ValueError if the ops are invalid for the type, or if the result is empty. Only a
     stream may be stored empty.
     """
-    check_steps(type_, steps)
+    check_ops(type_, ops)
     made = _CLASSES[type_](0)
-    made.apply(steps)
+    made.apply(ops)
     if not made.count() and type_ != Stream.type:
         raise ValueError("a collection has elements")
     return bytes(made)
@@ -102,10 +102,10 @@ def decoded(entry: Stored | None, type_: int, since: int, pause: Pause | None = 
         made.apply(value)
         return made
     # Growing a hash table in steps would take longer, and the last steps keep the GIL for long.
-    kind, count = _STEP.unpack_from(value)
+    kind, count = _OP.unpack_from(value)
     expected = min(count, len(value) // 4) // (1 if type_ == Set.type else 2) if kind == ADD else 0
-    for steps in read_slices(type_, value):
-        for kind, items in steps:
+    for ops in read_slices(type_, value):
+        for kind, items in ops:
             made.take(kind, items)
         if expected and made.count() > SLICE_ELEMENTS:
             made.reserve(expected, pause is not None)
@@ -116,31 +116,31 @@ def decoded(entry: Stored | None, type_: int, since: int, pause: Pause | None = 
 
 
 def read_slices(type_: int, value: bytes) -> Iterator[list[tuple[int, list[bytes]]]]:
-    """Like read_steps() of a stored value, but a slice of its elements at a time.
+    """Like read_ops() of a stored value, but a slice of its elements at a time.
 
-    A step with many items is cut into several of the same kind; a stream's steps stay whole.
+    An op with many items is cut into several of the same kind; a stream's ops stay whole.
     """
     if len(value) < LARGE_COLLECTION_BYTES:
-        yield read_steps(value)
+        yield read_ops(value)
         return
-    steps: list[tuple[int, list[bytes]]] = []
+    ops: list[tuple[int, list[bytes]]] = []
     at = item_count = 0
     while at < len(value):
-        if len(value) - at < _STEP.size:
-            raise ValueError("a step is cut short")
-        kind, count = _STEP.unpack_from(value, at)
-        at += _STEP.size
+        if len(value) - at < _OP.size:
+            raise ValueError("an op is cut short")
+        kind, count = _OP.unpack_from(value, at)
+        at += _OP.size
         is_whole = type_ == Stream.type or count < 2
         for start, stop in [(0, count)] if is_whole else slices((count + 1) // 2, len(value)):
             some = count if is_whole else min(2 * stop, count) - 2 * start  # pairs stay together
             items, at = read_items(value, at, some)
-            steps.append((kind, items))
+            ops.append((kind, items))
             item_count += some
             if not is_whole or item_count >= SLICE_ELEMENTS:
-                yield steps
-                steps, item_count = [], 0
-    if steps:
-        yield steps
+                yield ops
+                ops, item_count = [], 0
+    if ops:
+        yield ops
 
 
 def is_gone(entry: Stored, now_ms: int) -> bool:
@@ -168,17 +168,17 @@ def next_due(entry: Stored, now_ms: int) -> int:
     return fields.first_due(now_ms)
 
 
-def edited(entry: Stored | None, type_: int, steps: bytes, sequence: int) -> Entry:
+def edited(entry: Stored | None, type_: int, ops: bytes, sequence: int) -> Entry:
     """Apply an EDIT to a copy of the value, and return it as a new entry with the same deadline."""
     live = decoded(entry, type_, sequence)
-    live.apply(steps)
+    live.apply(ops)
     deadline_ms = entry.deadline_ms if type(entry) is Entry and entry.type == type_ else 0
     # Entry() is interpreted, so a signal handler could raise in the middle of a batch.
     return tuple.__new__(Entry, (live, deadline_ms, type_))
 
 
-def edit_bytes(live: Collection, steps_bytes: int, pinned: int) -> int:
-    """Estimate the bytes that an EDIT allocates at once, in addition to its steps.
+def edit_bytes(live: Collection, ops_bytes: int, pinned: int) -> int:
+    """Estimate the bytes that an EDIT allocates at once, in addition to its ops.
 
     That is a larger hash table if that is full. Interpreted, it is also a copy of the value if a
     reader has pinned it.
@@ -187,11 +187,11 @@ def edit_bytes(live: Collection, steps_bytes: int, pinned: int) -> int:
     if live.since <= pinned and not _COPIES_SHARE:
         return 2 * len(live) + _ELEMENT_BYTES * count  # type: ignore[arg-type]
     # A hash table is full at two thirds of a power of two; an element has 4 bytes at least.
-    full, then = 3 * count // 2, 3 * (count + steps_bytes // 4) // 2
+    full, then = 3 * count // 2, 3 * (count + ops_bytes // 4) // 2
     return _ELEMENT_BYTES * count if full ^ then > full else 0
 
 
-def edit_in_place(live: Collection, steps: bytes, pinned: int) -> int | None:
+def edit_in_place(live: Collection, ops: bytes, pinned: int) -> int | None:
     """Apply an EDIT in place, and return by how many bytes the value grew.
 
     Returns None and changes nothing if a reader may have pinned the value; use edited() then.
@@ -200,5 +200,5 @@ def edit_in_place(live: Collection, steps: bytes, pinned: int) -> int | None:
     if live.since <= pinned:
         return None
     before = len(live)  # type: ignore[arg-type]
-    live.apply(steps)
+    live.apply(ops)
     return len(live) - before  # type: ignore[arg-type]

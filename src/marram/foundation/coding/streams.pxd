@@ -2,7 +2,7 @@
 cimport cython
 from libc.stdint cimport int64_t
 
-from marram.foundation.native.elements cimport step
+from marram.foundation.native.elements cimport op
 from marram.foundation.native.entries cimport Entries
 
 

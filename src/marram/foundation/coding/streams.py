@@ -17,13 +17,13 @@ from typing import Final, Self
 from marram.errors import LaterFormat
 from marram.foundation.coding.collections import ADD, REMOVE, cost, read_number, slices
 from marram.foundation.coding.collections import number as number_bytes
-from marram.foundation.native.elements import step
+from marram.foundation.native.elements import op
 from marram.foundation.native.entries import Entries
 
 STREAM: Final = 5
 
 TRIM, SET_LAST, GROUP, NO_GROUP, CONSUMER, NO_CONSUMER, PENDING, ACK = range(10, 18)
-"""The steps of streams, in addition to ADD and REMOVE, with their items:
+"""The ops of streams, in addition to ADD and REMOVE, with their items:
 
     TRIM         how many entries to remove from the start
     SET_LAST     the last id, the number of entries ever added, the greatest deleted id
@@ -182,9 +182,9 @@ class Group:
         return made
 
 
-def _pending_step(group: bytes, id_: bytes, it: Delivery) -> bytes:
+def _pending_op(group: bytes, id_: bytes, it: Delivery) -> bytes:
     times = number_bytes(it.time_ms), number_bytes(it.count)
-    return step(PENDING, [group, it.consumer, id_, *times])
+    return op(PENDING, [group, it.consumer, id_, *times])
 
 
 class Stream(Entries):
@@ -210,15 +210,15 @@ class Stream(Entries):
     def parts(self) -> Iterator[bytes]:
         """See Collection."""
         for start, stop in slices(self.count(), self.weight()):
-            yield self.steps(ADD, start, stop)
-        yield step(SET_LAST, [self.last, number_bytes(self.added), self.most_deleted])
+            yield self.ops(ADD, start, stop)
+        yield op(SET_LAST, [self.last, number_bytes(self.added), self.most_deleted])
         for name, group in self.groups.items():
-            yield step(GROUP, [name, group.last, number_bytes(group.read + 1)])
+            yield op(GROUP, [name, group.last, number_bytes(group.read + 1)])
             for consumer, about in group.consumers.items():
-                yield step(CONSUMER, [name, consumer, number_bytes(about.seen_ms)])
+                yield op(CONSUMER, [name, consumer, number_bytes(about.seen_ms)])
             ids = group.ids.after(NO_ID)
             while some := list(islice(ids, _PART_IDS)):
-                yield b"".join([_pending_step(name, id_, group.pending[id_]) for id_ in some])
+                yield b"".join([_pending_op(name, id_, group.pending[id_]) for id_ in some])
 
     @staticmethod
     def check(kind: int, items: list[bytes]) -> None:
@@ -231,9 +231,9 @@ class Stream(Entries):
             if not items or any(len(id_) != ID_BYTES for id_ in ids):
                 raise ValueError("an id has 16 bytes")
         elif kind not in _SIZES:
-            raise LaterFormat(f"step {kind} of a stream")
+            raise LaterFormat(f"op {kind} of a stream")
         elif len(items) != _SIZES[kind]:
-            raise ValueError(f"a stream has no step {kind} of {len(items)} items")
+            raise ValueError(f"a stream has no op {kind} of {len(items)} items")
         else:
             if any(len(items[at]) != 8 for at in _NUMBERS.get(kind, ())):
                 raise ValueError("a number has eight bytes")

@@ -200,6 +200,6 @@ def _shielded(
     return call  # type: ignore[return-value]  # mypy gives `self` a name
 
 
-def shielded_if_plain(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
+def shielded_if_pure(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
     """Like shielded(), for a method that is all C when compiled. Handlers never interrupt C."""
     return method if state() == "compiled" else _shielded(method, checks_stack=False)

@@ -35,7 +35,7 @@ Five of the .pyx files are built from parts. Each part is a .pxd of inline C, wi
     elements.pyx  pieces.pxd  the layout of one element
                   many.pxd    the hash table of a large collection
                   scores.pxd  the score order of a large sorted set
-                  steps.pxd   elements as the items of a step, and as a reply
+                  ops.pxd     elements as the items of an op, and as a reply
     entries.pyx   entry.pxd   the layout of one stream entry
     sockets.pyx   ring.pxd    many socket calls in one system call, by io_uring
     queue.pyx     blocks.pxd  memory that the copies of a list share; entries.pyx uses it too

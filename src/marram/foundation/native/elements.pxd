@@ -4,8 +4,8 @@ from marram.foundation.native.bulks cimport Bulks
 from marram.foundation.native.pieces cimport Seen
 
 
-cpdef bytes step(int kind, items, Py_ssize_t first=*)
-cpdef list read_steps(bytes steps)
+cpdef bytes op(int kind, items, Py_ssize_t first=*)
+cpdef list read_ops(bytes ops)
 cpdef bytes score_bytes(double score)
 cpdef double score_of(bytes item) except? -1
 
@@ -14,7 +14,7 @@ cdef class Collection:
     cdef public int64_t since
 
     cpdef Py_ssize_t count(self) except -1
-    cpdef apply(self, bytes steps)
+    cpdef apply(self, bytes ops)
     cpdef take(self, int kind, list items)
     cpdef copy(self, int64_t since)
 

@@ -1,4 +1,4 @@
-"""The storage of hashes, sets and sorted sets, and the encoding of steps.
+"""The storage of hashes, sets and sorted sets, and the encoding of ops.
 
 A Table maps names to values, a Names is a Table without values, and a Ranking is a Table that also
 keeps its members in the order of their scores.
@@ -15,7 +15,7 @@ and a Ranking's order takes another 16 bytes per member. The fallback uses a dic
 Compiled, copy() of a large collection copies no element. Afterwards, len(), count() and encoded()
 of the original cost what they did; its first other use takes O(N). The fallback copies its lists.
 
-Not here: what a step means to a hash or a set (coding/collections.py).
+Not here: what an op means to a hash or a set (coding/collections.py).
 Threading: under the store's lock.
 """
 
@@ -34,7 +34,7 @@ ORDERED: Final = 512
 NAMES, VALUES = 1, 2
 """Flags for Table.bulks(): which halves of the elements to return."""
 
-_STEP: Final = struct.Struct("<BI")
+_OP: Final = struct.Struct("<BI")
 _SIZE: Final = struct.Struct("<I")
 _SCORE: Final = struct.Struct(">d")
 _CHUNK: Final = 512  # a Ranking's order is kept in chunks, which split at twice this length
@@ -43,42 +43,42 @@ Pair = tuple[float, bytes]
 """(score, member)."""
 
 
-def step(kind: int, items: Sequence[bytes], first: int = 0) -> bytes:
-    """A step's bytes: kind u8, count u32, then each item from `first` on: size u32, its bytes."""
-    parts = [_STEP.pack(kind, len(items) - first)]
+def op(kind: int, items: Sequence[bytes], first: int = 0) -> bytes:
+    """An op's bytes: kind u8, count u32, then each item from `first` on: size u32, its bytes."""
+    parts = [_OP.pack(kind, len(items) - first)]
     for item in items[first:]:
         parts += (_SIZE.pack(len(item)), item)
     return b"".join(parts)
 
 
-def read_steps(steps: bytes) -> list[tuple[int, list[bytes]]]:
-    """Decode steps into (kind, items) pairs. Raises ValueError if they are cut short."""
+def read_ops(ops: bytes) -> list[tuple[int, list[bytes]]]:
+    """Decode ops into (kind, items) pairs. Raises ValueError if they are cut short."""
     found = []
-    at, end = 0, len(steps)
+    at, end = 0, len(ops)
     while at < end:
-        if end - at < _STEP.size:
-            raise ValueError("a step is cut short")
-        kind, count = _STEP.unpack_from(steps, at)
-        at += _STEP.size
-        items, at = read_items(steps, at, count)
+        if end - at < _OP.size:
+            raise ValueError("an op is cut short")
+        kind, count = _OP.unpack_from(ops, at)
+        at += _OP.size
+        items, at = read_items(ops, at, count)
         found.append((kind, items))
     return found
 
 
-def read_items(steps: bytes, at: int, count: int) -> tuple[list[bytes], int]:
+def read_items(ops: bytes, at: int, count: int) -> tuple[list[bytes], int]:
     """Decode `count` items at offset `at`; return them and their end. Raises ValueError."""
-    end = len(steps)
+    end = len(ops)
     if count > (end - at) // _SIZE.size:
         raise ValueError(f"{count} items cannot fit")
     items: list[bytes] = []
     for _ in range(count):
         if end - at < _SIZE.size:
             raise ValueError("an item is cut short")
-        (size,) = _SIZE.unpack_from(steps, at)
+        (size,) = _SIZE.unpack_from(ops, at)
         at += _SIZE.size
         if size > end - at:
             raise ValueError("an item passes the end")
-        items.append(steps[at : at + size])
+        items.append(ops[at : at + size])
         at += size
     return items, at
 
@@ -143,13 +143,13 @@ class Collection:
         """How many elements it has."""
         raise AssertionError("every type has its own")
 
-    def apply(self, steps: bytes) -> None:
-        """Apply encoded steps."""
-        for kind, items in read_steps(steps):
+    def apply(self, ops: bytes) -> None:
+        """Apply encoded ops."""
+        for kind, items in read_ops(ops):
             self.take(kind, items)
 
     def take(self, kind: int, items: list[bytes]) -> None:
-        """Apply one step."""
+        """Apply one op."""
         raise AssertionError("every type has its own")
 
     def copy(self, since: int) -> Self:
@@ -170,8 +170,8 @@ class Table(Collection):
         self._weight = 0
 
     def __len__(self) -> int:
-        """The size in bytes of the step that adds all elements; 0 if empty. See also count()."""
-        return self.count() and _STEP.size + 2 * _SIZE.size * self.count() + self._weight
+        """The size in bytes of the op that adds all elements; 0 if empty. See also count()."""
+        return self.count() and _OP.size + 2 * _SIZE.size * self.count() + self._weight
 
     def count(self) -> int:
         """The number of names."""
@@ -243,11 +243,11 @@ class Table(Collection):
         return Bulks(kind, self.names() if halves == NAMES else self.values())
 
     def encoded(self, start: int, stop: int) -> bytes:
-        """The elements with the indexes [start, stop), as the items of the step that adds them."""
+        """The elements with the indexes [start, stop), as the items of the op that adds them."""
         names, values = self._names[start:stop], self._values[start:stop]
         columns = (values, names) if isinstance(self, Ranking) else (names, values)
         pairs = chain.from_iterable(zip(*columns, strict=True))
-        return step(0, names if isinstance(self, Names) else list(pairs))[_STEP.size :]
+        return op(0, names if isinstance(self, Names) else list(pairs))[_OP.size :]
 
     def copy(self, since: int) -> Self:
         """See Collection."""
@@ -258,12 +258,12 @@ class Table(Collection):
 
 
 class Names(Table):
-    """A Table without values. The step that adds its names has no values either."""
+    """A Table without values. The op that adds its names has no values either."""
 
     __slots__ = ()
 
     def __len__(self) -> int:
-        return self.count() and _STEP.size + _SIZE.size * self.count() + self.weight()
+        return self.count() and _OP.size + _SIZE.size * self.count() + self.weight()
 
 
 class Ranking(Table):

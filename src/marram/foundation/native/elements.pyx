@@ -38,7 +38,7 @@ from marram.foundation.native.scores cimport (
     Order, Rated, enter, free_order, is_before, new_order, rank_of, read_score, take_out,
     write_score,
 )
-from marram.foundation.native.steps cimport put_item, reply_of, some_items, step_items
+from marram.foundation.native.ops cimport put_item, reply_of, some_items, op_items
 
 cdef extern from "Python.h":
     Py_ssize_t Py_REFCNT(PyObject* it) noexcept
@@ -59,7 +59,7 @@ cdef enum:
     _AHEAD = 8  # how many elements a loop over all of them prefetches
 
 
-cpdef bytes step(int kind, items, Py_ssize_t first=0):
+cpdef bytes op(int kind, items, Py_ssize_t first=0):
     cdef list given = items if type(items) is list else list(items)
     cdef Py_ssize_t size = 5, count = len(given), at
     cdef bytes item, made
@@ -81,20 +81,20 @@ cpdef bytes step(int kind, items, Py_ssize_t first=0):
     return made
 
 
-def read_items(bytes steps not None, size_t at, uint32_t count):
-    cdef Py_ssize_t end = PyBytes_GET_SIZE(steps), here = min(at, <size_t>end)
-    items = some_items(<byte*>PyBytes_AS_STRING(steps), &here, end, count)
+def read_items(bytes ops not None, size_t at, uint32_t count):
+    cdef Py_ssize_t end = PyBytes_GET_SIZE(ops), here = min(at, <size_t>end)
+    items = some_items(<byte*>PyBytes_AS_STRING(ops), &here, end, count)
     return items, here
 
 
-cpdef list read_steps(bytes steps):
-    cdef const byte* start = <byte*>PyBytes_AS_STRING(steps)
-    cdef Py_ssize_t at = 0, end = PyBytes_GET_SIZE(steps)
+cpdef list read_ops(bytes ops):
+    cdef const byte* start = <byte*>PyBytes_AS_STRING(ops)
+    cdef Py_ssize_t at = 0, end = PyBytes_GET_SIZE(ops)
     cdef list found = []
     cdef int kind
     while at < end:
         kind = start[at]
-        found.append((kind, step_items(start, &at, end)))
+        found.append((kind, op_items(start, &at, end)))
     return found
 
 
@@ -114,13 +114,13 @@ cdef class Collection:
     cpdef Py_ssize_t count(self) except -1:
         raise AssertionError("every type has its own")
 
-    cpdef apply(self, bytes steps):
-        cdef const byte* start = <byte*>PyBytes_AS_STRING(steps)
-        cdef Py_ssize_t at = 0, end = PyBytes_GET_SIZE(steps)
+    cpdef apply(self, bytes ops):
+        cdef const byte* start = <byte*>PyBytes_AS_STRING(ops)
+        cdef Py_ssize_t at = 0, end = PyBytes_GET_SIZE(ops)
         cdef int kind
         while at < end:
             kind = start[at]
-            self.take(kind, step_items(start, &at, end))
+            self.take(kind, op_items(start, &at, end))
 
     cpdef take(self, int kind, list items):
         raise AssertionError("every type has its own")

@@ -14,7 +14,7 @@ cdef class Entries(Collection):
     cdef int64_t _weight
 
     cpdef int64_t weight(self) except -1
-    cpdef bytes steps(self, int kind, size_t start, size_t stop)
+    cpdef bytes ops(self, int kind, size_t start, size_t stop)
     cpdef list get(self, bytes id_)
     cpdef Py_ssize_t below(self, bytes id_) except -1
     cpdef list ids(self, bytes start, bytes stop, Py_ssize_t count=*, bint reverse=*)

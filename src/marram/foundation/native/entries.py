@@ -8,7 +8,7 @@ the piece's first id, and field names are left out if they are the same as in th
 entry. Copies of a stream share the pieces that none of them has changed. The fallback keeps the
 entries in a dict, and their ids in a list.
 
-Not here: what a step means to a stream (coding/streams.py).
+Not here: what an op means to a stream (coding/streams.py).
 Threading: under the store's lock.
 """
 
@@ -19,14 +19,14 @@ from typing import Final, Self
 
 from marram.foundation.native.bulks import ARRAY, Bulks
 from marram.foundation.native.digits import id_text
-from marram.foundation.native.elements import Collection, step
+from marram.foundation.native.elements import Collection, op
 
-_STEP_BYTES: Final = 5
+_OP_BYTES: Final = 5
 _SIZE_BYTES: Final = 4
 
 
 def _weight(items: list[bytes]) -> int:
-    return _STEP_BYTES + _SIZE_BYTES * len(items) + sum(map(len, items))
+    return _OP_BYTES + _SIZE_BYTES * len(items) + sum(map(len, items))
 
 
 class Entries(Collection):
@@ -49,12 +49,12 @@ class Entries(Collection):
         return len(self._ids)
 
     def weight(self) -> int:
-        """The size in bytes of the steps() of all entries."""
+        """The size in bytes of the ops() of all entries."""
         return self._weight
 
-    def steps(self, kind: int, start: int, stop: int) -> bytes:
-        """The steps that add the entries with the ranks [start, stop): one of that kind each."""
-        return b"".join([step(kind, self._items[id_]) for id_ in self._ids[start:stop]])
+    def ops(self, kind: int, start: int, stop: int) -> bytes:
+        """The ops that add the entries with the ranks [start, stop): one of that kind each."""
+        return b"".join([op(kind, self._items[id_]) for id_ in self._ids[start:stop]])
 
     def get(self, id_: bytes) -> list[bytes] | None:
         """An entry's fields and values in turn, or None."""

@@ -11,8 +11,8 @@ from marram.foundation.native.blocks cimport (
 )
 from marram.foundation.native.bulks cimport Bulks, bulks_of
 from marram.foundation.native.entry cimport (
-    STEP_BYTES, Entry, Id, Piece, Text, entries_of, get_number, has_names, id_bytes, is_less,
-    most_bytes, put_item, put_number, read_entry, read_id, show_entry, weight_of, write_step,
+    OP_BYTES, Entry, Id, Piece, Text, entries_of, get_number, has_names, id_bytes, is_less,
+    most_bytes, put_item, put_number, read_entry, read_id, show_entry, weight_of, write_op,
 )
 from marram.foundation.native.pieces cimport byte, sized
 
@@ -43,7 +43,7 @@ cdef class Entries(Collection):
     cpdef int64_t weight(self) except -1:
         return self._weight
 
-    cpdef bytes steps(self, int kind, size_t start, size_t stop):
+    cpdef bytes ops(self, int kind, size_t start, size_t stop):
         cdef size_t first = self._first, place, rank, total = 0
         cdef byte* to = NULL
         cdef bytes made
@@ -66,7 +66,7 @@ cdef class Entries(Collection):
                     if rank >= start and to is NULL:
                         total += weight_of(&it)
                     elif rank >= start:
-                        to = write_step(to, kind, &it)
+                        to = write_op(to, kind, &it)
                     rank += 1
                 place += 1
             if to is NULL:
@@ -162,7 +162,7 @@ cdef class Entries(Collection):
         piece.stop = to - piece.memory
         piece.count += 1
         self._count += 1
-        self._weight += STEP_BYTES
+        self._weight += OP_BYTES
         for at in range(1, len(items)):
             item = items[at]
             self._weight += 4 + PyBytes_GET_SIZE(item)

@@ -1,5 +1,5 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-# The layout of a stream entry in memory, and its conversion to a step and to a reply.
+# The layout of a stream entry in memory, and its conversion to an op and to a reply.
 #
 # A piece begins with the field names of its first entry: [count], then [size][name] for each.
 # Its entries follow, each in one of two forms:
@@ -20,7 +20,7 @@ from marram.foundation.native.digits cimport digits_before
 from marram.foundation.native.pieces cimport byte, sized, write_u32
 
 cdef enum:
-    STEP_BYTES = 25  # the size of an entry's step, with its id but without fields and values
+    OP_BYTES = 25  # the size of an entry's op, with its id but without fields and values
 
 
 cdef struct Id:
@@ -114,8 +114,8 @@ cdef inline const byte* entries_of(Piece* piece) noexcept nogil:
 
 
 cdef inline int64_t weight_of(Entry* it) noexcept nogil:
-    """The size in bytes of the step that adds an entry."""
-    cdef int64_t weight = STEP_BYTES
+    """The size in bytes of the op that adds an entry."""
+    cdef int64_t weight = OP_BYTES
     cdef const byte* at = it.items
     cdef const byte* name = it.names
     cdef uint64_t size
@@ -181,7 +181,7 @@ cdef inline bint is_less(const Id* left, const Id* right) noexcept nogil:
     return left.ms < right.ms or (left.ms == right.ms and left.number < right.number)
 
 
-# -- steps and replies -----------------------------------------------------------------------------
+# -- ops and replies -----------------------------------------------------------------------------
 
 
 cdef inline byte* _sized_item(byte* to, const byte* item, uint64_t size) noexcept nogil:
@@ -190,8 +190,8 @@ cdef inline byte* _sized_item(byte* to, const byte* item, uint64_t size) noexcep
     return to + 4 + size
 
 
-cdef inline byte* write_step(byte* to, int kind, const Entry* it) noexcept nogil:
-    """Write the step that adds an entry; return where it ends."""
+cdef inline byte* write_op(byte* to, int kind, const Entry* it) noexcept nogil:
+    """Write the op that adds an entry; return where it ends."""
     cdef const byte* at = it.items
     cdef const byte* name = it.names
     cdef uint64_t size
@@ -199,7 +199,7 @@ cdef inline byte* write_step(byte* to, int kind, const Entry* it) noexcept nogil
     write_u32(to + 1, 1 + (it.count if name is NULL else 2 * it.count))
     write_u32(to + 5, 16)
     _write_id(to + 9, &it.id)
-    to += STEP_BYTES
+    to += OP_BYTES
     for _ in range(it.count):
         if name is not NULL:
             name = get_number(name, &size)

@@ -3,7 +3,7 @@
 Compiled, adjacent elements share pieces of up to 8 kB, and copies of a list share the pieces that
 none of them has changed. The fallback uses a deque.
 
-Not here: what a step means to a list (coding/collections.py).
+Not here: what an op means to a list (coding/collections.py).
 Threading: under the store's lock.
 """
 
@@ -14,9 +14,9 @@ from itertools import islice
 from typing import Final, Self
 
 from marram.foundation.native.bulks import ARRAY, Bulks
-from marram.foundation.native.elements import Collection, step
+from marram.foundation.native.elements import Collection, op
 
-_STEP_BYTES: Final = 5
+_OP_BYTES: Final = 5
 _SIZE_BYTES: Final = 4
 
 
@@ -31,8 +31,8 @@ class Queue(Collection):
         self._weight = 0
 
     def __len__(self) -> int:
-        """The size in bytes of the step that adds all elements; 0 if empty. See also count()."""
-        return self.count() and _STEP_BYTES + _SIZE_BYTES * self.count() + self._weight
+        """The size in bytes of the op that adds all elements; 0 if empty. See also count()."""
+        return self.count() and _OP_BYTES + _SIZE_BYTES * self.count() + self._weight
 
     def count(self) -> int:
         """The number of elements."""
@@ -60,8 +60,8 @@ class Queue(Collection):
         return Bulks(ARRAY, self.slice(start, stop))
 
     def encoded(self, start: int, stop: int) -> bytes:
-        """slice(), as the items of a step."""
-        return step(0, self.slice(start, stop))[_STEP_BYTES:]
+        """slice(), as the items of an op."""
+        return op(0, self.slice(start, stop))[_OP_BYTES:]
 
     def push(self, item: bytes, at_head: bool) -> None:
         """Add an element at one end."""

@@ -93,7 +93,7 @@ cdef inline bint _fits(Piece* piece, bytes item) noexcept:
 
 
 cdef bytes _written(Queue queue, Py_ssize_t start, Py_ssize_t count, bint is_reply):
-    """`count` elements from index `start`: as bulk strings, or else as the items of a step."""
+    """`count` elements from index `start`: as bulk strings, or else as the items of an op."""
     cdef size_t first, total = 0
     cdef Py_ssize_t turn, each
     cdef char* to = NULL

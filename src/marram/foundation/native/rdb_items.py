@@ -1,4 +1,4 @@
-"""Writing lengths and strings in Redis's RDB encoding, one at a time or straight from a step.
+"""Writing lengths and strings in Redis's RDB encoding, one at a time or straight from an op.
 
 Compiled, a member of a collection takes a fiftieth of the time, because no object is made for it.
 
@@ -36,18 +36,18 @@ def string_of(data: bytes) -> bytes:
     return length_of(len(data)) + data
 
 
-def skip_items(steps: bytes, at: int, count: int) -> int:
+def skip_items(ops: bytes, at: int, count: int) -> int:
     """Return the offset after the `count` items at offset `at`. Raises as read_items()."""
-    return read_items(steps, at, count)[1]
+    return read_items(ops, at, count)[1]
 
 
-def strings_of(steps: bytes, at: int, count: int, is_scored: bool) -> bytes:
+def strings_of(ops: bytes, at: int, count: int, is_scored: bool) -> bytes:
     """Encode the `count` items at offset `at`.
 
     is_scored: they are pairs of a score and a member, which RDB has the other way round.
     Raises ValueError if they are damaged.
     """
-    items, _ = read_items(steps, at, count)
+    items, _ = read_items(ops, at, count)
     if not is_scored:
         return b"".join(map(string_of, items))
     if count % 2 or any(len(score) != 8 for score in items[::2]):

@@ -26,9 +26,9 @@ def string_of(bytes data not None):
     return PyBytes_FromStringAndSize(<char*>made, end - made)
 
 
-cpdef Py_ssize_t skip_items(bytes steps, size_t at, uint32_t count) except -1:
-    cdef const byte* start = <byte*>PyBytes_AS_STRING(steps)
-    cdef size_t end = len(steps)
+cpdef Py_ssize_t skip_items(bytes ops, size_t at, uint32_t count) except -1:
+    cdef const byte* start = <byte*>PyBytes_AS_STRING(ops)
+    cdef size_t end = len(ops)
     for _ in range(count):
         if at > end or end - at < 4 or u32_at(start + at) > end - at - 4:
             raise ValueError("an item passes the end")
@@ -36,9 +36,9 @@ cpdef Py_ssize_t skip_items(bytes steps, size_t at, uint32_t count) except -1:
     return at
 
 
-def strings_of(bytes steps not None, size_t at, uint32_t count, bint is_scored):
-    cdef size_t stop = skip_items(steps, at, count), size
-    cdef const byte* item = <byte*>PyBytes_AS_STRING(steps) + at
+def strings_of(bytes ops not None, size_t at, uint32_t count, bint is_scored):
+    cdef size_t stop = skip_items(ops, at, count), size
+    cdef const byte* item = <byte*>PyBytes_AS_STRING(ops) + at
     cdef const byte* score = NULL
     cdef byte* made = <byte*>sized(NULL, stop - at + count + 1)  # an item grows by a byte at most
     cdef byte* to = made

@@ -21,7 +21,7 @@ from typing import Final
 
 from marram.cluster.replication.member_messages import MEMBERS_VERSION, Health
 from marram.cluster.replication.quorum import reached
-from marram.server.node.reports.problems import ROOMY_BYTES, Problems
+from marram.server.node.reports.problems import AMPLE_BYTES, Problems
 from marram.server.shard.member import MemberState
 from marram.server.shard.mesh import Mesh
 
@@ -96,7 +96,7 @@ class HealthReports:
         if any(each.reason == "no_majority" for each in problems.lasting()):
             trouble = trouble or f"{NO_MAJORITY}. {FIX_VOTERS}"
         spare_bytes = problems.spare_bytes
-        return Health(spare_bytes >= ROOMY_BYTES, trouble), spare_bytes < _SHORT_BYTES
+        return Health(spare_bytes >= AMPLE_BYTES, trouble), spare_bytes < _SHORT_BYTES
 
     def _hand_over(self, now_ns: int) -> None:
         """Resign, if a majority has room without this node."""

@@ -52,8 +52,8 @@ COUNTED_KEYS = knob("engines.contract.counted_keys", 2048)
 SMALLEST_LIMIT_BYTES = 16 * 1024 * 1024
 """A store with a lower limit is sized for this one, because each checkpoint has a fixed cost."""
 
-CountingStep = Callable[[Lock, Callable[[], None]], None]
-"""step(lock, pause): a long part of counting. It takes the store's lock briefly and often, and
+CountingPass = Callable[[Lock, Callable[[], None]], None]
+"""run(lock, pause): a long part of counting. It takes the store's lock briefly and often, and
 calls pause() in between, which may raise to cancel it."""
 
 
@@ -93,7 +93,7 @@ class Sizes(NamedTuple):
 
     checkpoint_bytes: about what a new generation would write.
     freeing_bytes: the most that a new generation and a compaction need, to free more.
-    log_step_bytes: how much the log may grow before Engine.generation_due() is asked again.
+    log_growth_bytes: how much the log may grow before Engine.generation_due() is asked again.
     max_log_bytes: how long the logs may get while a checkpoint is running; 0 for any length.
     is_incremental: a new generation writes only what has changed since the last one.
     hides_tables: a range was deleted, whose files can be dropped only after a new generation.
@@ -101,7 +101,7 @@ class Sizes(NamedTuple):
 
     checkpoint_bytes: int
     freeing_bytes: int
-    log_step_bytes: int
+    log_growth_bytes: int
     max_log_bytes: int
     is_incremental: bool = False
     hides_tables: bool = False

@@ -34,7 +34,7 @@ from marram.foundation.options import Options
 from marram.storage.engines.contract import (
     COUNTED_KEYS,
     BackgroundWork,
-    CountingStep,
+    CountingPass,
     EngineContext,
     Lock,
     NewGeneration,
@@ -157,10 +157,10 @@ class Engine:
         """
         return True
 
-    def counting_step(self, snapshot: Pin, keyspace: int, now_ms: int) -> CountingStep | None:
+    def counting_pass(self, snapshot: Pin, keyspace: int, now_ms: int) -> CountingPass | None:
         """Return work that brings counts_at_once() nearer; None if there is no such work.
 
-        snapshot: of the newest state. Keep it until the step has ended.
+        snapshot: of the newest state. Keep it until the pass has ended.
         """
         return None
 

@@ -9,7 +9,7 @@ Each record is one line of UTF-8 that ends with "\\n":
     deadline_ms             when the key expires, in ms since 1970; left out if it never does
     keyspace                0 .. 15; left out for 0
     type                    "hash", "list", "set", "zset", "stream"; left out for a string. The
-                            value is then the steps that make the collection (coding/collections.py)
+                            value is then the ops that make the collection (coding/collections.py)
 
 * Every row survives the round trip: parse_line(dump_line(row), n) == row.
 * A line that is not exactly one such record is refused with its line number, never guessed at.

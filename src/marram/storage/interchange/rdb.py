@@ -51,7 +51,7 @@ _ID: Final = struct.Struct(">QQ")
 _NODE_ENTRIES: Final = 100
 _PIECE_BYTES: Final = knob("interchange.rdb.piece_bytes", 64 << 10)
 _COUNTED_SLICES: Final = 8  # counting so many takes about as long as writing one
-_STEP: Final = struct.Struct("<BI")  # kind, count
+_OP: Final = struct.Struct("<BI")  # kind, count
 DOUBLE: Final = struct.Struct("<d")
 
 
@@ -91,20 +91,20 @@ def _with_footer(
 
 
 def _items(type_: int, value: bytes, kind: int) -> Iterator[list[bytes]]:
-    """Yield the items of a value's steps of one kind, in lists; [] for a slice that has none."""
-    for steps in read_slices(type_, value):
-        yield [item for its_kind, items in steps if its_kind == kind for item in items]
+    """Yield the items of a value's ops of one kind, in lists; [] for a slice that has none."""
+    for ops in read_slices(type_, value):
+        yield [item for its_kind, items in ops if its_kind == kind for item in items]
 
 
 def _slices(value: bytes, kind: int) -> Iterator[tuple[int, int]]:
-    """Yield the offset and the number of the items of a value's steps of one kind, in slices.
+    """Yield the offset and the number of the items of a value's ops of one kind, in slices.
 
-    A slice of another step has no items.
+    A slice of another op has no items.
     """
     at = 0
     while at < len(value):
-        its_kind, count = _STEP.unpack_from(value, at)
-        at += _STEP.size
+        its_kind, count = _OP.unpack_from(value, at)
+        at += _OP.size
         for start, stop in slices((count + 1) // 2, len(value)):  # pairs stay together
             some = min(2 * stop, count) - 2 * start
             yield at, some if its_kind == kind else 0
@@ -112,7 +112,7 @@ def _slices(value: bytes, kind: int) -> Iterator[tuple[int, int]]:
 
 
 def _count(value: bytes, kind: int, halves: int) -> Iterator[bytes]:
-    """Yield the number of elements that steps of this kind add. halves: items per element."""
+    """Yield the number of elements that ops of this kind add. halves: items per element."""
     count = 0
     for nth, (_, some) in enumerate(_slices(value, kind), 1):
         count += some
@@ -184,8 +184,8 @@ def _stream_pieces(value: bytes) -> Iterator[bytes]:
     count, first = 0, NO_ID
     last, added, deleted = NO_ID, number(0), NO_ID
     groups: dict[bytes, _Group] = {}
-    for steps in read_slices(STREAM, value):
-        for kind, items in steps:
+    for ops in read_slices(STREAM, value):
+        for kind, items in ops:
             if kind == ADD:
                 count, first = count + 1, first if count else items[0]
             elif kind == PENDING:

@@ -39,7 +39,7 @@ from marram.foundation.coding.collections import (
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.live import made_by
 from marram.foundation.coding.streams import CONSUMER, GROUP, NO_ID, PENDING, SET_LAST, STREAM
-from marram.foundation.native.elements import score_bytes, step
+from marram.foundation.native.elements import op, score_bytes
 from marram.storage.interchange.rdb import (
     DOUBLE,
     FOOTER,
@@ -230,7 +230,7 @@ def _from_intset(data: bytes) -> Iterator[bytes]:
 
 def _scored(items: Sequence[bytes]) -> bytes:
     pairs = zip(items[::2], items[1::2], strict=True)
-    return step(ADD, [half for m, s in pairs for half in (score_bytes(float(s)), m)])
+    return op(ADD, [half for m, s in pairs for half in (score_bytes(float(s)), m)])
 
 
 def _with_doubles(reader: Reader) -> bytes:
@@ -238,7 +238,7 @@ def _with_doubles(reader: Reader) -> bytes:
     for _ in range(reader.length()):
         member = reader.string()
         items += (score_bytes(DOUBLE.unpack(reader.take(8))[0]), member)
-    return step(ADD, items)
+    return op(ADD, items)
 
 
 def _with_texts(reader: Reader) -> bytes:
@@ -248,11 +248,11 @@ def _with_texts(reader: Reader) -> bytes:
         member, size = reader.string(), reader.take(1)[0]
         score = _SPECIAL_SCORES[size] if size in _SPECIAL_SCORES else float(reader.take(size))
         items += (score_bytes(score), member)
-    return step(ADD, items)
+    return op(ADD, items)
 
 
 def _quicklist(reader: Reader) -> bytes:
-    return step(PUSH_TAIL, [item for node in reader.strings() for item in _from_ziplist(node)])
+    return op(PUSH_TAIL, [item for node in reader.strings() for item in _from_ziplist(node)])
 
 
 def _quicklist_2(reader: Reader) -> bytes:
@@ -261,7 +261,7 @@ def _quicklist_2(reader: Reader) -> bytes:
         is_packed = reader.length() == 2
         node = reader.string()
         items += _from_listpack(node) if is_packed else [node]
-    return step(PUSH_TAIL, items)
+    return op(PUSH_TAIL, items)
 
 
 def _entries(node: bytes, packed: bytes) -> Iterator[list[bytes]]:
@@ -289,17 +289,17 @@ def _entries(node: bytes, packed: bytes) -> Iterator[list[bytes]]:
 
 
 def _stream(reader: Reader, form: int) -> bytes:
-    steps: list[bytes] = []
+    ops: list[bytes] = []
     first = b""
     for _ in range(reader.length()):
         for entry in _entries(reader.string(), reader.string()):
             first = first or entry[0]
-            steps.append(step(ADD, entry))
+            ops.append(op(ADD, entry))
     added, last, deleted = reader.length(), reader.id(), NO_ID
     if form >= 19:
         reader.id()
         deleted, added = reader.id(), reader.length()
-    steps.append(step(SET_LAST, [last, number(added), deleted]))
+    ops.append(op(SET_LAST, [last, number(added), deleted]))
     for _ in range(reader.length()):
         name, group_last = reader.string(), reader.id()
         if form >= 19:
@@ -308,24 +308,24 @@ def _stream(reader: Reader, form: int) -> bytes:
             read = added
         else:
             read = -1 if group_last > first else int(group_last == first)
-        steps.append(step(GROUP, [name, group_last, number(read + 1 & 2**64 - 1)]))
-        steps += _deliveries(reader, form, name)
+        ops.append(op(GROUP, [name, group_last, number(read + 1 & 2**64 - 1)]))
+        ops += _deliveries(reader, form, name)
     if form >= 26:
         _skip_producers(reader)
-    return b"".join(steps)
+    return b"".join(ops)
 
 
 def _deliveries(reader: Reader, form: int, group: bytes) -> Iterator[bytes]:
-    """Yield the steps for a group's consumers and its pending entries."""
+    """Yield the ops for a group's consumers and its pending entries."""
     pending = {
         reader.take(16): (reader.take(8), number(reader.length())) for _ in range(reader.length())
     }
 
     def of_consumer(consumer: bytes, seen_ms: bytes, count: int) -> Iterator[bytes]:
-        yield step(CONSUMER, [group, consumer, seen_ms])
+        yield op(CONSUMER, [group, consumer, seen_ms])
         for _ in range(count):
             id_ = reader.take(16)
-            yield step(PENDING, [group, consumer, id_, *pending[id_]])
+            yield op(PENDING, [group, consumer, id_, *pending[id_]])
 
     for _ in range(reader.length()):
         name, seen_ms = reader.string(), reader.take(8)
@@ -357,7 +357,7 @@ def _timed_fields(reader: Reader) -> bytes:
         items += (field, reader.string())
         if later:
             until += (number(first_ms + later - 1), field)
-    return step(ADD, items) + step(UNTIL, until)
+    return op(ADD, items) + op(UNTIL, until)
 
 
 def _packed_timed_fields(reader: Reader) -> bytes:
@@ -369,7 +369,7 @@ def _packed_timed_fields(reader: Reader) -> bytes:
     for field, value, at_ms in zip(*[iter(words)] * 3, strict=True):
         items += (field, value)
         until += (number(int(at_ms)), field)
-    return step(ADD, items) + step(UNTIL, until)
+    return op(ADD, items) + op(UNTIL, until)
 
 
 def _fields_until(reader: Reader) -> bytes:
@@ -382,7 +382,7 @@ def _fields_until(reader: Reader) -> bytes:
         at_ms = reader.take(8)
         if at_ms != _NEVER:
             until += (at_ms, field)
-    return step(ADD, items) + step(UNTIL, until)
+    return op(ADD, items) + op(UNTIL, until)
 
 
 def _template_hash(reader: Reader, *, is_packed: bool, is_shared: bool) -> bytes:
@@ -400,7 +400,7 @@ def _template_hash(reader: Reader, *, is_packed: bool, is_shared: bool) -> bytes
     else:
         fields = reader.templates[reader.length()] if is_shared else fields
         values = [reader.string() for _ in fields]
-    return step(ADD, [half for pair in zip(fields, values, strict=True) for half in pair])
+    return op(ADD, [half for pair in zip(fields, values, strict=True) for half in pair])
 
 
 # -- types that marram does not have ---------------------------------------------------------------
@@ -466,22 +466,22 @@ _Form = tuple[int | str, Callable[[Reader], Any]]
 
 _FORMS: Final[dict[int, _Form]] = {
     0: (TYPE_STRING, lambda r: r.string()),
-    1: (LIST, lambda r: step(PUSH_TAIL, r.strings())),
-    2: (SET, lambda r: step(ADD, r.strings())),
+    1: (LIST, lambda r: op(PUSH_TAIL, r.strings())),
+    2: (SET, lambda r: op(ADD, r.strings())),
     3: (SORTED_SET, _with_texts),
-    4: (HASH, lambda r: step(ADD, r.strings(2))),
+    4: (HASH, lambda r: op(ADD, r.strings(2))),
     5: (SORTED_SET, _with_doubles),
     7: ("of a module", skip_module),
-    9: (HASH, lambda r: step(ADD, list(_from_zipmap(r.string())))),
-    10: (LIST, lambda r: step(PUSH_TAIL, list(_from_ziplist(r.string())))),
-    11: (SET, lambda r: step(ADD, list(_from_intset(r.string())))),
+    9: (HASH, lambda r: op(ADD, list(_from_zipmap(r.string())))),
+    10: (LIST, lambda r: op(PUSH_TAIL, list(_from_ziplist(r.string())))),
+    11: (SET, lambda r: op(ADD, list(_from_intset(r.string())))),
     12: (SORTED_SET, lambda r: _scored(list(_from_ziplist(r.string())))),
-    13: (HASH, lambda r: step(ADD, list(_from_ziplist(r.string())))),
+    13: (HASH, lambda r: op(ADD, list(_from_ziplist(r.string())))),
     14: (LIST, _quicklist),
-    16: (HASH, lambda r: step(ADD, list(_from_listpack(r.string())))),
+    16: (HASH, lambda r: op(ADD, list(_from_listpack(r.string())))),
     17: (SORTED_SET, lambda r: _scored(list(_from_listpack(r.string())))),
     18: (LIST, _quicklist_2),
-    20: (SET, lambda r: step(ADD, list(_from_listpack(r.string())))),
+    20: (SET, lambda r: op(ADD, list(_from_listpack(r.string())))),
     **{form: (STREAM, partial(_stream, form=form)) for form in (15, 19, 21)},
 }
 _REDIS_FORMS: Final[dict[int, _Form]] = {

@@ -69,10 +69,10 @@ cdef class FrameWriter:
 cdef class LogWriter(FrameWriter):
     cdef public long long number
     cdef public unsigned long long batch_epoch
-    cdef public long long max_step
+    cdef public long long max_growth
     cdef public bint is_mapped
     cdef readonly long long _allocated
-    cdef public long long roomy_until
+    cdef public long long unchecked_until
 
     @cython.locals(least="long long", size="long long", free="long long")
     cpdef bint reserve(self, long long pending, long long spare=*) except -1

@@ -353,9 +353,9 @@ class LogWriter(FrameWriter):
         "_allocated",
         "batch_epoch",
         "is_mapped",
-        "max_step",
+        "max_growth",
         "number",
-        "roomy_until",
+        "unchecked_until",
     )
 
     file: File
@@ -371,11 +371,11 @@ class LogWriter(FrameWriter):
         super().__init__(file, LOG, header, end, chain)
         self.number: int = header.number
         self.batch_epoch: int = batch_epoch
-        self.max_step: int = GROW_MAX  # the most that the file grows ahead of need, in bytes
+        self.max_growth: int = GROW_MAX  # the most that the file grows ahead of need, in bytes
         # Whether to write through windows, if the file can be mapped. It may be set at any time.
         self.is_mapped: bool = False
         self._allocated = allocated
-        self.roomy_until: int = 0
+        self.unchecked_until: int = 0
         """Batches that end before this offset need no reserve(): it would do nothing."""
 
     @classmethod
@@ -424,9 +424,9 @@ class LogWriter(FrameWriter):
         if not least:
             # Solve missing_bytes() for the end offset: the spare space grows with the log.
             free = self._allocated - _SPARE - _RESERVE
-            self.roomy_until = max(free - _GROW_MAX, free * 8 // 9)
+            self.unchecked_until = max(free - _GROW_MAX, free * 8 // 9)
             return False
-        size = max(least, min(max(GROW_MIN, self._allocated), self.max_step))
+        size = max(least, min(max(GROW_MIN, self._allocated), self.max_growth))
         try:
             self.file.allocate(self._allocated, size)
         except OSError:
@@ -448,7 +448,7 @@ class LogWriter(FrameWriter):
         """Free the reserved space, except for `pending` bytes of batches. Raises OSError."""
         self._release_window()
         self._allocated = min(self._allocated, self.end + pending + _SPARE)
-        self.roomy_until = 0
+        self.unchecked_until = 0
         self.file.truncate(self._allocated)
 
     def write(
@@ -481,7 +481,7 @@ class LogWriter(FrameWriter):
         self.file.truncate(self.end)
         self.file.sync()
         self._allocated = self.synced = self.end
-        self.roomy_until = 0
+        self.unchecked_until = 0
 
     def fits(self, size_bytes: int, time_ms: int) -> bool:
         """Whether a frame with one batch of this size can be written by a copy into the window.

@@ -20,7 +20,7 @@ from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
 from marram.foundation.env.forks import notice_fork
-from marram.foundation.env.uninterrupted import shielded_if_plain
+from marram.foundation.env.uninterrupted import shielded_if_pure
 from marram.foundation.native.guard import Guard
 from marram.storage.engines.contract import Pin, Progress, Range, rows_of
 from marram.storage.engines.engine import Engine
@@ -125,7 +125,7 @@ class StoreAccess:
         """Return the position that commits the key's newest value; 0 if that is committed."""
         return self.positions.committed_at(key)
 
-    @shielded_if_plain
+    @shielded_if_pure
     def wait(self, sequence: int, timeout_s: float | None = None) -> None:
         """Block until `sequence` is committed. Raises OutcomeUnknown, also past the timeout."""
         if self.positions.committed < sequence:
@@ -154,7 +154,7 @@ class StoreAccess:
             reader = self._shared_readers[keyspace] = self.reader(keyspace)
         return reader
 
-    @shielded_if_plain
+    @shielded_if_pure
     def snapshot(self) -> Pin:
         """Pin the newest state. It may be shown to a client once its position is committed.
 
@@ -190,7 +190,7 @@ class StoreAccess:
         """
         return rows_of(pin, now_ms, self.lock, self.check_open, progress, self.env.pause)
 
-    @shielded_if_plain
+    @shielded_if_pure
     def release(self, snapshot: Pin) -> None:
         """Unpin a snapshot. This never blocks.
 
@@ -267,7 +267,7 @@ class StoreAccess:
         with self.lock:
             return self.expiry.delete_due(self.writer, limit)
 
-    @shielded_if_plain
+    @shielded_if_pure
     def expire_key(self, keyspace: int, key: bytes) -> int:
         """Delete a key if it has expired; return the position to wait for, or 0.
 

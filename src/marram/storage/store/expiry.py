@@ -22,7 +22,7 @@ from marram.foundation.coding.batch import Batch, Change, edit, expire_delete
 from marram.foundation.coding.collections import HASH, REMOVE
 from marram.foundation.coding.entry import Entry, is_expired
 from marram.foundation.knobs import knob
-from marram.foundation.native.elements import step
+from marram.foundation.native.elements import op
 from marram.storage.engines.contract import DueFields, Space
 from marram.storage.engines.engine import Engine
 from marram.storage.store.commit.group_commit import GroupCommit
@@ -150,7 +150,7 @@ class Expiry:
     def _announced(self, keys: list[Change], hashes: list[tuple[int, DueFields]]) -> list[Change]:
         """Return the changes that delete these keys and fields, after calling the callbacks."""
         removals = [
-            edit(keyspace, key, HASH, step(REMOVE, fields), takes_away=True)
+            edit(keyspace, key, HASH, op(REMOVE, fields), takes_away=True)
             if fields
             else expire_delete(keyspace, key)  # no field is left
             for keyspace, (key, fields, _) in hashes

@@ -236,7 +236,7 @@ class History:
             while tail.position < last:
                 for frame in tail.read(_COPIED_BYTES, last):
                     if check_room is not None and log.missing_bytes(len(frame.payload)):
-                        check_room(max(len(frame.payload), log.max_step))
+                        check_room(max(len(frame.payload), log.max_growth))
                     log.reserve(len(frame.payload))
                     log.write(
                         frame.payload, frame.count, frame.first_sequence, frame.epoch, frame.time_ms

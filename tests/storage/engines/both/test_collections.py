@@ -15,7 +15,7 @@ from marram.foundation.coding.batch import Batch, edit, expire
 from marram.foundation.coding.collections import LIST, PUSH_TAIL
 from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, entry_of, flat
 from marram.foundation.coding.live import decoded
-from marram.foundation.native.elements import read_steps, step
+from marram.foundation.native.elements import op, read_ops
 from marram.foundation.options import Options
 from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
@@ -42,9 +42,9 @@ class History:
         self.apply(self.edits.filling(4500))
         assert len(bytes(self.model)) > LARGE_COLLECTION_BYTES
 
-    def apply(self, steps: bytes) -> None:
-        self.model.apply(steps)
-        self.store.write(Batch(None, [edit(0, b"k", self.type, steps)]))
+    def apply(self, ops: bytes) -> None:
+        self.model.apply(ops)
+        self.store.write(Batch(None, [edit(0, b"k", self.type, ops)]))
 
     def change(self) -> None:
         """Change the collection, and maybe its deadline before that."""
@@ -70,7 +70,7 @@ def contents(type_: int, value: bytes) -> object:
     """A value's elements. A reloaded sorted set may have them in another order, so it is sorted."""
     if type_ != TYPES["zset"]:
         return value
-    ((_, items),) = read_steps(value)
+    ((_, items),) = read_ops(value)
     return sorted(zip(items[::2], items[1::2], strict=True))
 
 
@@ -117,7 +117,7 @@ def test_a_change_after_a_new_deadline_does_not_reach_a_collection_that_is_being
     engine: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     env, options = MemoryEnv(), Options(engine=engine)  # type: ignore[arg-type]
-    pushes = [edit(keyspace, b"list", LIST, step(PUSH_TAIL, [b"x"])) for keyspace in (0, 1)]
+    pushes = [edit(keyspace, b"list", LIST, op(PUSH_TAIL, [b"x"])) for keyspace in (0, 1)]
     todo = [Batch(None, [expire(1, b"list", FAR_MS), pushes[1]])]
     with closing(open_store("/data", env, options)) as store:
         store.write(Batch(None, pushes))
@@ -127,4 +127,4 @@ def test_a_change_after_a_new_deadline_does_not_reach_a_collection_that_is_being
     assert not todo
     with closing(open_store("/data", env, options)) as store:
         found = flat(entry_of(store.engine.spaces[1].get(b"list") or b""))
-        assert found.value == step(PUSH_TAIL, [b"x", b"x"])
+        assert found.value == op(PUSH_TAIL, [b"x", b"x"])

@@ -12,7 +12,7 @@ import pytest
 from marram.errors import Corruption, InvalidArgument
 from marram.foundation.coding.batch import Batch, delete, delete_of, edit_of, expire, put, put_of
 from marram.foundation.coding.collections import ADD, HASH
-from marram.foundation.native.elements import step
+from marram.foundation.native.elements import op
 from marram.foundation.options import Options
 from marram.storage.engines.contract import SLICE_KEYS, Origin, rows_of
 from marram.storage.engines.memory import checkpoint
@@ -142,7 +142,7 @@ def test_a_checkpoint_has_the_state_it_pinned_whatever_is_written_meanwhile(
                 (
                     put_of(None, keyspace, key, value),
                     delete_of(None, keyspace, key),
-                    edit_of(None, keyspace, b"h" + key, HASH, step(ADD, [b"f", value]), False),
+                    edit_of(None, keyspace, b"h" + key, HASH, op(ADD, [b"f", value]), False),
                     Batch(None, [put(keyspace, key, value), expire(keyspace, key, 9999)]),
                 )
             )

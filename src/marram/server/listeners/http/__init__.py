@@ -19,8 +19,8 @@ What they use:
 
     query.py        parses the key in the path, and the query parameters
     bodies.py       parses JSON request bodies; writes keys and values as JSON
-    json_steps.py   parses a large body in short steps
-    json_pieces.py  encodes a long value in short steps
+    json_slices.py  parses a large body in short slices
+    json_pieces.py  encodes a long value in short slices
     replies.py      JSON responses, and command replies as JSON
     access.py       checks Host and Origin, against attacks from web pages
     openapi.py      derives the OpenAPI document from the routes

@@ -22,7 +22,7 @@ from marram.server.commit import Committer
 from marram.server.config import ServerConfig
 from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.http.bodies import Limits, read_nothing
-from marram.server.listeners.http.json_steps import PIECE, Document, Steps
+from marram.server.listeners.http.json_slices import PIECE, Document, Sliced
 from marram.server.listeners.http.listener import CONNECTED
 from marram.server.listeners.http.replies import JSON, POSITION_HEADER
 from marram.server.listeners.recent import Recent
@@ -87,7 +87,7 @@ class Api:
         """Return the response header that says where a write is in the commit order."""
         return {POSITION_HEADER: str(self.store.position_at(position))}
 
-    async def read_body(self, request: Request, reader: Callable[[Document], Steps[T]]) -> T:
+    async def read_body(self, request: Request, reader: Callable[[Document], Sliced[T]]) -> T:
         """Return what a reader (bodies.py) makes of a body declared as JSON. Raises Refused."""
         return await Document(await self.read_json_bytes(request)).read(reader)
 

@@ -4,7 +4,7 @@ Parsing is strict: only UTF-8, no NaN, no duplicate or unknown members, and only
 
 * A body either becomes a value of the documented shape, or raises Refused with a precise message.
   No other exception escapes.
-* The readers work in short steps, which the caller runs with Document.read() (json_steps.py).
+* The readers work in short slices, which the caller runs with Document.read() (json_slices.py).
 * Deep nesting, long numbers and large bodies cost bounded time and memory. Nothing in a body is
   ever evaluated.
 
@@ -24,7 +24,7 @@ from typing import Any, Final
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import check_key, check_seconds, check_value
 from marram.server.listeners.http.json_pieces import as_base64, as_text
-from marram.server.listeners.http.json_steps import PIECE, Document, LongText, Steps, TooMany
+from marram.server.listeners.http.json_slices import PIECE, Document, LongText, Sliced, TooMany
 from marram.server.listeners.operations import OPS_MAX, Check, Delete, Operation, Put
 from marram.server.listeners.refused import Refused, bad_request
 from marram.server.logs import shown
@@ -43,13 +43,13 @@ class Limits:
     max_ops: int = OPS_MAX
 
 
-def read_put(body: Document, key: bytes, limits: Limits) -> Steps[Put]:
+def read_put(body: Document, key: bytes, limits: Limits) -> Sliced[Put]:
     """Parse the body of PUT /v1/kv/{key}. Raises Refused."""
     fields = yield from _parse(body, ("value", "encoding", "ttl"))
     return (yield from _put(fields, key, limits, ""))
 
 
-def read_batch(body: Document, limits: Limits) -> Steps[list[Operation]]:
+def read_batch(body: Document, limits: Limits) -> Sliced[list[Operation]]:
     """Parse the body of POST /v1/batch. Raises Refused."""
     fields = yield from _parse(body, ("ops",))
     ops = fields.get("ops")
@@ -88,7 +88,7 @@ class Commands:
     database: int
 
 
-def read_commands(body: Document, limits: Limits) -> Steps[Commands]:
+def read_commands(body: Document, limits: Limits) -> Sliced[Commands]:
     """Parse the body of POST /v1/command. Raises Refused."""
     fields = yield from _parse(body, ("command", "commands", "checks", "database"), _ARGUMENTS_MAX)
     if ("command" in fields) == ("commands" in fields):
@@ -118,7 +118,7 @@ def read_commands(body: Document, limits: Limits) -> Steps[Commands]:
     return Commands(commands, expected, is_one, database)
 
 
-def read_nothing(body: Document) -> Steps[None]:
+def read_nothing(body: Document) -> Sliced[None]:
     """Raise Refused unless the body is empty, or is an empty object."""
     if body.size_bytes > PIECE:
         raise bad_request("this request takes no body")
@@ -144,7 +144,7 @@ def key_members(key: bytes, name: str = "key") -> dict[str, str]:
         return {f"{name}_base64": base64.b64encode(key).decode()}
 
 
-def value_members(value: bytes, encoding: str, *, strict: bool = True) -> Steps[dict[str, Any]]:
+def value_members(value: bytes, encoding: str, *, strict: bool = True) -> Sliced[dict[str, Any]]:
     """Return the members "value" and "encoding", for pieces_of().
 
     If utf-8 is asked for and the value is not UTF-8: raise Refused if `strict`, else use base64.
@@ -167,7 +167,7 @@ def _parse(
     max_members: int = OPS_MAX,
     *,
     may_be_blank: bool = False,
-) -> Steps[dict[str, object]]:
+) -> Sliced[dict[str, object]]:
     """Return the members of the object that a body is. known: the names that they may have."""
     try:
         if (yield from body.is_blank()):
@@ -203,7 +203,7 @@ def _only(fields: dict[str, object], known: tuple[str, ...], what: str) -> None:
             raise bad_request(f"unknown member '{which}' in {what}{allowed}")
 
 
-def _operation(value: object, limits: Limits, where: str) -> Steps[Operation]:
+def _operation(value: object, limits: Limits, where: str) -> Sliced[Operation]:
     fields = _object(value, where)
     kind = fields.get("op")
     if kind not in ("put", "delete", "check"):  # an unhashable kind is fine here
@@ -219,7 +219,7 @@ def _operation(value: object, limits: Limits, where: str) -> Steps[Operation]:
     return (yield from _check(fields, key, limits, where))
 
 
-def _key(fields: dict[str, object], limits: Limits, where: str) -> Steps[bytes]:
+def _key(fields: dict[str, object], limits: Limits, where: str) -> Sliced[bytes]:
     if ("key" in fields) == ("key_base64" in fields):
         raise bad_request(f"{where}give 'key' or 'key_base64'")
     if "key" in fields:
@@ -233,7 +233,7 @@ def _key(fields: dict[str, object], limits: Limits, where: str) -> Steps[bytes]:
         raise bad_request(f"{where}{error}") from None
 
 
-def _put(fields: dict[str, object], key: bytes, limits: Limits, where: str) -> Steps[Put]:
+def _put(fields: dict[str, object], key: bytes, limits: Limits, where: str) -> Sliced[Put]:
     if "value" not in fields:
         raise bad_request(f"{where}'value' is missing")
     value = yield from _value(fields, limits, where)
@@ -248,7 +248,7 @@ def _put(fields: dict[str, object], key: bytes, limits: Limits, where: str) -> S
         raise bad_request(f"{where}{error}") from None
 
 
-def _check(fields: dict[str, object], key: bytes, limits: Limits, where: str) -> Steps[Check]:
+def _check(fields: dict[str, object], key: bytes, limits: Limits, where: str) -> Sliced[Check]:
     if ("value" in fields) == ("exists" in fields):
         raise bad_request(f"{where}give 'value', or 'exists' as true or false")
     if "exists" in fields:
@@ -261,7 +261,7 @@ def _check(fields: dict[str, object], key: bytes, limits: Limits, where: str) ->
     return Check(key, (yield from _value(fields, limits, where)), True)
 
 
-def _value(fields: dict[str, object], limits: Limits, where: str) -> Steps[bytes]:
+def _value(fields: dict[str, object], limits: Limits, where: str) -> Sliced[bytes]:
     text = _text(fields["value"], f"{where}'value'")
     encoding = fields.get("encoding", "base64")
     if encoding == "utf-8":
@@ -276,7 +276,7 @@ def _value(fields: dict[str, object], limits: Limits, where: str) -> Steps[bytes
         raise Refused(413, "value_too_large", f"{where}{error}") from None
 
 
-def _command(given: object, what: str) -> Steps[list[bytes]]:
+def _command(given: object, what: str) -> Sliced[list[bytes]]:
     """Parse a command's name and arguments: text, integers, or {"base64": ...} for other bytes."""
     if not isinstance(given, list) or not given:
         raise bad_request(f"{what} must be an array: a command's name and its arguments")
@@ -298,7 +298,7 @@ def _command(given: object, what: str) -> Steps[list[bytes]]:
 
 def _in_pieces(
     convert: Callable[[str, str], bytes], text: str | LongText, what: str
-) -> Steps[bytes]:
+) -> Sliced[bytes]:
     """Return convert(text, what), which is _utf8() or decode_base64(), a piece at a time."""
     if isinstance(text, str):
         return convert(text, what)
@@ -308,7 +308,7 @@ def _in_pieces(
         if convert is decode_base64 and nth < len(text.pieces) and piece[-1] == "=":
             raise bad_request(f"{what} is not base64")  # padding belongs at the end
         yield
-    # join() would take one long step. bytes(n) maps no page yet, and BytesIO does not copy it.
+    # join() would not give way. bytes(n) maps no page yet, and BytesIO does not copy it.
     joined = BytesIO(bytes(sum(map(len, pieces))))
     pieces.reverse()
     while pieces:

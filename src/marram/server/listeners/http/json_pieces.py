@@ -1,9 +1,9 @@
-"""Writes JSON in short steps, so that other clients are served while a long value is encoded.
+"""Writes JSON in short slices, so that other clients are served while a long value is encoded.
 
 A value of up to _PIECE_BYTES becomes a str, and a longer one a LongString, which is encoded a piece
 at a time while it is sent, and so needs little memory. The text is that of json.dumps().
 
-Not here: parsing (json_steps.py), and sending the pieces (replies.py).
+Not here: parsing (json_slices.py), and sending the pieces (replies.py).
 Threading: pure functions.
 """
 
@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from marram.foundation.knobs import knob
-from marram.server.listeners.http.json_steps import Steps
+from marram.server.listeners.http.json_slices import Sliced
 
 # A multiple of 3, so that base64 pads only the last piece.
 _PIECE_BYTES: Final = knob("http.json_pieces.piece_bytes", 3 << 16)
@@ -50,7 +50,7 @@ class LongString:
 Piece = bytes | LongString
 
 
-def as_text(data: bytes) -> Steps[str | LongString]:
+def as_text(data: bytes) -> Sliced[str | LongString]:
     """Decode UTF-8. Raises UnicodeDecodeError."""
     if len(data) <= _PIECE_BYTES:
         return data.decode()

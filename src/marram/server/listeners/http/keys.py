@@ -21,7 +21,7 @@ from marram.server.listeners.http.bodies import (
     read_put,
     value_members,
 )
-from marram.server.listeners.http.json_steps import Steps, in_turns
+from marram.server.listeners.http.json_slices import Sliced, in_turns
 from marram.server.listeners.http.query import (
     DEFAULT_LIMIT,
     ENCODING_PARAMETER,
@@ -83,7 +83,7 @@ async def _get_key(api: Api, request: Request) -> Response:
     return json_response(item)
 
 
-def _items(flat: list[bytes], encoding: str) -> Steps[list[dict[str, Any]]]:
+def _items(flat: list[bytes], encoding: str) -> Sliced[list[dict[str, Any]]]:
     """Return alternating keys and values as JSON objects. Raises Refused."""
     items = []
     for key, value in zip(flat[::2], flat[1::2], strict=True):

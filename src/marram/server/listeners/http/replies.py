@@ -40,7 +40,7 @@ from marram.foundation.protocol.replies import (
     loose,
 )
 from marram.server.listeners.http.json_pieces import Piece, as_base64, as_text, pieces_of
-from marram.server.listeners.http.json_steps import Steps
+from marram.server.listeners.http.json_slices import Sliced
 from marram.server.listeners.refused import Refused
 
 JSON: Final = "application/json"
@@ -51,7 +51,7 @@ SAFE_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "n
 
 # How much of a response is sent in one turn of the loop.
 _SEND_BYTES: Final = knob("http.replies.send_bytes", 256 << 10)
-_STEP_REPLIES: Final = 8  # elements of an array that are converted in one step
+_SLICE_REPLIES: Final = 8  # elements of an array that are converted in one slice
 
 
 def json_response(
@@ -101,7 +101,7 @@ def error_response(error: Refused) -> Response:
     return json_response(error_members(error), error.status, error.headers)
 
 
-def json_of(reply: Reply, explain: Callable[[ErrorReply], Refused]) -> Steps[Any]:
+def json_of(reply: Reply, explain: Callable[[ErrorReply], Refused]) -> Sliced[Any]:
     """Return a reply (protocol/replies.py) as values for json_response().
 
     explain: translates a command's error into HTTP's code and message.
@@ -146,10 +146,12 @@ def error_members(error: Refused) -> dict[str, Any]:
     return {"error": {"code": error.code, "message": error.message, **error.fields}}
 
 
-def _all_of(replies: Iterable[Reply], explain: Callable[[ErrorReply], Refused]) -> Steps[list[Any]]:
+def _all_of(
+    replies: Iterable[Reply], explain: Callable[[ErrorReply], Refused]
+) -> Sliced[list[Any]]:
     values = []
     for reply in replies:
         values.append((yield from json_of(reply, explain)))
-        if not len(values) % _STEP_REPLIES:
+        if not len(values) % _SLICE_REPLIES:
             yield
     return values

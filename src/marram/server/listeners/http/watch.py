@@ -26,7 +26,7 @@ from marram.server.listeners.feed import Changes, read_changes
 from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.bodies import key_members, value_members
 from marram.server.listeners.http.json_pieces import Piece, pieces_of
-from marram.server.listeners.http.json_steps import Steps, in_turns
+from marram.server.listeners.http.json_slices import Sliced, in_turns
 from marram.server.listeners.http.query import ENCODING_PARAMETER, WatchQuery, read_watch_query
 from marram.server.listeners.http.replies import SAFE_HEADERS, error_members, parts_of
 from marram.server.listeners.http.route import ERROR, Routes, header_parameter, query_parameter
@@ -116,7 +116,7 @@ async def _stream(
             yield f"event: error\ndata: {json.dumps(error_members(error))}\n\n".encode()
 
 
-def _text_of(changes: Changes, encoding: str) -> Steps[list[Piece]]:
+def _text_of(changes: Changes, encoding: str) -> Sliced[list[Piece]]:
     pieces: list[Piece] = []
     for event in changes.events:
         id_line = f"id: {event.position}\n" if event.position else ""
@@ -128,7 +128,7 @@ def _text_of(changes: Changes, encoding: str) -> Steps[list[Piece]]:
     return pieces or [b":\n\n"]
 
 
-def _members(event: Event, encoding: str) -> Steps[dict[str, Any]]:
+def _members(event: Event, encoding: str) -> Sliced[dict[str, Any]]:
     """Return an event as a JSON object."""
     kind, key, value, number, _, type_ = event
     members: dict[str, Any] = {"kind": kind}

@@ -32,7 +32,7 @@ from marram.foundation.coding.batch import (
 from marram.foundation.coding.collections import HASH, LIST, SET, SORTED_SET, UNTIL
 from marram.foundation.coding.entry import TYPE_STRING, entry_of
 from marram.foundation.coding.streams import STREAM
-from marram.foundation.native.elements import read_steps
+from marram.foundation.native.elements import read_ops
 from marram.server.node.pubsub import Channels
 from marram.server.node.rows import Row
 from marram.server.node.state import NodeState
@@ -58,9 +58,9 @@ def _keymiss_indexes(command: Command, args: list[bytes]) -> list[int]:
     return [index for index, part in keys if part.startswith("RO")]
 
 
-def _of_deadlines(steps: bytes) -> str:
-    """The event for steps that set or clear the deadlines of hash fields; "" for other steps."""
-    kind, items = read_steps(steps)[0]
+def _of_deadlines(ops: bytes) -> str:
+    """The event for ops that set or clear the deadlines of hash fields; "" for other ops."""
+    kind, items = read_ops(ops)[0]
     if kind != UNTIL:
         return ""
     return "hexpire" if any(items[0]) else "hpersist"

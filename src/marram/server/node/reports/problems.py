@@ -64,7 +64,7 @@ REASONS: Final = {
 """The kinds of problem, each with the requests that fail at the server which has it. The names are
 public: they are the labels of the metric marram_problem."""
 
-ROOMY_BYTES: Final = 32 << 20
+AMPLE_BYTES: Final = 32 << 20
 """With so much spare disk space, a server is in no danger of refusing a write soon."""
 _CHECK_NS: Final = 10**9
 _WRITE_BYTES: Final = 64 << 10  # a batch for which there should be room
@@ -117,7 +117,7 @@ class Problems:
 
         count_rejected: returns how many connections the listeners have refused.
         """
-        self.spare_bytes: int = ROOMY_BYTES
+        self.spare_bytes: int = AMPLE_BYTES
         self.certificate_expires_s: Callable[[], int] = lambda: 0
         self._node = node
         self._find = find
@@ -223,7 +223,7 @@ class Problems:
         node = self._node
         # A quota shows only when the log tries to grow. That makes the file larger, so a server is
         # asked only if it has refused a write, or must be fit to lead without having had any.
-        is_suspect = self.spare_bytes < ROOMY_BYTES or "MISCONF" in node.errors or node.is_member
+        is_suspect = self.spare_bytes < AMPLE_BYTES or "MISCONF" in node.errors or node.is_member
         why = node.store.why_full(_WRITE_BYTES) if is_suspect else ""
         if not why and self.spare_bytes < _WRITE_BYTES:
             return "the disk is full, except for what the next checkpoint needs"

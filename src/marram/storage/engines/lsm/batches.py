@@ -339,7 +339,7 @@ class BatchEngine(Engine):
         if physical in self.map.hashes:
             self.map.hashes[physical].expect(key, first_ms)
 
-    def _edit(self, space: LsmSpace, key: bytes, type_: int, steps: bytes, sequence: int) -> None:
+    def _edit(self, space: LsmSpace, key: bytes, type_: int, ops: bytes, sequence: int) -> None:
         """Change a collection's elements: in place, unless a snapshot or older data has it."""
         entry = self._before(space, key)
         memtable = self.map.tree.active
@@ -347,13 +347,13 @@ class BatchEngine(Engine):
         live = own.map.live(key, type_, 0)
         if live is not None:
             before_ms = first_due_of(live, type_)
-            grown = edit_in_place(live, steps, memtable.shared_until())
+            grown = edit_in_place(live, ops, memtable.shared_until())
             if grown is not None:
                 own.map.grow(key, grown)
                 if before_ms != first_due_of(live, type_):
                     self._expect_fields(space.number, key, entry)
                 return
-        self._put(space.number, key, edited(entry, type_, steps, sequence), sequence)
+        self._put(space.number, key, edited(entry, type_, ops, sequence), sequence)
 
     def _put_many(
         self, physical: int, keys: list[bytes], values: list[Stored], sequence: int

@@ -29,7 +29,7 @@ from marram.foundation.options import Options
 from marram.storage.engines.contract import (
     SMALLEST_LIMIT_BYTES,
     Absent,
-    CountingStep,
+    CountingPass,
     EngineContext,
     Origin,
     Pin,
@@ -167,13 +167,13 @@ class LsmEngine(BatchEngine):
             )
         return found is not None and unsure <= recount.FEW_UNSURE and not space.has_expired(now_ms)
 
-    def counting_step(self, snapshot: Pin, keyspace: int, now_ms: int) -> CountingStep | None:
+    def counting_pass(self, snapshot: Pin, keyspace: int, now_ms: int) -> CountingPass | None:
         """See Engine."""
         space = self.spaces[keyspace]
         if space.has_expired(now_ms):
             return None  # only a scan can tell how many
         assert isinstance(snapshot, LsmPin)
-        return recount.next_step(self.map, self.editor, self.compactor, snapshot, space.number)
+        return recount.next_pass(self.map, self.editor, self.compactor, snapshot, space.number)
 
     # -- generations -------------------------------------------------------------------------------
 
@@ -293,7 +293,7 @@ class LsmEngine(BatchEngine):
         return Sizes(
             checkpoint_bytes=flush_bytes,
             freeing_bytes=2 * flush_bytes + merged_bytes,
-            log_step_bytes=max(GROW_MIN, min(memtable_bytes // 8, GROW_MAX)),
+            log_growth_bytes=max(GROW_MIN, min(memtable_bytes // 8, GROW_MAX)),
             max_log_bytes=_LATE_LOGS * memtable_bytes if self.budget.limit_bytes else 0,
             is_incremental=True,
             hides_tables=bool(tree.active.ranges),

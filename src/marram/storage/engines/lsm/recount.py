@@ -1,17 +1,17 @@
 """Making the count of keys exact again, in pieces, while readers and writers go on.
 
 counts.py says how the count becomes unsure or unknown. Each function here repairs one of these
-causes, and next_step() picks the one that is due:
+causes, and next_pass() picks the one that is due:
 
     count_tables()     the tables' count is unknown
     look_up_unsure()   a memtable has many keys that were counted as new without a lookup
     count_active()     a range deletion in the active memtable hides an unknown number of keys
 
 A scan counts an old state, so its result is corrected by what has changed since. If that is not
-known exactly, the result is dropped: a step may have no effect, but it never stores a wrong number.
+known exactly, the result is dropped: a pass may have no effect, but it never stores a wrong number.
 
-Not here: answering a request, which takes several steps (store/read/counting.py).
-Threading: next_step() under the store's lock. The steps run on any thread, without a lock.
+Not here: answering a request, which takes several passes (store/read/counting.py).
+Threading: next_pass() under the store's lock. The passes run on any thread, without a lock.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from functools import partial
 from typing import Final
 
 from marram.foundation.knobs import knob
-from marram.storage.engines.contract import CountingStep, Lock
+from marram.storage.engines.contract import CountingPass, Lock
 from marram.storage.engines.lsm import counts
 from marram.storage.engines.lsm.compaction.compactor import Compactor
 from marram.storage.engines.lsm.editor import TreeEditor
@@ -36,12 +36,12 @@ FEW_UNSURE: Final = knob("lsm.census.few_unsure", 500)
 _LOOKUPS: Final = knob("lsm.census.lookups", 256)
 
 
-def next_step(
+def next_pass(
     map_: LsmMap, editor: TreeEditor, compactor: Compactor | None, pin: LsmPin, physical: int
-) -> CountingStep | None:
-    """Return the next step towards an exact count; None if no step can help now.
+) -> CountingPass | None:
+    """Return the next pass towards an exact count; None if no pass can help now.
 
-    pin: a snapshot of the newest state, which the caller keeps until the step has ended.
+    pin: a snapshot of the newest state, which the caller keeps until the pass has ended.
     """
     map_.count_asked = True  # so that flushes keep the counts known from now on
     with map_.counting:

@@ -61,7 +61,7 @@ _LOGGED_BYTES = 16  # what a key takes in the log besides its data, in a large b
 # it, with the space that they reserve ahead. As shares of the limit:
 _DUE_SHARE = 0.4  # with this much log a checkpoint starts
 _STOP_SHARE = 0.7  # with this much, writers wait for its end
-_STEPS = 32  # the log grows by this fraction
+_GROWTH_SHARE = 32  # the log grows by this fraction
 
 
 class MemoryEngine(Engine):
@@ -288,6 +288,6 @@ class MemoryEngine(Engine):
         return Sizes(
             checkpoint_bytes=data_bytes,
             freeing_bytes=data_bytes + _STORED_BYTES * sum(map(len, self.spaces)),
-            log_step_bytes=min(self._sized_bytes // _STEPS or GROW_MAX, GROW_MAX),
+            log_growth_bytes=min(self._sized_bytes // _GROWTH_SHARE or GROW_MAX, GROW_MAX),
             max_log_bytes=int(_STOP_SHARE * self._sized_bytes),
         )

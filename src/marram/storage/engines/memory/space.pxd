@@ -71,8 +71,8 @@ cdef class Space(Keyspace):
     cpdef int64_t patch_bytes(self, bytes key, Py_ssize_t stop, int64_t pinned) except -1
 
     cpdef int64_t edit_bytes(
-        self, bytes key, int type_, Py_ssize_t steps_bytes, int64_t pinned
+        self, bytes key, int type_, Py_ssize_t ops_bytes, int64_t pinned
     ) except -1
 
     @cython.locals(before_ms=int64_t, after_ms=int64_t)
-    cpdef edit(self, bytes key, int type_, bytes steps, int64_t sequence, int64_t pinned)
+    cpdef edit(self, bytes key, int type_, bytes ops, int64_t sequence, int64_t pinned)

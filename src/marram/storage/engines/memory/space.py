@@ -373,24 +373,24 @@ class Space(Keyspace):
         found = self.map.weigh(key)
         return stop if found is None else max(stop, found[0])
 
-    def edit_bytes(self, key: bytes, type_: int, steps_bytes: int, pinned: int) -> int:
-        """Estimate the bytes that edit() allocates at once, besides those of the steps."""
+    def edit_bytes(self, key: bytes, type_: int, ops_bytes: int, pinned: int) -> int:
+        """Estimate the bytes that edit() allocates at once, besides those of the ops."""
         live = self.map.live(key, type_, 0)
         if live is not None:
-            return edit_bytes(live, steps_bytes, pinned)
+            return edit_bytes(live, ops_bytes, pinned)
         found = self.map.weigh(key)
         return 0 if found is None else DECODED * found[0]
 
-    def edit(self, key: bytes, type_: int, steps: bytes, sequence: int, pinned: int) -> None:
+    def edit(self, key: bytes, type_: int, ops: bytes, sequence: int, pinned: int) -> None:
         """Change a collection's elements."""
         live = self.map.live(key, type_, 0)  # whatever its deadline
         if pinned >= 0 and not self._is_needed(key):
             pinned = -1
         before_ms = 0 if live is None else first_due_of(live, type_)
-        grown = None if live is None else edit_in_place(live, steps, pinned)
+        grown = None if live is None else edit_in_place(live, ops, pinned)
         if grown is None:
             entry = self.map.get(key)
-            self.put(key, edited(entry, type_, steps, sequence), sequence, pinned)
+            self.put(key, edited(entry, type_, ops, sequence), sequence, pinned)
             return
         if grown:
             self.map.grow(key, grown)

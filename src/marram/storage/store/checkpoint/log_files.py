@@ -273,7 +273,7 @@ class LogFiles:
         try:
             log.sync()
             try:
-                log.max_step = 0  # only the mark is to come
+                log.max_growth = 0  # only the mark is to come
                 log.reserve(0, 0)
             except OSError as error:
                 if error.errno not in TRANSIENT_ERRORS:  # on a full disk it ends without the mark

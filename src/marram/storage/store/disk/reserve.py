@@ -39,7 +39,7 @@ class DiskReserve:
     As of the last watch():
     is_short: the next writes may find no room.
     credit_bytes: how much the log may grow without a claim().
-    step_bytes: how much it may grow ahead of need.
+    growth_bytes: how much it may grow ahead of need.
     """
 
     def __init__(self, env: Env, directory: str, engine: Engine) -> None:
@@ -49,7 +49,7 @@ class DiskReserve:
         self.engine = engine
         self.is_short: bool = False
         self.credit_bytes: int = 0
-        self.step_bytes: int = PIECE_BYTES
+        self.growth_bytes: int = PIECE_BYTES
         self._lock = threading.RLock()  # reentrant: a signal handler may write, and so get here
         # Guarded by the lock:
         self._is_open = False
@@ -104,7 +104,7 @@ class DiskReserve:
             spare_bytes = self._allowed_bytes if self._lent_bytes else disk.spare_bytes()
             self.is_short = spare_bytes < disk.margin_bytes(self._largest_claim)
             self.credit_bytes = 0 if disk.is_nearly_full() else LOW_BYTES
-            self.step_bytes = disk.log_step_bytes()
+            self.growth_bytes = disk.log_growth_bytes()
             if not self._steps:
                 with contextlib.suppress(OSError):  # then a write that adds data tries again
                     self._resize(disk.wanted_file_bytes())
@@ -115,7 +115,7 @@ class DiskReserve:
 
         batch_bytes: the size of the batch that needs it.
         """
-        wanted_bytes = max(least_bytes, self.step_bytes)
+        wanted_bytes = max(least_bytes, self.growth_bytes)
         if wanted_bytes <= self.credit_bytes:
             self.credit_bytes -= wanted_bytes
             return wanted_bytes

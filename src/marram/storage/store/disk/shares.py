@@ -15,7 +15,7 @@ from marram.storage.engines.contract import Sizes
 from marram.storage.log.writer import GROW_MAX, GROW_MIN
 
 LOW_BYTES: Final = 2 * GROW_MAX
-"""A disk with less free space than two of the log's largest steps is low on space."""
+"""A disk with less free space than twice the log's largest growth is low on space."""
 
 PIECE_BYTES: Final = GROW_MIN
 """The room for the next log and manifest, or for a run of deletions."""
@@ -27,9 +27,9 @@ COPIES: Final = 4
 """New data takes room so many times: in the log, in a flush, and in the reserve for both."""
 
 _BASE_BYTES: Final = 2 * PIECE_BYTES
-_ROOMY_SHARE: Final = 16
-_ROOMY_STEP_BYTES: Final = 256 * 1024
-_ROOMY_MAX_BYTES: Final = 64 * 1024 * 1024
+_AMPLE_SHARE: Final = 16
+_AMPLE_UNIT_BYTES: Final = 256 * 1024
+_AMPLE_MAX_BYTES: Final = 64 * 1024 * 1024
 
 
 class Disk(NamedTuple):
@@ -80,9 +80,9 @@ class Disk(NamedTuple):
         """
         full_bytes, file_bytes = self.reserve_bytes(), self.file_bytes
         if not self.is_nearly_full():
-            share_bytes = min(full_bytes // _ROOMY_SHARE, _ROOMY_MAX_BYTES)
-            share_bytes -= share_bytes % _ROOMY_STEP_BYTES
-            is_close = share_bytes <= file_bytes <= share_bytes + _ROOMY_STEP_BYTES
+            share_bytes = min(full_bytes // _AMPLE_SHARE, _AMPLE_MAX_BYTES)
+            share_bytes -= share_bytes % _AMPLE_UNIT_BYTES
+            is_close = share_bytes <= file_bytes <= share_bytes + _AMPLE_UNIT_BYTES
             return file_bytes if is_close else share_bytes
         if self.spare_bytes() < LEFT_FREE_BYTES:
             if not file_bytes:  # a new file would take the room that the log needs for deletions
@@ -91,9 +91,9 @@ class Disk(NamedTuple):
         is_tiny = not file_bytes and full_bytes <= 2 * _BASE_BYTES  # the log's own is enough
         return file_bytes if is_tiny or full_bytes <= file_bytes <= 2 * full_bytes else full_bytes
 
-    def log_step_bytes(self) -> int:
+    def log_growth_bytes(self) -> int:
         """Return how much the log may take ahead of need. That is missing for a checkpoint."""
-        return min(self.sizes.log_step_bytes, max(GROW_MIN, self.spare_bytes() // 8))
+        return min(self.sizes.log_growth_bytes, max(GROW_MIN, self.spare_bytes() // 8))
 
     def margin_bytes(self, batch_bytes: int) -> int:
         """Return the spare room below which batches of this size may soon find none."""

@@ -1,8 +1,8 @@
 """Counting and listing keys without keeping other readers and writers waiting.
 
 The engine usually knows how many keys a keyspace has. If it doesn't, count() has it find out in
-steps, so that the next request is answered at once. A range, and a keyspace that changes too fast
-for those steps, are counted by scanning a snapshot.
+passes, so that the next request is answered at once. A range, and a keyspace that changes too fast
+for those passes, are counted by scanning a snapshot.
 
 Not here: how the lsm engine keeps its count (engines/lsm/counts.py, recount.py).
 Threading: count() and list_keys() from any thread, without the store's lock. The others say
@@ -25,7 +25,7 @@ from marram.storage.engines.contract import Pin, Range, Rows
 if TYPE_CHECKING:
     from marram.storage.store.store import Store
 
-_STEPS: Final = 6  # the most steps that the engine gets before a snapshot is scanned instead
+_PASSES: Final = 6  # the most passes that the engine gets before a snapshot is scanned instead
 _ALL: Final = 1 << 30  # as a limit on the number of fields: no limit
 
 
@@ -121,7 +121,7 @@ def count(store: Store, counted: Counted) -> tuple[int, int]:
         store.env.pause()
 
     store.group_commit.check_outermost()
-    steps_left = _STEPS
+    passes_left = _PASSES
     with store.until_closed():
         while True:
             with store.lock:
@@ -132,17 +132,17 @@ def count(store: Store, counted: Counted) -> tuple[int, int]:
                 engine, served = store.engine, store.served
                 now_ms = 0 if counted.with_expired else store.now_ms()
                 pin: Pin = engine.snapshot(store.last)
-                may_step = steps_left and counted.is_all and served is None
-                step = engine.counting_step(pin, counted.keyspace, now_ms) if may_step else None
+                may_run = passes_left and counted.is_all and served is None
+                run = engine.counting_pass(pin, counted.keyspace, now_ms) if may_run else None
             try:
-                if step is None:
+                if run is None:
                     found = 0
                     for rows in key_rows(store, pin, counted.where, counted.type, now_ms):
                         found += counted.among(rows, now_ms, served)
                         pause()
                     return found, pin.position
-                step(store.lock, pause)
-                steps_left -= 1
+                run(store.lock, pause)
+                passes_left -= 1
             finally:
                 store.release(pin)
 

@@ -382,7 +382,7 @@ class Room:
         error = self._grow(log, size_bytes, pending, RESERVE)
         if error is not None:
             self._reserve_on_full_disk(log, batch, size_bytes, pending, error)
-        log.roomy_until = min(log.roomy_until, self._probed_until)
+        log.unchecked_until = min(log.unchecked_until, self._probed_until)
 
     def check_memory(self, engine: Engine, batch: Batch | None, size_bytes: int) -> None:
         """Raise OutOfMemory unless `size_bytes` and a reserve can be allocated.
@@ -403,7 +403,7 @@ class Room:
             missing_bytes = log.missing_bytes(pending, spare)
             if missing_bytes:
                 is_data = spare == RESERVE
-                log.max_step = self._reserve.claim(missing_bytes, size_bytes) if is_data else 0
+                log.max_growth = self._reserve.claim(missing_bytes, size_bytes) if is_data else 0
             self.has_log_grown = log.reserve(pending, spare) or self.has_log_grown
         except OSError as error:
             if error.errno not in TRANSIENT_ERRORS:

@@ -26,7 +26,7 @@ from marram.errors import Forked, Locked
 from marram.foundation.arguments import WRITE_LOCKED
 from marram.foundation.env.api import Env
 from marram.foundation.env.resource import Resource
-from marram.foundation.env.uninterrupted import shielded_if_plain
+from marram.foundation.env.uninterrupted import shielded_if_pure
 from marram.storage.store.commit.group_commit import GroupCommit
 
 
@@ -93,7 +93,7 @@ class WriteLock:
     def __init__(
         self, env: Env, group_commit: GroupCommit, on_change: Callable[[bool], None]
     ) -> None:
-        self._env = env  # for shielded_if_plain
+        self._env = env  # for shielded_if_pure
         self._group_commit = group_commit
         self._on_change = on_change
         self._is_held = False
@@ -101,7 +101,7 @@ class WriteLock:
         self._queue: deque[Ticket] = deque()
         self._granted: set[Ticket] = set()  # one exclusive ticket, or any number of others
 
-    @shielded_if_plain
+    @shielded_if_pure
     def request(self, ticket: Ticket) -> bool:
         """Queue a ticket; return whether it is granted at once. Call give_back() in any case."""
         with self._group_commit.lock:
@@ -131,7 +131,7 @@ class WriteLock:
             self._group_commit.check_open()
         return Locked(WRITE_LOCKED)
 
-    @shielded_if_plain
+    @shielded_if_pure
     def give_back(self, ticket: Ticket) -> None:
         """End a ticket, whether it is granted or still waits; idempotent."""
         with self._group_commit.lock:
@@ -145,7 +145,7 @@ class WriteLock:
                 self._queue.remove(ticket)
             self._grant()
 
-    @shielded_if_plain
+    @shielded_if_pure
     def revoke(self, resource: Resource) -> None:
         """End the tickets of a resource that is closing. Those that wait seem to be granted."""
         with self._group_commit.lock:

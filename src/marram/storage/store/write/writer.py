@@ -193,7 +193,7 @@ class Writer:
     def _is_reserved(self, size_bytes: int) -> bool:
         """The short cut of reserve(): whether its last call has made room for this, too."""
         end = self.group_commit.log.end + self.positions.open.size_bytes + size_bytes
-        return end <= self.group_commit.log.roomy_until and self.positions.in_flight is None
+        return end <= self.group_commit.log.unchecked_until and self.positions.in_flight is None
 
     def _reserve_or_wait(self, batch: Batch, data: bytes | None) -> None:
         """reserve(), waiting for the steps that free disk space. data: None for a long value."""

@@ -1,11 +1,11 @@
-"""Parses JSON in short steps, so that other clients are served while a large body is read.
+"""Parses JSON in short slices, so that other clients are served while a large body is read.
 
 json.loads() is one C call that holds the GIL, so a thread would stop the event loop just as long.
 Here the C scanner sees one window of PIECE characters at a time. A value that fits in a window is
 scanned at once. A larger array or object is read member by member, and a larger string in pieces.
 
 Copying or freeing 64 MB takes long too. So the body stays in the chunks in which it came, which are
-decoded when the parser gets there; a long string stays in pieces; and the result is freed in steps.
+decoded when the parser gets there; a long string stays in pieces; the result is freed in slices.
 
 Parsing is strict: NaN, Infinity and duplicate members are errors.
 
@@ -30,15 +30,15 @@ from marram.foundation.knobs import knob
 
 T = TypeVar("T")
 
-Steps = Generator[None, None, T]
+Sliced = Generator[None, None, T]
 """Work that yields wherever it may be interrupted, and returns its result."""
 
-PIECE: Final = knob("http.json_steps.piece", 16 * 1024)
-"""The most characters that one step scans or decodes."""
+PIECE: Final = knob("http.json_slices.piece", 16 * 1024)
+"""The most characters that one slice scans or decodes."""
 
 _TURN_NS: Final = 1_000_000
 # A longer text is read without the garbage collector.
-_UNCOLLECTED_BYTES: Final = knob("http.json_steps.uncollected_bytes", 256 * 1024)
+_UNCOLLECTED_BYTES: Final = knob("http.json_slices.uncollected_bytes", 256 * 1024)
 _DEPTH_MAX: Final = 32  # of values larger than a window; each level scans that window again
 _ESCAPE_MAX: Final = len(r"\u0000")
 _BLANKS: Final = re.compile(r"[ \t\n\r]*")
@@ -63,13 +63,13 @@ class LongText:  # noqa: PLW1641 - __eq__() makes it unhashable, as it should be
         return all(other.startswith(piece, at * PIECE) for at, piece in enumerate(self.pieces))
 
 
-async def in_turns(steps: Steps[T]) -> T:
-    """Run the steps and return their result. The event loop gets a turn every millisecond."""
+async def in_turns(slices: Sliced[T]) -> T:
+    """Run the slices and return their result. The event loop gets a turn every millisecond."""
     now_ns = posix_env().monotonic_ns
     until_ns = now_ns() + _TURN_NS
     while True:
         try:
-            next(steps)
+            next(slices)
         except StopIteration as end:
             result: T = end.value
             return result
@@ -94,7 +94,7 @@ class Document:
         self._owned: list[Any] = []  # the result; or the arrays and objects that are being read
         self._large: set[int] = set()  # the id() of each that is larger than a window
 
-    async def read(self, reader: Callable[[Document], Steps[T]]) -> T:
+    async def read(self, reader: Callable[[Document], Sliced[T]]) -> T:
         """Return reader(self), run in turns, and free what parse() has made.
 
         The reader must take what it keeps of the arrays and objects out of their parents.
@@ -112,11 +112,11 @@ class Document:
                 if pauses_collector:
                     gc.enable()
 
-    def is_blank(self) -> Steps[bool]:
+    def is_blank(self) -> Sliced[bool]:
         """Return whether nothing but white space is left. Raises UnicodeDecodeError."""
         return not (yield from self._peek())
 
-    def parse(self, max_members: int) -> Steps[Any]:
+    def parse(self, max_members: int) -> Sliced[Any]:
         """Return the text's value. A long string in it is a LongText.
 
         Raises ValueError, RecursionError.
@@ -135,7 +135,7 @@ class Document:
 
     # -- private -----------------------------------------------------------------------------------
 
-    def _free(self) -> Steps[None]:
+    def _free(self) -> Sliced[None]:
         while self._chunks:
             self._chunks.pop()
             yield
@@ -168,7 +168,7 @@ class Document:
             return self._lines, self._columns + at
         return self._lines + self._text.count("\n", 0, at), at - newline - 1
 
-    def _value(self, depth: int) -> Steps[Any]:
+    def _value(self, depth: int) -> Sliced[Any]:
         """Read the next value."""
         first = yield from self._peek()
         found = self._scan()
@@ -192,7 +192,7 @@ class Document:
         yield from (self._array if first == "[" else self._object)(members, depth + 1)
         return self._owned.pop()
 
-    def _peek(self) -> Steps[str]:
+    def _peek(self) -> Sliced[str]:
         """Skip white space, and return the next character; "" at the end."""
         while True:
             self._fill()
@@ -223,7 +223,7 @@ class Document:
         self._at = self._window_at + end
         return (value,)
 
-    def _take(self, expected: str, message: str) -> Steps[str]:
+    def _take(self, expected: str, message: str) -> Sliced[str]:
         """Read one of the expected characters."""
         char = yield from self._peek()
         if not char or char not in expected:
@@ -231,12 +231,12 @@ class Document:
         self._at += 1
         return char
 
-    def _is_empty(self, close: str) -> Steps[bool]:
+    def _is_empty(self, close: str) -> Sliced[bool]:
         is_empty = (yield from self._peek()) == close
         self._at += is_empty
         return is_empty
 
-    def _array(self, items: list[Any], depth: int) -> Steps[None]:
+    def _array(self, items: list[Any], depth: int) -> Sliced[None]:
         containers, is_over = 0, (yield from self._is_empty("]"))
         while not is_over:
             items.append((yield from self._value(depth)))
@@ -245,7 +245,7 @@ class Document:
                 raise TooMany
             is_over = (yield from self._take(",]", "Expecting ',' delimiter")) == "]"
 
-    def _object(self, members: dict[str, Any], depth: int) -> Steps[None]:
+    def _object(self, members: dict[str, Any], depth: int) -> Sliced[None]:
         is_over = yield from self._is_empty("}")
         while not is_over:
             if (yield from self._peek()) != '"':
@@ -261,7 +261,7 @@ class Document:
                 raise TooMany
             is_over = (yield from self._take(",}", "Expecting ',' delimiter")) == "}"
 
-    def _string(self) -> Steps[str | LongText]:
+    def _string(self) -> Sliced[str | LongText]:
         pieces: list[str] = []
         self._large.add(id(pieces))
         self._owned.append(pieces)

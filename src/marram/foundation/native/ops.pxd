@@ -1,4 +1,4 @@
-# Elements as bytes: reading and writing the items of a step, and writing a reply.
+# Elements as bytes: reading and writing the items of an op, and writing a reply.
 #
 # Threading: none of its own.
 
@@ -18,10 +18,10 @@ cdef extern from "Python.h":
     list new_list "PyList_New"(Py_ssize_t size)
 
 
-cdef inline list step_items(const byte* start, Py_ssize_t* at, Py_ssize_t end):
-    """Decode the items of the step at offset `at[0]`, and advance the offset past it."""
+cdef inline list op_items(const byte* start, Py_ssize_t* at, Py_ssize_t end):
+    """Decode the items of the op at offset `at[0]`, and advance the offset past it."""
     if end - at[0] < 5:
-        raise ValueError("a step is cut short")
+        raise ValueError("an op is cut short")
     at[0] += 5
     return some_items(start, at, end, u32_at(start + at[0] - 4))
 
