@@ -6,8 +6,8 @@ streams once it has as many as a server allows. If a snapshot is dropped without
 CLOSE is sent without waiting for the reply. A snapshot with the write lock has a stream to itself,
 because the server holds back the writes of other tasks, and all that follows them on their stream.
 
-Rule reads-pass-held-writes: whoever has that lock may be waiting for a read. So there is a second
-connection, without writes. It takes the reads that raise Held, and all snapshots that only read.
+Rule reads-pass-held-writes: the task that has that lock may be waiting for a read. So a second
+connection, without writes, takes the reads that raise Held, and all snapshots that only read.
 
 When the route turns to another node, the shared stream is retired: it gets no new calls, but the
 requests and snapshots of other tasks finish on it. The first call after that closes it.
