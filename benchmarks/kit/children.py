@@ -23,6 +23,7 @@ from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from typing import TypeAlias, TypeVar
 
+import marram
 from benchmarks.kit.rounds import Failed, Figures
 
 T = TypeVar("T")
@@ -80,6 +81,14 @@ def together(count: int, work: Callable[[int, Meet], T]) -> list[T]:
 def in_child(work: Callable[[], T]) -> T:
     """Run `work` in one child, and return its result. Raises as together() does."""
     return together(1, lambda _number, _meet: work())[0]
+
+
+def in_new_python(program: str, folder: str | Path) -> bytes:
+    """Run a program in a new interpreter, which caches bytecode, and return what it prints."""
+    # Python runs with -S, because an environment's .pth files import modules that are measured.
+    paths = [str(Path(marram.__file__).parents[1]), *(at for at in sys.path if "-packages" in at)]
+    variables = os.environ | {"PYTHONPATH": os.pathsep.join(paths), "PYTHONDONTWRITEBYTECODE": ""}
+    return subprocess.check_output([sys.executable, "-S", "-c", program], cwd=folder, env=variables)
 
 
 def interpreted(work: Callable[[], Figures]) -> Figures:

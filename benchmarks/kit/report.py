@@ -188,6 +188,8 @@ def _ratio(row: Row, peer: str, figures: Mapping[str, list[float]]) -> str:
     ratios = _ratios(row, peer, figures)
     if not ratios:
         return ""
+    if len(ratios) == 1:  # a range would claim that the figure does not vary
+        return _digits(ratios[0])
     return f"{_digits(median(ratios))} ({_digits(min(ratios))}-{_digits(max(ratios))})"
 
 

@@ -5,17 +5,12 @@ Threading: each turn has its own child processes.
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module, metadata
-from pathlib import Path
 from random import Random
 
-import marram
-from benchmarks.kit.children import Meet, in_child, interpreted, together
+from benchmarks.kit.children import Meet, in_child, in_new_python, interpreted, together
 from benchmarks.kit.contenders import wait_for_owner
 from benchmarks.kit.report import Part, Row, Table
 from benchmarks.kit.rounds import Figures, Run, check, timed
@@ -51,14 +46,9 @@ def measure(run: Run) -> None:
 
 
 def _first_set(run: Run, name: str) -> Figures:
-    # Python runs with -S, because an environment's .pth files import modules that are measured.
-    paths = [str(Path(marram.__file__).parents[1]), *(at for at in sys.path if "-packages" in at)]
-    variables = os.environ | {"PYTHONPATH": os.pathsep.join(paths), "PYTHONDONTWRITEBYTECODE": ""}
-    command = [sys.executable, "-S", "-c", _FIRST_SET.format(module=_MODULES[name])]
+    program = _FIRST_SET.format(module=_MODULES[name])
     with run.folder() as folder:
-        return {
-            "first set": 1000 * float(subprocess.check_output(command, cwd=folder, env=variables))
-        }
+        return {"first set": 1000 * float(in_new_python(program, folder))}
 
 
 def _calls(run: Run, count: int, name: str) -> Figures:

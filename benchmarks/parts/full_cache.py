@@ -6,13 +6,12 @@ Threading: each turn has child processes that are not forked, so that their memo
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 from functools import partial
 from importlib import metadata
 from statistics import median
 from typing import Final
 
+from benchmarks.kit.children import in_new_python
 from benchmarks.kit.report import ROOT, Part, Row, Table
 from benchmarks.kit.rounds import Figures, Run
 
@@ -26,7 +25,8 @@ ten times the limit, and a key's share of the requests falls with its rank to th
 The share of hits leaves out the first fifth of the writes. Hits alone are timed afterwards, on the
 100 most popular keys. Memory is the peak resident size, with marram's helper process, and without
 the page cache. The disk is measured a hundred times during the run. The new process counts from its
-`import` to its first hit, with the files in the page cache."""
+`import` to its first hit, with cached bytecode and the files in the page cache. A turn takes many
+minutes, so there is only one round, and a small difference in a rate or a time means nothing."""
 
 LIMIT_BYTES: Final = 10**9
 
@@ -64,7 +64,7 @@ cache.close()
 def measure(run: Run) -> None:
     """Each turn has a new directory."""
     run.versions["diskcache"] = metadata.version("diskcache")
-    run.alternate(list(_OPENINGS), partial(_turn, run), rounds=3)
+    run.alternate(list(_OPENINGS), partial(_turn, run), rounds=1)
 
 
 def _turn(run: Run, name: str) -> Figures:
@@ -73,8 +73,7 @@ def _turn(run: Run, name: str) -> Figures:
         place["opening"] = _OPENINGS[name].format(**place)
 
         def output_of(program: str) -> bytes:
-            command = [sys.executable, "-c", program.format(**place)]
-            return subprocess.check_output(command, cwd=ROOT)
+            return in_new_python(program.format(**place), ROOT)
 
         found: Figures = json.loads(output_of(_WORK))
         seconds = [float(output_of(_ONE_HIT)) for _ in range(run.size(5, 1))]

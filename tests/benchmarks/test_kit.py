@@ -56,7 +56,7 @@ def test_the_ratio_is_taken_round_by_round_against_the_peer_with_the_best_median
 
 def test_the_best_time_is_the_shortest_and_a_longer_one_has_a_ratio_below_one():
     cells = shown({"marram": [5000], "a": [0.25], "b": [2]}, is_time=True)
-    assert cells == ["5,000", "**0.25**", "2.00", "0.000050 (0.000050-0.000050)"]
+    assert cells == ["5,000", "**0.25**", "2.00", "0.000050"]
 
 
 def test_a_turn_that_ran_out_of_memory_is_shown_and_counts_against_marram():

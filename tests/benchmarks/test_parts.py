@@ -135,9 +135,9 @@ def test_a_headline_says_how_much_longer_the_work_takes_interpreted():
     headlines = [Headline("first", Part("part", "Part", "", [table], print), "get")]
     figures = {"marram": [300.0], "LMDB": [200.0]}
     kept = {"part": results.Result("abc", "", "", "", 1, False, {}, {"get": figures})}
-    assert f"(1.50-1.50) | {NOT_MEASURED} |" in report.headline_table(headlines, kept)
+    assert f"| 1.50 | {NOT_MEASURED} |" in report.headline_table(headlines, kept)
     figures["interpreted"] = [20.0]
-    assert "(1.50-1.50) | 15.0 times as long |" in report.headline_table(headlines, kept)
+    assert "| 1.50 | 15.0 times as long |" in report.headline_table(headlines, kept)
 
 
 def test_a_peer_in_a_table_of_its_own_is_no_rival_in_the_other():
