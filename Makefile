@@ -102,10 +102,12 @@ SANITIZE  := -fsanitize=address,undefined -fno-omit-frame-pointer
 FUZZERS   := tests/foundation/protocol tests/foundation/coding tests/server/test_grpc_fuzz.py
 CONFIGURED = $(shell $(BIN)/python -c 'import sysconfig; print("$(1)".format_map(sysconfig.get_config_vars()))')
 
-$(BIN)/python-sanitized: tests/instrumented/python.c | $(VENV)/.made
+# It runs with the runtime of conda-forge's GCC, if that is there. GCC 12's does not lock its allocator
+# for a fork(), so the child of a process with threads can hang in malloc().
+$(BIN)/python-sanitized: tests/instrumented/python.c | $(VENV)/gcc/bin/gcc
 	$(CC) $(SANITIZE) -DREPORTS='"$(SANITIZED)/reports/report"' $< -o $@ $(call CONFIGURED,\
 	    -I{INCLUDEPY} -L{LIBDIR} -L{LIBPL} -Xlinker -rpath={LIBDIR} -lpython{LDVERSION} {LIBS} {SYSLIBS} \
-	    {LINKFORSHARED}) -Wl,--no-as-needed -lstdc++
+	    {LINKFORSHARED}) -Wl,--no-as-needed -lstdc++ -Xlinker -rpath=$(abspath $(VENV))/gcc/lib
 
 # Optimized, or with the checks inline, the build would take five times as long.
 test-sanitized: $(VENV)/.has-test $(BIN)/python-sanitized
