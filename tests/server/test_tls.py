@@ -12,6 +12,7 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -159,6 +160,32 @@ def test_files_that_change_count_for_who_comes_next(
         until(lambda: "were reloaded" in caplog.text, "the server to look")
         with marram.connect(url(running, ca=office.ca)) as db:
             db.put(b"k", b"v")
+
+
+def test_grpc_gets_new_credentials_only_when_the_files_have_changed(
+    office: Office, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """gRPC frees the old ones while another connection may be taking them, and then crashes."""
+    grpc = pytest.importorskip("grpc")
+    made = Mock(wraps=grpc.ssl_server_certificate_configuration)
+    monkeypatch.setattr("marram.server.listeners.grpc.ssl_server_certificate_configuration", made)
+    own = office.issue("server")
+    context = ssl.create_default_context(cafile=office.ca)
+    context.set_alpn_protocols(["h2"])
+
+    def shows_the_file() -> bool:
+        plain = socket.create_connection(running.address("grpc"), timeout=20)
+        with context.wrap_socket(plain, server_hostname="127.0.0.1") as secured:
+            shown = secured.getpeercert(binary_form=True)
+        return shown == ssl.PEM_cert_to_DER_cert(Path(own["cert"]).read_text())
+
+    with serving(tmp_path, grpc_port=0, tls_cert=own["cert"], tls_key=own["key"]) as running:
+        assert all(shows_the_file() for _ in range(3))
+        assert made.call_count == 1
+        office.issue("server")
+        until(shows_the_file, "the new certificate")
+        assert all(shows_the_file() for _ in range(3))
+        assert made.call_count == 2
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])

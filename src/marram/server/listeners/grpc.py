@@ -268,12 +268,20 @@ def _as_refusal() -> Iterator[None]:
 
 def _credentials(tls: Tls) -> Any:
     """Return credentials that use the current certificates for each new connection."""
+    given = tls.pairs()
 
-    def current() -> Any:
-        return ssl_server_certificate_configuration(*tls.pairs())
+    def renewed() -> Any:
+        """Return None unless the files have changed. gRPC makes one such call at a time.
 
-    needs_client_certificate = tls.pairs()[1] is not None
-    return dynamic_ssl_server_credentials(current(), current, needs_client_certificate)
+        It frees what an answer replaces, and crashes if another connection is just taking that.
+        """
+        nonlocal given
+        before, given = given, tls.pairs()
+        return None if given == before else ssl_server_certificate_configuration(*given)
+
+    first = ssl_server_certificate_configuration(*given)
+    needs_client_certificate = given[1] is not None
+    return dynamic_ssl_server_credentials(first, renewed, needs_client_certificate)
 
 
 class _Counter(aio.ServerInterceptor):  # type: ignore[misc]
