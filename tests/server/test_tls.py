@@ -182,10 +182,35 @@ def test_grpc_gets_new_credentials_only_when_the_files_have_changed(
     with serving(tmp_path, grpc_port=0, tls_cert=own["cert"], tls_key=own["key"]) as running:
         assert all(shows_the_file() for _ in range(3))
         assert made.call_count == 1
-        office.issue("server")
-        until(shows_the_file, "the new certificate")
+        running.call(lambda server: (office.issue("server"), server.reload()))
         assert all(shows_the_file() for _ in range(3))
         assert made.call_count == 2
+
+
+@pytest.mark.parametrize("encoding", ["ascii", "utf-8-sig"])
+def test_grpc_trusts_only_the_authority_that_replaces_another(
+    running: Running, office: Office, tmp_path: Path, encoding: str
+) -> None:
+    grpc = pytest.importorskip("grpc")
+    from marram.grpc import GetRequest, KVStub
+
+    (tmp_path / "elsewhere").mkdir()
+    successor = Office(tmp_path / "elsewhere")
+    authority = Path(office.ca).read_bytes()  # of the server's own certificate
+
+    def get(signer: Office) -> None:
+        me = signer.issue("me")
+        key, cert = Path(me["key"]).read_bytes(), Path(me["cert"]).read_bytes()
+        credentials = grpc.ssl_channel_credentials(authority, key, cert)
+        with grpc.secure_channel("{}:{}".format(*running.address("grpc")), credentials) as channel:
+            KVStub(channel).Get(GetRequest(key=b"k"), timeout=20)
+
+    get(office)
+    Path(office.ca).write_text(Path(successor.ca).read_text(), encoding)
+    running.call(lambda server: server.reload())
+    get(successor)
+    with pytest.raises(grpc.RpcError):
+        get(office)
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])

@@ -21,6 +21,7 @@ from __future__ import annotations
 import logging
 import re
 import ssl
+from codecs import BOM_UTF8
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -209,7 +210,7 @@ def _read(path: str) -> bytes:
     if not path:
         return b""
     with open(path, "rb") as file:
-        data = file.read()
+        data = file.read().replace(BOM_UTF8, b"")  # OpenSSL skips these marks, but gRPC does not
     if not _PEM.search(data):  # OpenSSL would say no more than "PEM lib"
         raise InvalidArgument(
             f"TLS: {path} is not PEM: it needs a line that starts with -----BEGIN, and must be "
