@@ -75,7 +75,7 @@ OK""",
     "docs/replication.md": SECRET,
     "docs/scripts.md": SERVER,
 }
-NEEDS = {"docs/notebooks.md": "pandas", "docs/web.md": "fastapi"}  # the extra `dev` has them
+NEEDS = {"docs/web.md": "fastapi"}  # the extra `dev` has it
 ELSEWHERE = {  # pages that have a test of their own
     "docs/access.md": "below",
     "docs/adapters.md": "tests/adapters/test_page.py",
