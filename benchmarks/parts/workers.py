@@ -30,7 +30,8 @@ leases, so its backlog has a table of its own.
 
 The delay is from the start of a `put()` in one process to the handler in another, with a job every
 10 ms. SQLite's worker looks for a job every millisecond. huey's consumer has its default settings,
-with which it sleeps for 0.1 s or longer when it finds no job."""
+with which it sleeps for 0.1 s or longer when it finds no job. A worker that does fewer than 100
+jobs a second falls behind, so its delay includes a growing backlog."""
 
 _PEERS = ("SQLite", "Redis stream", "huey", "rq")
 _WORKERS = (1, 4, 16)
