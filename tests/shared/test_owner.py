@@ -1,4 +1,4 @@
-"""The background owner as a process: what it starts with, and what it leaves in its log."""
+"""The background owner as a process: what it starts with, when it exits, and what it logs."""
 
 from __future__ import annotations
 
@@ -12,6 +12,9 @@ import pytest
 import marram
 from marram.foundation.env.children import isolated_variables
 from marram.foundation.env.processes import start_detached
+from marram.shared import connect
+from tests.api.client.faces import wait_ended
+from tests.shared import slow_owner
 from tests.shared.crowd import owners
 from tests.shared.test_processes import PATIENCE_S, kill, until
 
@@ -53,6 +56,18 @@ def test_an_owner_outlives_the_files_of_its_release(tmp_path, engine):
         finally:
             old.communicate(timeout=PATIENCE_S)
             kill(owner)
+
+
+@pytest.mark.slow
+def test_a_short_linger_ends_an_owner_soon_however_long_it_took_to_open(tmp_path, monkeypatch):
+    def start_slow_owner(_, *arguments):
+        start_detached(slow_owner.__name__, *arguments)
+
+    monkeypatch.setattr(connect, "start_detached", start_slow_owner)
+    with marram.redis(tmp_path, store={"linger": 0.1}) as client:
+        assert client.ping()
+        assert (tmp_path / "owner.sock").exists()
+    wait_ended(tmp_path)
 
 
 def test_an_unexpected_exception_is_in_the_owners_log(tmp_path):

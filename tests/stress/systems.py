@@ -285,7 +285,12 @@ class Shared(Embedded):
             others = {pid for each in self.machines for pid in each.processes() if pid != each.pid}
             return all(state_and_parent(pid)[0] == "Z" for pid in others)
 
-        until("the owner to exit", has_no_children)
+        try:
+            until("the owner to exit", has_no_children)
+        except TimeoutError as error:
+            log = (self.program.data / "owner.log").read_text(errors="replace")
+            error.add_note(f"The owner is {self.owner() or 'gone'}. Its log ends:\n{log[-2000:]}")
+            raise
 
     def _open(self, program: Program, **options: Any) -> None:
         if "no near cache" in self.plan.traits:
