@@ -13,6 +13,7 @@ import marram
 from marram.foundation.env.children import isolated_variables
 from marram.foundation.env.processes import start_detached
 from marram.shared import connect
+from marram.shared.owner import _extended
 from tests.api.client.faces import wait_ended
 from tests.shared import slow_owner
 from tests.shared.crowd import owners
@@ -68,6 +69,14 @@ def test_a_short_linger_ends_an_owner_soon_however_long_it_took_to_open(tmp_path
         assert client.ping()
         assert (tmp_path / "owner.sock").exists()
     wait_ended(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("linger_s", "least_s", "expected_s"),
+    [(0.2, 0.1, 0.2), (0.2, 3, 3), (0.2, 200, 5), (5, 3, 5), (5, 200, 200), (60, 200, 200)],
+)
+def test_only_a_short_linger_is_extended_with_a_limit(linger_s, least_s, expected_s):
+    assert _extended(linger_s, least_s) == expected_s
 
 
 def test_an_unexpected_exception_is_in_the_owners_log(tmp_path):

@@ -9,7 +9,7 @@ OF_FAULTS = (
     187,  # lsm refused writes although the disk had room again
     202,  # the test expected an owner that uploads to exit while a handle was idle
     265,  # with replica_log_bytes=0, a restart removed the log that the bucket lacked
-    297,  # with a short linger, an owner that was slow to open stayed for minutes
+    297,  # an owner stayed for 120 s; probably a slow opening had extended its short linger
     361,  # with TLS, simultaneous connections to gRPC crashed the server
     5102,  # an owner could not start on a full disk
     5149,  # a node that had joined with a full copy could not upload the rest when it stopped

@@ -281,15 +281,20 @@ class Shared(Embedded):
                 os.kill(pid, signal.SIGKILL)
 
     def await_no_owner(self) -> None:
-        def has_no_children() -> bool:
+        def children() -> list[int]:
             others = {pid for each in self.machines for pid in each.processes() if pid != each.pid}
-            return all(state_and_parent(pid)[0] == "Z" for pid in others)
+            return [pid for pid in others if state_and_parent(pid)[0] != "Z"]
 
         try:
-            until("the owner to exit", has_no_children)
+            until("the owner to exit", lambda: not children())
         except TimeoutError as error:
-            log = (self.program.data / "owner.log").read_text(errors="replace")
-            error.add_note(f"The owner is {self.owner() or 'gone'}. Its log ends:\n{log[-2000:]}")
+            with suppress(OSError):
+                for pid in children():
+                    words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
+                    modules = [word for word in words if word.startswith(("marram.", "tests."))]
+                    error.add_note(f"Process {pid} still runs {modules}")
+            with suppress(OSError):
+                error.add_note((self.program.data / "owner.log").read_text()[-2000:])
             raise
 
     def _open(self, program: Program, **options: Any) -> None:
