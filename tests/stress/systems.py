@@ -288,13 +288,14 @@ class Shared(Embedded):
         try:
             until("the owner to exit", lambda: not children())
         except TimeoutError as error:
-            with suppress(OSError):
-                for pid in children():
-                    words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
+            for pid in children():
+                with suppress(OSError):
+                    words = Path(f"/proc/{pid}/cmdline").read_text(errors="replace").split("\0")
                     modules = [word for word in words if word.startswith(("marram.", "tests."))]
                     error.add_note(f"Process {pid} still runs {modules}")
             with suppress(OSError):
-                error.add_note((self.program.data / "owner.log").read_text()[-2000:])
+                log = (self.program.data / "owner.log").read_text(errors="replace")
+                error.add_note(log[-2000:])
             raise
 
     def _open(self, program: Program, **options: Any) -> None:
