@@ -10,6 +10,7 @@ import socket
 from collections.abc import Sequence
 from typing import Final
 
+from marram.foundation.env.tcp import set_options
 from marram.foundation.protocol.replies import Reply
 from marram.foundation.protocol.resp_client import ReplyParser, encode_command
 
@@ -25,7 +26,7 @@ class Target:
             self._socket = socket.create_connection((host, port), timeout=timeout_s)
         except (UnicodeError, OverflowError) as error:  # an impossible host name or port
             raise OSError(str(error)) from error
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        set_options(self._socket)
         self._parser = ReplyParser()
 
     def exchange(self, commands: Sequence[Sequence[bytes]]) -> list[Reply]:

@@ -7,16 +7,19 @@ Threading: pure functions.
 from __future__ import annotations
 
 import socket
+from typing import Final
 
 from marram.foundation.env.descriptors import socket_above_standard
+from marram.foundation.env.tcp import set_options
+
+_PROBE_S: Final = 15
 
 
 def connected(host: str, port: int, timeout_s: float | None) -> socket.socket:
     """Open a blocking connection. Raises OSError."""
     sock = socket_above_standard(socket.create_connection((host, port), timeout_s))
     try:
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        set_options(sock, probe_s=_PROBE_S)
     except BaseException:
         sock.close()
         raise

@@ -18,6 +18,7 @@
     installation.py   the command that installs an extra
     limits.py         how many more files the process may open
     descriptors.py    keeping files and sockets off the numbers of the standard streams
+    tcp.py            the options of TCP sockets
     file_users.py     which user new files belong to
     forks.py          noticing a fork, and resetting what the child has inherited
     green.py          threads and waits under gevent and eventlet

@@ -68,6 +68,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
+from marram.foundation.env.tcp import set_options
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import Reply
 from marram.server.assembly import Node
@@ -77,7 +78,7 @@ from marram.server.logs import event
 from marram.server.node.deferred import Deferred
 from marram.server.node.session import Buffers, Session
 from marram.server.node.settings import OutputLimit
-from marram.server.sockets.socket_info import address_of, cork, is_connected, keep_alive
+from marram.server.sockets.socket_info import address_of, cork, is_connected
 from marram.server.sockets.transport import Transport
 
 _logger = logging.getLogger("marram.server")
@@ -307,7 +308,7 @@ class Connection(PendingReplies):
             return
         registry.connections.add(self)
         self.transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
-        keep_alive(self.transport, self._node.settings.tcp_keepalive_s)
+        set_options(transport.get_extra_info("socket"), probe_s=self._node.settings.tcp_keepalive_s)
         self.session = self._node.open_session(
             address_of(self.transport, "peername"),
             address_of(self.transport, "sockname"),

@@ -16,11 +16,11 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from marram.foundation.env.tcp import set_options
 from marram.server.commit import Committer
 from marram.server.replication.address import join_address
 from marram.server.replication.hooks import Mismatch, PeerEnd, ReplyGate, UpstreamEnd
 from marram.server.sockets.paced import paced
-from marram.server.sockets.socket_info import keep_alive
 from marram.server.sockets.transport import Receiver, Transport
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class Link(Receiver):
         """Register the link, and switch TCP keepalive on."""
         self._transport = transport
         self._hooks.links.add(self)
-        keep_alive(transport, _KEEPALIVE_S)
+        set_options(transport.get_extra_info("socket"), probe_s=_KEEPALIVE_S)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Unregister the link."""

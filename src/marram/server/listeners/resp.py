@@ -746,8 +746,6 @@ class EpollListener:
                     self._pause_accepting(error)
                 return  # no client is waiting, or it has already disconnected
             sock.setblocking(False)
-            if sock.family != socket.AF_UNIX:
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection = self._factory()
             transport = self._by_fd[sock.fileno()] = EpollTransport(self, sock, connection)
             try:

@@ -1,4 +1,4 @@
-"""The socket behind a transport: its options and addresses, and whether its peer is still there.
+"""The socket behind a transport: its addresses, and whether its peer is still there.
 
 The event loop reports a disconnect only in a later callback, or after other sockets that became
 ready in the same turn. Until then, a client that has left looks like one that waits for its reply.
@@ -17,18 +17,6 @@ from typing import Final
 from marram.server.sockets.transport import SocketInfo
 
 _HALF_CLOSED: Final = getattr(select, "POLLRDHUP", 0)  # macOS reports POLLHUP for that, too
-_KEEPIDLE: Final = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", 0)
-
-
-def keep_alive(transport: SocketInfo, seconds: int) -> None:
-    """Turn on TCP keep-alive, so that a peer that has vanished is noticed after 2 * `seconds`."""
-    sock = transport.get_extra_info("socket")
-    if seconds and sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
-        with suppress(OSError):  # macOS refuses options for a connection that was reset
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            sock.setsockopt(socket.IPPROTO_TCP, _KEEPIDLE, seconds)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, seconds // 3))
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 
 
 def is_connected(transport: SocketInfo) -> bool:

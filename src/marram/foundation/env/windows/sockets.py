@@ -29,6 +29,7 @@ from marram.errors import Locked, UnsupportedSystem
 from marram.foundation.env.file import NO_FD
 from marram.foundation.env.greeting import GREETING_BYTES, SECRET_BYTES, Secrets
 from marram.foundation.env.polling import wait_readable
+from marram.foundation.env.tcp import set_options
 from marram.foundation.env.windows import access, calls, files
 
 _LOOPBACK: Final = "127.0.0.1"
@@ -127,7 +128,7 @@ def socket_pair() -> tuple[Descriptor, Descriptor]:
         if first.getpeername() != second.getsockname():  # Python checks this only from 3.11.10 on
             raise ConnectionError(errno.ECONNABORTED, "another program has connected to a pipe")
         for each in (first, second):
-            each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            set_options(each)
         undo.pop_all()
     return Descriptor(first), Descriptor(second)
 
@@ -176,7 +177,7 @@ def reach(directory: str, name: str) -> Socket | None:
     with ExitStack() as undo, suppress(ConnectionError):
         sock = undo.enter_context(_Visit())
         sock.pid, sock.secrets = pid, secrets
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        set_options(sock)
         sock.connect((_LOOPBACK, port))
         with suppress(ConnectionError):  # first_reply() will report it; there is a listener
             sock.sendall(secrets.greeting(os.getpid()))
