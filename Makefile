@@ -10,7 +10,8 @@ PIP    = $(if $(shell $(PYTHON) -m pip --version 2>/dev/null),$(OUTER),$(BIN)/py
 	 install --quiet --disable-pip-version-check --no-compile
 
 SUITES := test test-slow test-adapters test-benchmarks test-bucket test-console test-hosts \
-	test-interpreted test-macos test-sanitized test-upgrade test-wear test-windows stress coverage
+	test-interpreted test-macos test-network test-sanitized test-upgrade test-wear test-windows \
+	stress coverage
 .PHONY: $(SUITES) demo serve lint install tools windows build check-c bench peers wheels pages pictures docs clean
 .DEFAULT_GOAL := install
 
@@ -77,7 +78,7 @@ SPREAD := -n $(shell expr $$(nproc 2>/dev/null || echo 2) + 1) --dist worksteal
 PYTEST := -m pytest --durations=10
 
 # The folders that have a target of their own. WITHOUT: more to leave out, such as "crash server/node".
-APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console hosts upgrade wear $(WITHOUT))
+APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console hosts network upgrade wear $(WITHOUT))
 
 # `make test` runs the quick tests, `make test-slow` the others; with ARGS, all that these select.
 test: MARKS := not slow
@@ -161,6 +162,11 @@ test-adapters: $(ADAPTERS)/.made $(if $(IS_LONG),$(ADAPTERS)/.has-langgraph)
 # One application under uWSGI, gunicorn, uvicorn, Celery and multiprocessing; gevent and eventlet.
 test-hosts: install $(VENV)/.has-test-hosts
 	$(BIN)/python $(PYTEST) -n 2 $(or $(ARGS),tests/hosts)
+
+# Servers and clients on test hosts, whose network fails. It needs root, iproute2, nftables, vde-switch
+# and vde-wirefilter. The scenarios mostly wait, so several run side by side.
+test-network: install
+	$(BIN)/python $(PYTEST) -n 6 --dist worksteal -rfEs --timeout 300 $(or $(ARGS),tests/network)
 
 # Upgrades from the last release under load, and back: in some minutes. UPGRADE_FROM: a commit, or a checkout.
 # TEST_DEPTH=0.2 is the short form, with one engine.

@@ -78,7 +78,9 @@ def _no_thread_imports(thread_imports: Path) -> Iterator[None]:
         pytest.fail("\n".join(["a thread of marram's has imported a module:", *places]))
 
 
-_REQUIRED = re.compile(r"(?i)\b(redis-(server|tools)|etcd|postgresql|chromium|playwright)\b")
+_REQUIRED = re.compile(
+    r"(?i)\b(redis-(server|tools)|etcd|postgresql|chromium|playwright|test hosts)\b"
+)
 
 
 @pytest.hookimpl(wrapper=True)

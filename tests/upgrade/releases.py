@@ -7,6 +7,7 @@ UPGRADE_FROM=PATH     a checkout; with its own .venv if it has one
 from __future__ import annotations
 
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -85,4 +86,7 @@ def _extract(commit: str, checkout: Path) -> None:
     partial = checkout.with_name(f"{checkout.name}.{os.getpid()}")
     partial.mkdir(parents=True)
     subprocess.run(["tar", "-x", "-C", str(partial)], input=archive.stdout, check=True)
-    partial.rename(checkout)
+    try:
+        partial.rename(checkout)
+    except OSError:  # another test has extracted it meanwhile
+        shutil.rmtree(partial)
