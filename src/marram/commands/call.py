@@ -41,3 +41,9 @@ class Parking(Call[T]):
     """A write that the server may keep waiting. It gets a connection that no other call needs."""
 
     __slots__ = ()
+
+
+class Urgent(Call[T]):
+    """A call that is safe to repeat. It gets a new connection: open ones may be silent or busy."""
+
+    __slots__ = ()

@@ -494,6 +494,10 @@ REVIVE: Final = Step("revive", revive, _ID)
 DROP: Final = Step("drop", drop, _ID, _TIME, _FLAG)
 DROP_LISTED: Final = Step("drop-listed", drop_listed, _ID, Text(1, 16), _TIME, Number(0, UNLIMITED))
 
+CLAIMS: Final = (TAKE, TAKE_BESIDE_SUSPECT, DONE_AND_TAKE, SUCCEED_AND_TAKE)
+"""The steps that UNTAKE undoes. Their argument at HOLDER_AT is the claim's holder."""
+HOLDER_AT: Final = -len(_CLAIM)
+
 STEPS: Final = (
     *(TAKE, TAKE_BESIDE_SUSPECT, READY, UNTAKE, REQUEUE, REQUEUE_0_5),
     *(DONE, DONE_AND_TAKE, SUCCEED, SUCCEED_AND_TAKE),

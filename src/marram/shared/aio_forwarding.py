@@ -136,6 +136,10 @@ class AsyncForwarding(AsyncRemoteDB):
     def _limits(self) -> Limits:
         return self._sharing.limits.max_key_bytes, self._sharing.limits.max_value_bytes
 
+    @property
+    def _place(self) -> tuple[str, int]:
+        return self._sharing.path, self._number
+
     def _load_for_threads(self) -> None:
         load_client()
         load_watches()
@@ -212,6 +216,9 @@ class AsyncForwarding(AsyncRemoteDB):
 
     async def _expire_many(self, keys: list[bytes], ttl_ms: int) -> list[bool]:
         return await self._forward(lambda db: db._expire_many(keys, ttl_ms))
+
+    async def _renew_leases(self, keys: list[bytes], ttl_ms: int, is_urgent: bool) -> list[bool]:
+        return await self._forward(lambda db: db._renew_leases(keys, ttl_ms, is_urgent))
 
     async def _persist(self, key: bytes) -> bool:
         return await self._forward(lambda db: db._persist(key))

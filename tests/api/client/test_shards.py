@@ -116,13 +116,13 @@ def test_a_silent_shard_does_not_delay_the_leases_of_another(
 ) -> None:
     answers, renewed = threading.Event(), []
 
-    def expire_many(self: Any, keys: list[bytes], ttl: float) -> list[bool]:
+    def renew(self: Any, keys: list[bytes], *_: object) -> list[bool]:
         if b"a" in keys:
             answers.wait(DEADLINE_S)
         renewed.extend(keys)
         return [True] * len(keys)
 
-    monkeypatch.setattr(marram.RemoteDB, "expire_many", expire_many)
+    monkeypatch.setattr("marram.api.client.blocking.BlockingDB._renew_leases", renew)
     with marram.connect(f"marram://{address_of(groups[0])}", timeout=DEADLINE_S) as db:
         db.put_many({b"a": b"", b"b": b""})  # so that it knows both shards
         leases = {key: Lease(db, 0.06) for key in (b"a", b"b")}

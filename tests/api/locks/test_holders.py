@@ -116,6 +116,7 @@ def test_a_lock_does_not_pass_on_during_an_exclusive_transaction(face, tmp_path)
         until(lambda: db.count(ENTRIES) == 2, "the waiter to join")
         with db.transaction(exclusive=True) as t:
             assert t.get(holder.key)
+            holder._waited._entry().lease.end()  # as if it were paused
             until(lambda: not db.count(holder.key), "the lock to expire without renewals")
             assert not wait([waiting], 0.3).done
             t.put(b"report", b"done")
@@ -168,8 +169,8 @@ def noted_delays(monkeypatch):
 def delay_renewals(monkeypatch, times, then):
     """Make the replies to some renewals seem to take a whole TTL, during which then() happens."""
 
-    async def renew(self, key):
-        is_alive = await real_renew(self, key)
+    async def renew(self, key, **how):
+        is_alive = await real_renew(self, key, **how)
         if len(delays) < times:
             await done(then(self._db, key))
             delays.append(key)
@@ -285,12 +286,13 @@ def test_a_waiter_whose_place_expires_after_its_turn_has_come_joins_again(tmp_pa
     async def main():
         async with marram.open_async(tmp_path, durability="none") as db:
             holder, waiter = db.lock("x"), db.lock("x")
-            real_run = waiter._steps.run
+            real_run, delays = waiter._steps.run, noted_delays(monkeypatch)
 
             async def run(_, step, *args):
                 found = await real_run(step, *args)
                 if step is aio_lock.TURN and aio_lock.FIRST in found:
                     await db.clear()
+                    delays.append(found)
                 return found
 
             await holder.acquire()

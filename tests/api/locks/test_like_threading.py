@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -12,6 +13,7 @@ import pytest
 import marram
 from marram.api.locks import aio_lock
 from marram.api.recipes import coroutines
+from marram.foundation.env.alarms import ignoring
 from tests.api.client.faces import opened
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S
@@ -80,3 +82,22 @@ def test_a_forked_child_does_not_hold_its_parents_lock(tmp_path):
         until(lambda: db.get(b"child") or not is_alive(pid), "the child to try")
         lock.release()
         assert os.waitpid(pid, 0)[1] == 0
+
+
+@pytest.mark.parametrize("face", ["DB", "AsyncDB"])
+def test_blocking_can_be_given_by_name(face, tmp_path):
+    with opened(face, tmp_path, durability="none") as db:
+        assert db.lock("x").acquire(blocking=False)
+        assert db.lock("y").acquire(blocking=True)
+        assert not db.lock("x").acquire(blocking=False)
+        assert not db.lock("x").acquire(blocking=False, timeout=-1)
+        assert not db.lock("x").acquire(blocking=True, timeout=0.01)
+        with pytest.raises(ValueError, match="takes no timeout"):
+            db.lock("x").acquire(blocking=False, timeout=1)
+
+
+def test_a_clean_up_ignores_a_timeout_of_the_system_but_not_that_of_an_alarm():
+    with ignoring(OSError):
+        raise TimeoutError(errno.ETIMEDOUT, "a network file system does not answer")
+    with pytest.raises(TimeoutError), ignoring(OSError):
+        raise TimeoutError

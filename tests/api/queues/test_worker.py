@@ -515,7 +515,7 @@ def test_a_job_should_stop_once_an_outage_has_outlasted_its_lease(db, monkeypatc
     def away(*_):
         raise marram.ConnectionLost("away")
 
-    monkeypatch.setattr(type(db), "expire_many", away)
+    monkeypatch.setattr(type(db), "_renew_leases", away)
     jobs = db.queue("x", lease=0.05)
     jobs.put(1)
     job = jobs.take()

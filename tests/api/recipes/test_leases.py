@@ -35,7 +35,7 @@ class Handle:
         self.answers.set()
         self.error: marram.Error | None = None
 
-    def expire_many(self, keys: Sequence[bytes], ttl: float) -> Any:
+    def _renew_leases(self, keys: Sequence[bytes], *_: object) -> Any:
         self.calls.append(keys)
         assert self.answers.wait(DEADLINE_S)
         if self.error is not None:
@@ -61,7 +61,7 @@ class AsyncHandle(Handle):
     def __init__(self) -> None:
         self.loops: asyncio.Queue[object] = asyncio.Queue()
 
-    async def expire_many(self, keys: Sequence[bytes], ttl: float) -> list[bool]:
+    async def _renew_leases(self, keys: Sequence[bytes], *_: object) -> list[bool]:
         self.loops.put_nowait(asyncio.get_running_loop())
         return [True] * len(keys)
 

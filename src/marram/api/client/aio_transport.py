@@ -33,7 +33,7 @@ from marram.api.client.leader import LOST, Route
 from marram.api.client.near_cache import NearCache
 from marram.api.client.shards import Part, Shards, with_slots
 from marram.api.client.target import Target
-from marram.commands.call import Parking
+from marram.commands.call import Parking, Urgent
 from marram.errors import (
     Closed,
     Conflict,
@@ -170,7 +170,7 @@ class SharedConnection:
 
     async def run(self, call: Call[T]) -> T:
         """See Transport."""
-        if call.patient:
+        if call.patient or isinstance(call, Urgent):
             return await self.run_alone(call)
         if isinstance(call, Parking):
             return await self._park(call)

@@ -156,6 +156,9 @@ class BlockingDB(RemoteDB):
     def _expire_many(self, keys: list[bytes], ttl_ms: int) -> list[bool]:
         return block_on(self._db._expire_many(keys, ttl_ms))
 
+    def _renew_leases(self, keys: list[bytes], ttl_ms: int, is_urgent: bool) -> list[bool]:
+        return block_on(self._db._renew_leases(keys, ttl_ms, is_urgent))
+
     def _persist(self, key: bytes) -> bool:
         return block_on(self._db._persist(key))
 
@@ -176,6 +179,10 @@ class BlockingDB(RemoteDB):
 
     def _refuse(self, feature: str) -> NoReturn:
         self._db._refuse(feature)
+
+    @property
+    def _place(self) -> tuple[str, int]:
+        return self._db._place
 
     def _shard_of(self, key: bytes) -> object:
         return self._db._shard_of(key)

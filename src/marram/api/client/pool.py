@@ -34,7 +34,7 @@ from marram.api.client.leader import Route
 from marram.api.client.near_cache import NearCache
 from marram.api.client.shards import Shards
 from marram.api.client.target import Target
-from marram.commands.call import Parking
+from marram.commands.call import Parking, Urgent
 from marram.errors import Closed, ConnectionLost, Forked
 from marram.foundation.env.forks import fork_count, notice_fork
 from marram.foundation.native.stack import check_stack
@@ -216,6 +216,8 @@ class Connections:
         """Run a call, as Transport.run() does."""
         if isinstance(call, Parking):
             replies = self._park(request_of(call))
+        elif isinstance(call, Urgent):
+            replies = self._exchange_apart(request_of(call), len(call.commands))
         else:
             replies = self.exchange(request_of(call), len(call.commands), call.writes, call.patient)
         return answer_of(call, replies)
@@ -264,6 +266,14 @@ class Connections:
                 self.route.leave(connection.address, error)
                 raise in_doubt(error) from error
             raise
+        self.adopt(connection)
+        return replies
+
+    def _exchange_apart(self, request: bytes, count: int) -> list[Reply]:
+        """exchange() for an Urgent. It takes no permit, since stuck calls may have all of them."""
+        self.check()
+        connection = self._met(Connection(self.target, self.timeout_s, self.forks))
+        replies = connection.exchange(request, count, False)
         self.adopt(connection)
         return replies
 

@@ -274,18 +274,22 @@ class Router(Resource):
                 parts += shards.split_again(keys, part)
 
     async def each(
-        self, keys: Sequence[bytes], home: Transport, command: Callable[[int], Sequence[bytes]]
+        self,
+        keys: Sequence[bytes],
+        home: Transport,
+        command: Callable[[int], Sequence[bytes]],
+        kind: type[Call[list[int]]] = Call,
     ) -> list[Reply]:
         """Run one command for each key, at the shard that owns it; return the replies in order.
 
-        command: returns the command for the key at an index.
+        command: returns the command for the key at an index. kind: of the calls.
         This is not atomic: if one command is refused its error is raised, and others may have run.
         """
         replies: list[Reply] = [None] * len(keys)
         left = list(range(len(keys)))
         while left:
             wanted, left = left, []
-            run = partial(self._each, keys, home, command, wanted, replies, left)
+            run = partial(self._each, keys, home, command, kind, wanted, replies, left)
             await self.by_shard([keys[index] for index in wanted], home, run)
         return replies
 
@@ -294,6 +298,7 @@ class Router(Resource):
         keys: Sequence[bytes],
         home: Transport,
         command: Callable[[int], Sequence[bytes]],
+        kind: type[Call[list[int]]],
         wanted: list[int],
         replies: list[Reply],
         left: list[int],
@@ -314,7 +319,7 @@ class Router(Resource):
             return moved
 
         commands = [command(index) for index in asked]
-        left += await self.run(Call(commands, read, writes=True, key=keys[asked[0]]), home)
+        left += await self.run(kind(commands, read, writes=True, key=keys[asked[0]]), home)
 
     async def everywhere(self, call: Call[T], home: Transport) -> list[T]:
         """Run a call at every shard, and return their values (rule answers-cover-all-slots)."""

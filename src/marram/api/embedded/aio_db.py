@@ -334,6 +334,10 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
     async def _position(self) -> Position:
         return self._db.position
 
+    @property
+    def _place(self) -> tuple[str, int]:
+        return self._db._place
+
     def _in_keyspace(self, number: int) -> Self:
         other = self._blocking.keyspace(number)
         return type(self)(other, self._worker, self._store, self._committer)
@@ -405,6 +409,10 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
 
     async def _expire_many(self, keys: list[bytes], ttl_ms: int) -> list[bool]:
         return await self._write(self._db._expire_many, keys, ttl_ms)
+
+    async def _renew_leases(self, keys: list[bytes], ttl_ms: int, is_urgent: bool) -> list[bool]:
+        self._committer.check_caller()
+        return await self._read(self._db._renew_leases, keys, ttl_ms, is_urgent)
 
     async def _commit_if(
         self,

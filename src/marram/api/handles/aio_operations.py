@@ -597,6 +597,10 @@ class AsyncOperations(AsyncHandleOperators):
     async def _expire(self, key: bytes, ttl_ms: int) -> bool:
         return (await self._expire_many([key], ttl_ms))[0]
 
+    async def _renew_leases(self, keys: list[bytes], ttl_ms: int, is_urgent: bool) -> list[bool]:
+        """_expire_many() that does not wait for the write lock. is_urgent: on a new connection."""
+        return await self._expire_many(keys, ttl_ms)
+
     async def _first_key(self) -> bytes | None:
         async for key, _ in self.scan(limit=1):
             return key
@@ -638,6 +642,11 @@ class AsyncOperations(AsyncHandleOperators):
         """Like scan_chunks(), but the back end may leave the values empty."""
         wanted = checked_scan(prefix, start, stop, reverse, limit, self._chunk_rows, keys_only=True)
         return self._chunks(wanted, None)
+
+    @property
+    def _place(self) -> tuple[str, int]:
+        """The store's directory, or "" if it is reached by a URL; and the keyspace."""
+        return "", 0
 
     def _shard_of(self, key: bytes) -> object:
         """Return a hashable that is the same for all keys of a shard; None without a server."""

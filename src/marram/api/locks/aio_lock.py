@@ -6,8 +6,8 @@ Each acquire() appends an entry to the lock's queue in the store, and waits unti
 * An entry is renewed until it is released, its handle is closed, or its process ends. After
   acquire() that holds also if the object is garbage collected. A `with` block keeps the object
   itself, so its entry ends with the object: an interrupt has then skipped the block's end.
-* Only a recent write grants the lock: a join that is the first at once, or else a renewal. A read
-  would not wait for the last holder's exclusive transaction, and a late reply may be outdated.
+* A step next to the store grants the lock to an entry that has joined lately. Otherwise a write
+  does: a read would not wait for an exclusive transaction, and a late reply may be outdated.
 * A waiter that times out or is cancelled deletes its entry.
 * An entry belongs to the process that made it. In a forked child the object holds nothing.
 * A thread or task may use what another one has acquired, as after asyncio.wait_for(acquire()). If a
@@ -62,12 +62,14 @@ from marram.foundation.native.stack import check_stack
 class _Entry:
     """One acquisition: a place in the lock's queue. key: b"" until the store has given it one.
 
+    fresh_s: returns for how much longer the reply to a step proves that it has not expired.
     is_lost: renew() has reported that it has expired.
     is_replaced: acquire() was called after that, so only its own thread or task still refers to it.
     is_disputed: a release() may have been meant for it, and has ended an earlier entry instead.
     """
 
     __slots__ = (
+        "fresh_s",
         "is_disputed",
         "is_lost",
         "is_new_name",
@@ -77,6 +79,8 @@ class _Entry:
         "owner",
         "token",
     )
+
+    fresh_s: Callable[[], float]
 
     def __init__(self, lease: Lease) -> None:
         self.lease = lease
@@ -119,12 +123,17 @@ class AsyncLock:
         return 0 if entry is None else entry.token
 
     async def acquire(
-        self, timeout_s: Duration | None = NOT_GIVEN, *, timeout: Duration | None = NOT_GIVEN
+        self,
+        timeout_s: Duration | None = NOT_GIVEN,
+        *,
+        timeout: Duration | None = NOT_GIVEN,
+        blocking: bool = True,
     ) -> bool:
         """Wait for the lock; return True once it is held, or False after `timeout` seconds.
 
         timeout: 0 or False does not wait; None, True or -1 waits without a limit, as in threading.
         The default is what lock() was given. timeout_s: its former name.
+        blocking: False does not wait, and takes no timeout.
 
         Raises InvalidArgument if this thread or task already holds the lock through this object.
         """
@@ -133,6 +142,10 @@ class AsyncLock:
         elif timeout_s is False and timeout == -1:  # and its acquire(False, timeout=-1)
             timeout = NOT_GIVEN
         timeout = renamed("timeout", timeout, NOT_GIVEN, timeout_s)
+        if not blocking:
+            if timeout not in (NOT_GIVEN, None, -1, 0):
+                raise InvalidArgument("acquire(blocking=False) takes no timeout")
+            timeout = 0
         entry = await self._acquire(self._timeout if timeout is NOT_GIVEN else timeout)
         if entry is not None:
             entry.lease.outlive_owner()
@@ -144,7 +157,7 @@ class AsyncLock:
         if entry is not None:
             # After clear(), the next holder can have the same token, and so the same key.
             is_ours = await read_newest(self._db, entry.key) == entry.owner
-            entry.is_lost = not (is_ours and await self._renew(entry))
+            entry.is_lost = not (is_ours and await self._renew(entry, waits=False))
         if entry is None or entry.is_lost:
             raise LockLost(f"lock {self.name!r} is not held any more")
 
@@ -256,12 +269,12 @@ class AsyncLock:
         for _ in range(2):  # once, a pause of this process or of the disk may outlast the TTL
             entry.lease.end()
             entry.key = b""
-            until_renewal = countdown(self._ttl_s / 3)
+            entry.fresh_s = countdown(self._ttl_s / 3)
             found = await self._join(entry)
             entry.token = int(found[0])
             entry.key = entry_of(self._steps.root, entry.token)
             entry.lease.keep(entry.key)
-            if FIRST not in found or until_renewal() > 0 or await self._renew(entry):
+            if FIRST not in found or entry.fresh_s() > 0 or await self._renew(entry):
                 return found
         raise LockLost(f"lock {self.name!r} expired while it was being acquired; use a longer ttl")
 
@@ -270,14 +283,16 @@ class AsyncLock:
     ) -> list[bytes]:
         """Run the step turn(). While the server is away, keep trying for as long as a TTL lasts.
 
-        The turn counts only with a renewal. The entry before this one may have expired during its
-        holder's exclusive transaction, which can still commit. A write waits for its end.
+        The entry before this one may have expired during its holder's exclusive transaction, which
+        can still commit. The store runs no step meanwhile, and _renew() waits for its end.
         """
         ttl_left, pause_s = countdown(self._ttl_s), backoff(0.05, 1.0)
         while True:
             try:
+                fallbacks = self._steps.fallbacks
                 found = await self._steps.run(TURN, (entry.owner, entry.token), wait_s, [AGAIN])
-                if FIRST in found and not await self._renew(entry):
+                is_sure = self._steps.fallbacks == fallbacks and entry.fresh_s() > 0
+                if FIRST in found and not (is_sure or await self._renew(entry)):
                     return []
                 return found
             except (ConnectionLost, Locked, NotLeader, OutcomeUnknown):
@@ -286,11 +301,11 @@ class AsyncLock:
                     raise
                 await pause(self._db, min(left_s, pause_s()))
 
-    async def _renew(self, entry: _Entry) -> bool:
+    async def _renew(self, entry: _Entry, *, waits: bool = True) -> bool:
         """Extend an entry; False if it has expired. A late reply is outdated, so ask again."""
         for within_s in (self._ttl_s / 3, self._ttl_s):
             time_left = countdown(within_s)
-            if not await entry.lease.renew(entry.key):
+            if not await entry.lease.renew(entry.key, waits=waits):
                 return False
             if time_left() > 0:
                 return True

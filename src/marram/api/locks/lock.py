@@ -40,16 +40,21 @@ class Lock:
         return self._waited.token
 
     def acquire(
-        self, timeout_s: Duration | None = NOT_GIVEN, *, timeout: Duration | None = NOT_GIVEN
+        self,
+        timeout_s: Duration | None = NOT_GIVEN,
+        *,
+        timeout: Duration | None = NOT_GIVEN,
+        blocking: bool = True,
     ) -> bool:
         """Wait for the lock; return True once it is held, or False after `timeout` seconds.
 
         timeout: 0 or False does not wait; None, True or -1 waits without a limit, as in threading.
         The default is what lock() was given. timeout_s: its former name.
+        blocking: False does not wait, and takes no timeout.
 
         Raises InvalidArgument if this thread already holds the lock through this object.
         """
-        return finished(self._waited.acquire(timeout_s, timeout=timeout))
+        return finished(self._waited.acquire(timeout_s, timeout=timeout, blocking=blocking))
 
     def renew(self) -> None:
         """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""

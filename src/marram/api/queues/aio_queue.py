@@ -47,6 +47,7 @@ from marram.api.recipes.coroutines import (
 )
 from marram.api.recipes.leases import checked_ttl
 from marram.api.recipes.stepping import Stepper
+from marram.api.recipes.warning import warn
 from marram.commands import queue_steps as steps
 from marram.errors import InvalidArgument, InvalidType
 from marram.former_names import former_module
@@ -59,6 +60,7 @@ from marram.foundation.coding.queue_keys import (
     id_of,
     root_of,
 )
+from marram.foundation.env.paths import resolved
 
 if TYPE_CHECKING:  # a program without tasks does not load them
     from marram.api.queues.calls import Function
@@ -332,6 +334,7 @@ class AsyncQueue(Generic[V]):
         elif isinstance(getattr(on, "_values", None), Codec):  # it would change the job's keys
             raise InvalidType("on= needs the transaction or batch itself, not a typed view of it")
         else:
+            self._check_place(on)
             for pair in pairs:
                 await done(on.put(*pair))
 
@@ -343,10 +346,21 @@ class AsyncQueue(Generic[V]):
         if not is_transaction(on):
             what = "a batch cannot read the queue" if isinstance(on, BatchWrites) else f"not {on!r}"
             raise InvalidArgument(f"with unique=, on= needs a transaction: {what}")
+        self._check_place(on)
         (waiting,) = await self._steps.run_on(on, steps.ADD, args)
         if waiting != id_:  # it may have run by now, but only a commit that writes can conflict
             on.delete(self._keys.job + id_)
         return waiting
+
+    def _check_place(self, on: Writer) -> None:
+        """Warn if a transaction, batch or handle would put the job where this queue is not."""
+        here = self._db._place
+        there = getattr(on, "_place", None) or getattr(getattr(on, "_db", None), "_place", here)
+        if here != there and (here[1] != there[1] or resolved(here[0]) != resolved(there[0])):
+            warn(
+                "on= belongs to another store or keyspace, so the job goes there, and not to this "
+                "queue's workers; begin the transaction or batch on the queue's own handle"
+            )
 
 
 former_module(AsyncQueue)

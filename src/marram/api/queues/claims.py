@@ -144,8 +144,8 @@ class Claims:
     async def undo(self) -> None:
         """Undo the claims whose outcome is not known. No handler has seen their jobs."""
         for holder in self._in_doubt.copy():
-            # The claim may be on another connection, which this process has closed. The server can
-            # run it just after the first undo, but has noticed that close before the second.
+            # A server of 0.6 does not remember an undo. It can run the claim just after the first
+            # one, but has noticed the close of the claim's connection before the second.
             for _ in range(2):
                 await self._steps.run_pages(steps.UNTAKE, holder)
             self._in_doubt.discard(holder)

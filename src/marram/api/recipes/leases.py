@@ -9,6 +9,9 @@ which a blocked event loop delays; that is logged.
 * If no thread can be started, the one that keeps the time makes the call.
 * A renewal that fails or is cancelled is repeated at the next tick. Otherwise an outage of a third
   of the TTL could hit both renewals before the expiry.
+* Rule renewals-wait-for-nothing: a renewal passes the write lock, since it only moves a deadline.
+  From half its TTL on, a lease whose renewal is unanswered or has failed also gets urgent ones,
+  each on a new connection.
 * A lease ends when its owner, such as a job, is garbage collected: the renewer has no reference to
   the owner. That of a lock's acquire() does not (outlive_owner()).
 * A `with` block ends only in the process that entered it. A child that is forked inside the block
@@ -31,7 +34,7 @@ from typing import TYPE_CHECKING, Final
 
 from marram.api.recipes.coroutines import AnyHandle, done, finished
 from marram.errors import Closed, Error, InvalidArgument
-from marram.foundation.arguments import Duration, to_seconds
+from marram.foundation.arguments import Duration, check_seconds, to_seconds
 from marram.foundation.env import Task, posix_env
 from marram.foundation.env.forks import in_child, notice_fork
 from marram.foundation.knobs import knob
@@ -102,10 +105,16 @@ class Lease:
         """Go on renewing after this object is garbage collected."""
         self._ends_with_owner = False
 
-    async def renew(self, key: bytes) -> bool:
-        """Extend `key` to a full TTL from now; return False if it no longer exists."""
+    async def renew(self, key: bytes, *, waits: bool = False) -> bool:
+        """Extend `key` to a full TTL from now; return False if it no longer exists.
+
+        waits: for the end of an exclusive transaction, as other writes do.
+        """
         began_ns = self._db._clock.monotonic_ns()
-        is_alive = bool(await done(self._db.expire(key, self.ttl)))
+        if waits:
+            is_alive = bool(await done(self._db.expire(key, self.ttl)))
+        else:
+            (is_alive,) = await _renew_keys(self._db, [key], self.ttl, is_urgent=False)
         if is_alive and self._kept is not None:
             self._kept.alive_ns = began_ns
         return is_alive
@@ -139,6 +148,7 @@ class _Kept:
 
     alive_ns: when the last renewal began that has succeeded; -inf once the key is gone.
     asked_ns: when its loop was asked to renew it; None once the loop has begun, or that is logged.
+    urged_ns: when its last urgent renewal began.
 
     alive_ns and until_ns go by the handle's clock. The renewals themselves go by real time.
     """
@@ -151,10 +161,18 @@ class _Kept:
     alive_ns: float
     until_ns: int | None
     asked_ns: int | None = None
+    urged_ns: float = -inf
 
     @property
     def interval_ns(self) -> float:
         return self.ttl * 1e9 / _RENEWALS_PER_TTL
+
+    def is_urgent(self, now_ns: int, soon_ns: float) -> bool:
+        """Whether an urgent renewal is due by `soon_ns`. There are three before the TTL ends."""
+        if self.renewed_ns not in (None, _OVERDUE):
+            return False
+        age_s = (self.db._clock.monotonic_ns() - self.alive_ns + soon_ns - now_ns) / 1e9
+        return self.ttl / 2 < age_s < self.ttl and soon_ns - self.urged_ns > self.interval_ns / 2
 
 
 class _Renewer:
@@ -227,51 +245,59 @@ class _Renewer:
         soon_ns = now_ns + self._tick_s * 1e9 / 2
         _warn_of_blocked_loops(leases, now_ns)
         due: dict[tuple[object, ...], list[_Kept]] = {}
+        urgent: dict[tuple[object, ...], list[_Kept]] = {}
         for kept in leases:
             renewed_ns = kept.renewed_ns
             if kept.until_ns is not None and kept.until_ns <= kept.db._clock.monotonic_ns():
                 _logger.warning("%r is past its time limit, and is no longer renewed", kept.key)
                 self.leases.pop(kept, None)
+            elif kept.is_urgent(now_ns, soon_ns):
+                kept.urged_ns = now_ns
+                urgent.setdefault(_group_of(kept), []).append(kept)
             elif renewed_ns is not None and soon_ns - renewed_ns > kept.interval_ns:
-                shard = kept.db._shard_of(kept.key)
-                due.setdefault((id(kept.db), shard, kept.loop, kept.ttl), []).append(kept)
+                due.setdefault(_group_of(kept), []).append(kept)
+        for group in urgent.values():
+            self._begin(group, is_urgent=True)
         for group in due.values():
-            self._begin(group)
+            self._begin(group, is_urgent=False)
 
-    def _begin(self, group: list[_Kept]) -> None:
+    def _begin(self, group: list[_Kept], *, is_urgent: bool) -> None:
         """Start to renew leases that have the same handle, shard, loop and TTL."""
         now_ns, loop = posix_env().monotonic_ns(), group[0].loop
         if loop is not None and not group[0].db._is_async:
             if not loop.is_running():
                 return
             loop = None  # a thread renews them, even while the loop is blocked
-        _mark(group, None, None if loop is None else now_ns)
+        if not is_urgent:
+            _mark(group, None, None if loop is None else now_ns)
         try:
             if loop is None:
-                self._start_thread(group)
+                self._start_thread(group, is_urgent)
             else:
-                loop.call_soon_threadsafe(self._create_task, loop, group)
+                loop.call_soon_threadsafe(self._create_task, loop, group, is_urgent)
         except RuntimeError:  # the loop is closed, or the call itself needs a thread
             _mark(group, _OVERDUE)
 
-    def _start_thread(self, group: list[_Kept]) -> None:
+    def _start_thread(self, group: list[_Kept], is_urgent: bool) -> None:
         try:
-            posix_env().start("marram-lease", lambda: finished(self._renew(group)))
+            posix_env().start("marram-lease", lambda: finished(self._renew(group, is_urgent)))
         except RuntimeError:  # no room for a thread, or the interpreter is about to exit
-            finished(self._renew(group))
+            finished(self._renew(group, is_urgent))
 
-    def _create_task(self, loop: asyncio.AbstractEventLoop, group: list[_Kept]) -> None:
+    def _create_task(
+        self, loop: asyncio.AbstractEventLoop, group: list[_Kept], is_urgent: bool
+    ) -> None:
         def ended(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
             if task.cancelled():  # possibly before it has begun
                 _mark(group, _OVERDUE)
 
         _mark(group, None)
-        task = loop.create_task(self._renew(group))
+        task = loop.create_task(self._renew(group, is_urgent))
         self._tasks.add(task)
         task.add_done_callback(ended)
 
-    async def _renew(self, group: list[_Kept]) -> None:
+    async def _renew(self, group: list[_Kept], is_urgent: bool) -> None:
         """Renew the leases, and forget those whose key or handle is gone."""
         db, ttl = group[0].db, group[0].ttl
         renewed_ns: float = posix_env().monotonic_ns()
@@ -280,18 +306,30 @@ class _Renewer:
             for at in range(0, len(group), _KEYS_AT_ONCE):
                 part = [kept for kept in group[at : at + _KEYS_AT_ONCE] if kept in self.leases]
                 try:
-                    alive = await done(db.expire_many([kept.key for kept in part], ttl))
+                    alive = await _renew_keys(db, [kept.key for kept in part], ttl, is_urgent)
                 except Closed:
                     alive = [False] * len(part)
                 except (Error, OSError):  # such as an unreachable server, or no free descriptor
                     renewed_ns = _OVERDUE
                     continue
                 for kept, is_alive in zip(part, alive, strict=True):
-                    kept.alive_ns = alive_ns if is_alive else -inf
+                    kept.alive_ns = max(kept.alive_ns, alive_ns) if is_alive else -inf
                     if not is_alive:
                         self.leases.pop(kept, None)
         finally:
             _mark(group, renewed_ns)
+
+
+async def _renew_keys(db: AnyHandle, keys: list[bytes], ttl: float, is_urgent: bool) -> list[bool]:
+    """Return whether each key exists. A lost claim and its successor can have the same key."""
+    different = list(dict.fromkeys(keys))
+    found = await done(db._renew_leases(different, check_seconds(ttl, "ttl"), is_urgent))
+    exists = dict(zip(different, found, strict=True))
+    return [exists[key] for key in keys]
+
+
+def _group_of(kept: _Kept) -> tuple[object, ...]:
+    return id(kept.db), kept.db._shard_of(kept.key), kept.loop, kept.ttl
 
 
 def _mark(group: list[_Kept], renewed_ns: float | None, asked_ns: int | None = None) -> None:

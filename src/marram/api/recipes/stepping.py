@@ -40,14 +40,16 @@ class Stepper:
 
     first: the oldest key that a transaction has last found. Its next scan starts there, because
     on etcd and PostgreSQL a scan steps over the deleted keys before it. b"" starts over.
+    fallbacks: how many steps the handle has declined.
     """
 
-    __slots__ = ("db", "first", "root")
+    __slots__ = ("db", "fallbacks", "first", "root")
 
     def __init__(self, db: AnyHandle, root: bytes) -> None:
         self.db: AnyHandle = db
         self.root: bytes = root
         self.first: bytes = b""
+        self.fallbacks: int = 0
 
     async def run(
         self, step: Step, args: Sequence[Argument], wait_s: float = 0, default: Sequence[bytes] = ()
@@ -73,6 +75,7 @@ class Stepper:
             return result
         found = await done(result)
         if found is None:
+            self.fallbacks += 1
             return await self.in_transaction(lambda t: self._noting(step, t, args))
         return found
 

@@ -24,6 +24,7 @@
     green.py          threads and waits under gevent and eventlet
     uninterrupted.py  running a call where signal handlers cannot interrupt it
     deferred_signals.py  the same for a brief call, without a second thread
+    alarms.py         telling a signal handler's TimeoutError from a failure of the system
     resource.py       close() as a state, for every kind of handle
     layout.py         the file names in a store's directory, and the switch between generations
     lock.py           the lock that gives a directory one owner

@@ -3,6 +3,9 @@
 The command does what a client could do with a snapshot and COMMITAT. So a user needs the rights for
 those, too, and the root's whole range of keys. Replicas receive only the step's batch.
 
+A claim that was undone takes nothing. The undo comes on another connection, so it can overtake the
+claim, or the close of the connection on which that waits.
+
 Not here: the steps (commands/steps.py), and the waiting (node/features/blocked.py).
 Threading: the node's thread.
 """
@@ -28,6 +31,7 @@ from marram.storage.store.keyspace_reader import KeyspaceReader
 _STEPS: Final = {
     step.name: (step, family.ROOT) for family in (queue_steps, lock_steps) for step in family.STEPS
 }
+_UNDONE_MAX: Final = 4096
 _FIRST_ARGUMENT: Final = 5
 _CLOCK: Final = Number(0, FOR_EVER_MS - 1)
 _WAIT: Final = Number(0, 3_600_000)
@@ -43,8 +47,15 @@ def _step(context: Context, args: Args) -> Answer:
     ahead_ms, wait_ms = _number(args[3], _CLOCK) - context.now_ms, _number(args[4], _WAIT)
     options = context.node.store.options
     limits = options.max_key_bytes, options.max_value_bytes
+    undone = context.node.clients.undone_claims
+    if step is queue_steps.UNTAKE:
+        undone[values[0]] = None
+        if len(undone) > _UNDONE_MAX:
+            undone.popitem(last=False)
 
     def run(reader: KeyspaceReader) -> Reply | Batch | Wait:
+        if undone and step in queue_steps.CLAIMS and values[queue_steps.HOLDER_AT] in undone:
+            return []
         try:
             found, changes = step.run_on(reader, limits, reader.now_ms + ahead_ms, root, values)
         except InvalidArgument as error:

@@ -22,6 +22,7 @@ Threading: the node's thread.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import starmap
@@ -73,6 +74,8 @@ class Clients:
         """
         self._refuse = refuse
         self.lock_holder: Session | None = None
+        self.undone_claims: OrderedDict[bytes | int, None] = OrderedDict()
+        """The claims of jobs that clients have lately undone (control/steps.py), oldest first."""
         self._may_write = may_write
         self._env = env
         self._loop = loop
@@ -280,6 +283,8 @@ class Clients:
     def _is_locked_out(self, session: Session, row: Row, args: list[bytes]) -> bool:
         if session is self.lock_holder or (self.lock_holder is None and not self._is_passing_lock):
             return False
+        if row.name == "pexpire" and _is_renewal(session, args):
+            return False
         if row.name == "exec":
             return any(starmap(self._writes, session.queue or ()))
         return session.queue is None and self._writes(row, args)  # queueing writes nothing
@@ -320,6 +325,15 @@ class Clients:
             self._arm()  # the loop's clock and ours need not agree to the last millisecond
         else:
             self.unpause()
+
+
+def _is_renewal(session: Session, args: list[bytes]) -> bool:
+    """Whether a PEXPIRE renews a lease of a handle (rule renewals-wait-for-nothing).
+
+    Without XX it must wait: a lock's waiter sends that to await the last holder's transaction.
+    """
+    is_own = session.lib_name.startswith(b"marram") or args[1].startswith(b"marram-")
+    return is_own and args[3:] == [b"XX"] and not args[2].startswith((b"0", b"-"))
 
 
 def _lock_wait_s(row: Row, args: list[bytes]) -> float:

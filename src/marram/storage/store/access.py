@@ -15,7 +15,7 @@ from functools import partial
 
 from marram.errors import Closed, Moved, StoreFailed, StoreFull
 from marram.foundation.coding.batch import Batch, expire_delete
-from marram.foundation.coding.entry import is_expired
+from marram.foundation.coding.entry import entry_of, is_expired, is_string
 from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
@@ -217,20 +217,26 @@ class StoreAccess:
         snapshot: Pin,
         keys: Sequence[tuple[int, bytes]],
         ranges: Sequence[Range],
+        *,
+        by_value: bool = False,
     ) -> bool:
         """Whether any of the keys, or any key in the ranges, was written after the snapshot.
 
         The deletion of an expired key is no change, because a reader of the key knew its deadline.
+        by_value: nor is a write that leaves a string as it was, such as a new deadline.
         Call this under the lock, or on the one thread that writes.
         """
-        has_expired = partial(self._has_expired, snapshot)
-        return self.engine.changed_since(snapshot, keys, ranges, has_expired)
+        is_unchanged = partial(self._is_unchanged, snapshot, by_value)
+        return self.engine.changed_since(snapshot, keys, ranges, is_unchanged)
 
-    def _has_expired(self, snapshot: Pin, keyspace: int, key: bytes) -> bool:
-        """Whether a key of the snapshot has expired by now, and is no longer in the map."""
+    def _is_unchanged(self, snapshot: Pin, by_value: bool, keyspace: int, key: bytes) -> bool:
+        """Whether a key of the snapshot has only expired, or with by_value has the same string."""
         now_ms = self.now_ms()
         then, value = snapshot.get(keyspace, key), self.engine.spaces[keyspace].get(key)
-        return then is not None and is_expired(then, now_ms) and value is None
+        if then is None or value is None:
+            return then is not None and is_expired(then, now_ms)
+        is_comparable = by_value and is_string(then) and is_string(value)
+        return is_comparable and entry_of(then).value == entry_of(value).value
 
     # -- writing ---------------------------------------------------------------------------------
 

@@ -108,4 +108,5 @@ class Snapshots:
             snapshot.pin,
             [(keyspace, key) for key in keys],
             [(keyspace, start, stop) for start, stop in ranges],
+            by_value=snapshot.locks,  # rule renewals-wait-for-nothing
         )

@@ -25,6 +25,7 @@ from errno import EDQUOT, ENOSPC
 from typing import Final
 
 from marram.foundation.env import layout
+from marram.foundation.env.alarms import ignoring, is_alarm
 from marram.foundation.env.api import Env
 from marram.storage.engines.engine import Engine
 from marram.storage.store.disk.shares import COPIES, LEFT_FREE_BYTES, LOW_BYTES, PIECE_BYTES, Disk
@@ -62,7 +63,7 @@ class DiskReserve:
     def open(self) -> None:
         """Take over the file that the last run has left. Until then it is not touched."""
         self._is_open = True
-        with self._lock, contextlib.suppress(OSError):
+        with self._lock, ignoring(OSError):
             if self._env.exists(self._path):
                 self._size_bytes = layout.size_of(self._env, self._path)
                 disk = self.disk()
@@ -82,7 +83,9 @@ class DiskReserve:
         """Return the free space on the disk, or `unknown` if it cannot be read."""
         try:
             return self._env.free_bytes(self._directory)
-        except OSError:
+        except OSError as error:
+            if is_alarm(error):
+                raise
             return unknown
 
     def is_low(self) -> bool:
@@ -106,7 +109,7 @@ class DiskReserve:
             self.credit_bytes = 0 if disk.is_nearly_full() else LOW_BYTES
             self.growth_bytes = disk.log_growth_bytes()
             if not self._steps:
-                with contextlib.suppress(OSError):  # then a write that adds data tries again
+                with ignoring(OSError):  # then a write that adds data tries again
                     self._resize(disk.wanted_file_bytes())
             return disk
 
@@ -123,8 +126,10 @@ class DiskReserve:
             self._largest_claim = max(self._largest_claim, batch_bytes)
             try:
                 disk = self.disk()
-            except OSError:  # the free space is unknown: the log finds out whether there is any
-                return wanted_bytes
+            except OSError as error:
+                if is_alarm(error):
+                    raise
+                return wanted_bytes  # the free space is unknown: the log finds it out
             for size_bytes in (wanted_bytes, least_bytes):
                 if self._lent_bytes and size_bytes + LEFT_FREE_BYTES <= self._allowed_bytes:
                     self._allowed_bytes -= size_bytes
@@ -158,13 +163,13 @@ class DiskReserve:
         with self._lock:
             self._steps += 1
         try:
-            with contextlib.suppress(OSError):  # the step finds out whether there is room
+            with ignoring(OSError):  # the step finds out whether there is room
                 is_tight = self._env.free_bytes(self._directory) < 2 * size_bytes + LOW_BYTES
                 if is_tight:
                     self.lend()
             yield is_tight
         finally:
-            with self._lock, contextlib.suppress(OSError):  # the space is in use now
+            with self._lock, ignoring(OSError):  # the space is in use now
                 self._steps -= 1
                 if self._lent_bytes and not self._steps:
                     self._take_back()
@@ -196,7 +201,7 @@ class DiskReserve:
         """Cut the file to this size, if it is larger; return whether that has freed space."""
         before = self._size_bytes
         if size_bytes < before:
-            with contextlib.suppress(OSError):
+            with ignoring(OSError):
                 self._resize(size_bytes)
         return self._size_bytes < before
 

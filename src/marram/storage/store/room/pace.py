@@ -15,10 +15,10 @@ Threading: any thread; wait() without the store's lock.
 
 from __future__ import annotations
 
-import contextlib
 from typing import Final
 
 from marram.errors import Error
+from marram.foundation.env.alarms import ignoring, is_alarm
 from marram.foundation.env.api import Env
 from marram.foundation.env.forks import fork_count
 from marram.foundation.options import Options
@@ -79,8 +79,10 @@ class Pace:
         """
         try:
             return self._is_checkpoint_due(is_short)
-        except OSError:  # the free space is unknown for now; the caller's write has not failed
-            return False
+        except OSError as error:
+            if is_alarm(error):
+                raise
+            return False  # the free space is unknown for now; the caller's write has not failed
         except Exception:
             # Writers ask after their batch was applied, and without the lock. If the store was
             # closed since, its directory and engine are gone, but the write must not seem to fail.
@@ -94,7 +96,7 @@ class Pace:
         engine.size_for(self.max_bytes or self._stored_limit())
         log_bytes = self._logs.live_bytes() // (_FAR_BEHIND if self.is_far_behind else 1)
         is_due = engine.generation_due(log_bytes, self._options)
-        with contextlib.suppress(OSError):  # while the free space is unknown, the engine decides
+        with ignoring(OSError):  # while the free space is unknown, the engine decides
             # A signal handler or finalizer that writes would take the two locks in the other order.
             with self._group_commit.lock:
                 disk = reserve.watch()
@@ -106,7 +108,7 @@ class Pace:
 
     def _stored_limit(self) -> int:
         """Return the limit under LIMIT_KEY; 0 if there is none, or it cannot be read."""
-        with contextlib.suppress(Error, OSError, ValueError):
+        with ignoring(Error, OSError, ValueError):
             found = self._checkpointer.engine.spaces[0].get(LIMIT_KEY)
             if isinstance(found, bytes):
                 return max(0, int(found))

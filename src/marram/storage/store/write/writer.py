@@ -30,7 +30,6 @@ Threading: any thread. The methods take the store's lock themselves, unless they
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final
 
 from marram.compiled import state
@@ -46,6 +45,7 @@ from marram.foundation.coding.batch import (
     head_of,
     largest,
 )
+from marram.foundation.env.alarms import ignoring, is_alarm
 from marram.foundation.env.api import Env
 from marram.foundation.env.key_versions import KeyVersionWriter
 from marram.foundation.native.guard import Guard
@@ -268,8 +268,10 @@ class Writer:
         if self.room.planned:
             try:
                 self.room.evict_planned(self)
-            except _CLEAN_UP_ERRORS:
+            except _CLEAN_UP_ERRORS as error:
                 self.room.cancel_credit()  # so that the next write evicts them
+                if is_alarm(error):
+                    raise
         self._new_deadlines += _deadlines_in(batch)
         if self._new_deadlines >= _DEADLINES_PER_SWEEP and self._unit is None:
             self._sweep()
@@ -277,7 +279,7 @@ class Writer:
     def _sweep(self) -> None:
         """Delete two expired keys for each deadline that was set, so that they don't pile up."""
         limit, self._new_deadlines = 2 * self._new_deadlines, 0
-        with suppress(*_CLEAN_UP_ERRORS):
+        with ignoring(*_CLEAN_UP_ERRORS):
             self.expiry.delete_due(self, limit)
 
     def delete_expired(self) -> None:
@@ -285,7 +287,7 @@ class Writer:
         if not self.may_block:  # an event loop does that all the time, or must not
             return
         now_ms, found = self.expiry.passed_ms(), 1
-        with suppress(*_CLEAN_UP_ERRORS):
+        with ignoring(*_CLEAN_UP_ERRORS):
             while found:
                 with self.lock:
                     found = self.expiry.delete_due(self, SLICE_KEYS, now_ms)

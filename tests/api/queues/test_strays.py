@@ -1,0 +1,70 @@
+"""A job goes neither to a claim that was undone, nor unnoticed to another store."""
+
+from __future__ import annotations
+
+import pytest
+
+import marram
+from tests.api.client.faces import url_of
+from tests.api.embedded.test_aio import run
+from tests.e2e.cluster import until
+from tests.server.serving import Running, config_for
+
+STEP = (b"STEP", b"marram-queues/{q}/")
+
+
+@pytest.fixture
+def server(tmp_path):
+    with Running(config_for(tmp_path)) as running:
+        yield running
+
+
+def test_a_claim_that_arrives_after_its_undo_takes_nothing(server):
+    with marram.connect(url_of(server)) as db, server.connect() as client:
+        db.queue("q").put("job")
+        assert client.ask(*STEP, b"untake", b"0", b"0", b"late", b"") == []
+        assert client.ask(*STEP, b"take", b"0", b"0", b"late", b"30000", b"1") == []
+        assert db.queue("q").take(timeout=0).attempt == 1
+
+
+def test_a_claim_that_is_undone_while_it_waits_leaves_the_job_to_the_next(server):
+    def blocked():
+        return undoer.ask(b"CLIENT", b"LIST").count(b"flags=b")
+
+    with server.connect() as first, server.connect() as second, server.connect() as undoer:
+        first.command(*STEP, b"take", b"0", b"600000", b"first", b"30000", b"1")
+        until(lambda: blocked() == 1, "a waiter")
+        second.command(*STEP, b"take", b"0", b"600000", b"second", b"30000", b"1")
+        until(lambda: blocked() == 2, "two waiters")
+        undoer.ask(*STEP, b"untake", b"0", b"0", b"first", b"")
+        with marram.connect(url_of(server)) as db:
+            job_id = db.queue("q").put("job")
+            assert first.reply() == []
+            assert second.reply() is None  # it is to ask again
+            assert db.queue("q").take(timeout=0).id == job_id
+
+
+@pytest.mark.parametrize("unique", [None, "once"])
+def test_a_put_on_another_store_or_keyspace_warns(server, tmp_path, unique):
+    with (
+        marram.open(tmp_path / "one") as one,
+        marram.open(tmp_path / "two", shared=True) as two,
+        marram.open(tmp_path / "one" / ".." / "two", shared=True) as two_again,
+        marram.connect(url_of(server)) as remote,
+    ):
+        handles = one, two, remote
+        for db, other in [(one, two), (remote, one), *((db, db.keyspace(1)) for db in handles)]:
+            with other.transaction() as t, pytest.warns(RuntimeWarning, match="another store"):
+                db.queue("q").put(1, on=t, unique=unique)
+        for db, same in [(two, two_again), *((db, db.keyspace(0)) for db in handles)]:
+            with same.transaction() as t:
+                db.queue("q").put(1, on=t, unique=unique)
+
+
+def test_so_does_a_batch_with_asyncio(tmp_path):
+    async def main():
+        async with marram.open_async(tmp_path) as db, db.keyspace(1).batch() as batch:
+            with pytest.warns(RuntimeWarning, match="another store"):
+                await db.queue("q").put(1, on=batch)
+
+    run(main)
