@@ -20,7 +20,7 @@ from benchmarks.kit.children import Meet, in_child, summed
 from benchmarks.kit.contenders import key_of, row_of
 from benchmarks.kit.report import Part, Row, Table
 from benchmarks.kit.rounds import Figures, Run, check, rate_for
-from tests.api.client.postgres_server import Postgres, postgres
+from tests.foreign.postgres_server import Postgres, postgres
 
 _TEXT = """\
 This shows what marram's API costs on [PostgreSQL](postgres.md). The peer is the same work on

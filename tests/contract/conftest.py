@@ -62,5 +62,5 @@ def pytest_runtest_teardown(nextitem: pytest.Item | None) -> None:
     """The shared etcd and PostgreSQL end with this folder's tests."""
     if nextitem is None or HERE not in nextitem.path.parents:
         for name in ("etcd_server", "postgres_server"):  # loaded by the first face that needs one
-            if server := sys.modules.get(f"tests.api.client.{name}"):
+            if server := sys.modules.get(f"tests.foreign.{name}"):
                 server.end_shared()

@@ -10,8 +10,8 @@ import sys
 
 import pytest
 
-from tests.api.client.etcd_server import etcd
-from tests.api.client.postgres_server import postgres
+from tests.foreign.etcd_server import etcd
+from tests.foreign.postgres_server import postgres
 from tests.repo.reader import ROOT, blocks_of, reading
 from tests.repo.test_documents import manual
 

@@ -311,12 +311,12 @@ class Foreign(System):
 
     def start(self) -> None:
         if self.plan.system == "etcd":
-            from tests.api.client.etcd_server import etcd
+            from tests.foreign.etcd_server import etcd
 
             self.server: Any = self.exit_stack.enter_context(etcd(self.folder))
             self._url = f"etcd://{self.server.address}/stress"
         else:
-            from tests.api.client.postgres_server import postgres
+            from tests.foreign.postgres_server import postgres
 
             self.server = self.exit_stack.enter_context(postgres("shared_buffers=16MB"))
             self._url = self.server.url("stress")

@@ -31,8 +31,8 @@ from marram.foundation.protocol.replies import OK
 from marram.shared.connect import OwnerConnector
 from marram.shared.opening import NEAR_BYTES
 from marram.storage.store.directory import prepare_directory
-from tests.api.client.dict_driver import DictDriver
 from tests.api.client.spread import await_groups, group, two_groups
+from tests.foreign.dict_driver import DictDriver
 from tests.server.serving import DEADLINE_S, Running, config_for
 
 LINGER_S = 0.1
@@ -280,11 +280,11 @@ def _start_server(
 ) -> str:
     """Start what a face connects to, and return its URL. Its user has the manual's ACL rules."""
     if face == "EtcdDB":
-        from tests.api.client.etcd_server import shared_url
+        from tests.foreign.etcd_server import shared_url
 
         return shared_url()
     if face.endswith("PostgresDB"):
-        from tests.api.client import postgres_server
+        from tests.foreign import postgres_server
 
         postgres, schema = postgres_server.shared(), postgres_server.new_schema()
         if face == "PooledPostgresDB":

@@ -10,8 +10,8 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 import marram
-from tests.api.client.postgres_server import postgres
 from tests.e2e.cluster import until
+from tests.foreign.postgres_server import postgres
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S, serving
 

@@ -32,10 +32,10 @@ from marram.foreign.keys import Changes
 from marram.foreign.url import parse_foreign_url
 from marram.foundation.coding.batch import DELETE, DELETE_RANGE, PUT
 from marram.lab.prove.relay import Relay
-from tests.api.client.dict_driver import DictDriver
-from tests.api.client.etcd_server import Etcd, Members, etcd, shared, shared_url
 from tests.api.client.faces import driver_of
 from tests.depth import DEPTH
+from tests.foreign.dict_driver import DictDriver
+from tests.foreign.etcd_server import Etcd, Members, etcd, shared, shared_url
 from tests.hookless import HOOKLESS
 from tests.server.serving import DEADLINE_S
 

@@ -27,7 +27,7 @@ from marram.foreign.postgres_url import parse_postgres_url
 from marram.foundation.coding.event import read_feed_position
 from marram.lab.prove.relay import Relay
 from tests.api.client.faces import driver_of
-from tests.api.client.postgres_server import new_schema, postgres, shared
+from tests.foreign.postgres_server import new_schema, postgres, shared
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S
 

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 import marram
-from tests.api.client.postgres_server import new_schema, shared
+from tests.foreign.postgres_server import new_schema, shared
 from tests.server.serving import DEADLINE_S
 
 # PgBouncer itself sets application_name, for each client that has one.

@@ -11,8 +11,8 @@ import pytest
 
 import marram
 from tests.api.client.faces import driver_of
-from tests.api.client.postgres_server import postgres
-from tests.api.client.test_postgres import eventually
+from tests.foreign.postgres_server import postgres
+from tests.foreign.test_postgres import eventually
 from tests.server.serving import DEADLINE_S
 
 pytestmark = pytest.mark.slow

@@ -15,8 +15,8 @@ import marram
 from marram.foreign import postgres_sql
 from marram.foreign.postgres_connection import _SETTINGS, Connection
 from tests.api.client.faces import driver_of
-from tests.api.client.postgres_server import new_schema, postgres, shared
-from tests.api.client.test_postgres import db, eventually, schema, sql, url  # noqa: F401
+from tests.foreign.postgres_server import new_schema, postgres, shared
+from tests.foreign.test_postgres import db, eventually, schema, sql, url  # noqa: F401
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S
 
