@@ -7,6 +7,7 @@ RESP and the framed protocol have clients that stay connected:
     frames.py          the framed protocol; replicas and cluster nodes also connect through it
     accepted_links.py  turns those connections into links
     links.py           the sockets between servers
+    wrong_port.py      names the frame port to a server that has dialled another one
     local.py           RESP on a Unix socket, for the owner of a shared directory
     loopback.py        the same on a loopback port, where there are no Unix sockets
     while_busy.py      answers other clients while a script blocks the event loop

@@ -3,6 +3,11 @@
 What a replication link buffers is bounded by its window, in both directions. A link that is closed
 first sends what it has, and is cut off after CLOSE_GRACE_S.
 
+Rule silent-link-ends: a connection between members ends when the other host has acknowledged
+nothing for three election timeouts, and so does an attempt to connect. TCP alone would retransmit
+at ever longer intervals, for a quarter of an hour. A link for the log pauses its reading on
+purpose, so it keeps to the longer timeout of its own protocol (replication/replica.py).
+
 Not here: the links that other servers open (accepted_links.py); what is sent
 (replica_connection.py, upstream_connection.py, peers.py).
 Threading: the event loop's thread.
@@ -12,14 +17,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from marram.foundation.env.tcp import set_options
 from marram.server.commit import Committer
 from marram.server.replication.address import join_address
 from marram.server.replication.hooks import Mismatch, PeerEnd, ReplyGate, UpstreamEnd
+from marram.server.sockets.names import Names
 from marram.server.sockets.paced import paced
 from marram.server.sockets.transport import Receiver, Transport
 
@@ -29,9 +37,8 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.server")
 
-CONNECT_TIMEOUT_S: Final = 10.0
 CLOSE_GRACE_S: Final = 5.0
-_KEEPALIVE_S: Final = 60
+_SILENT_TIMEOUTS: Final = 3
 _SHUTDOWN_GRACE_S: Final = 1.0  # for a link to end when the server does
 _TRIES: Final = 100
 
@@ -47,10 +54,13 @@ class Link(Receiver):
         self._is_over = False
 
     def connection_made(self, transport: Transport) -> None:
-        """Register the link, and switch TCP keepalive on."""
+        """Register the link."""
         self._transport = transport
         self._hooks.links.add(self)
-        set_options(transport.get_extra_info("socket"), probe_s=_KEEPALIVE_S)
+        self._set_options(transport.get_extra_info("socket"))
+
+    def _set_options(self, sock: socket.socket | None) -> None:
+        set_options(sock)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Unregister the link."""
@@ -127,6 +137,9 @@ class MemberLink(Link):
         super().connection_made(transport)
         self._peer.connected(self)
 
+    def _set_options(self, sock: socket.socket | None) -> None:
+        set_options(sock, probe_s=1, give_up_s=self._hooks.silence_s)  # rule silent-link-ends
+
     def data_received(self, data: bytes) -> None:
         """Pass the bytes to the Peer."""
         if not self._is_over:
@@ -152,9 +165,13 @@ class EventLoopHooks:
         clients: ConnectionRegistry,
         loop: asyncio.AbstractEventLoop,
         tls: Tls | None = None,
+        election_timeout_ms: int = 0,
     ) -> None:
         """tls: None for links without it."""
+        self.silence_s: float = _SILENT_TIMEOUTS * max(1.0, election_timeout_ms / 1000)
+        """For rule silent-link-ends. With less, a few lost packets would end a connection."""
         self._tls = tls
+        self._names = Names(loop)
         self.gate: ReplyGate = committer
         self._committer = committer
         self._clients = clients
@@ -185,15 +202,22 @@ class EventLoopHooks:
     def _dial(
         self, host: str, port: int, make: Callable[[], Link], failed: Callable[[OSError], None]
     ) -> None:
+        async def connect(address: str) -> None:
+            context, name = (None, None) if self._tls is None else (self._tls.link, host)
+            async with asyncio.timeout(self.silence_s):
+                await self.loop.create_connection(
+                    paced(make), address, port, ssl=context, server_hostname=name
+                )
+
         async def dial() -> None:
             try:
-                async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                    context = None if self._tls is None else self._tls.link
-                    await self.loop.create_connection(paced(make), host, port, ssl=context)
+                *earlier, last = await self._names.addresses(host)
+                for address in earlier:
+                    with suppress(OSError):
+                        return await connect(address)
+                await connect(last)
             except OSError as error:  # TimeoutError is one
                 failed(error)
-            except RuntimeError as error:  # asyncio could start no thread to look the host up
-                failed(OSError(str(error)))
 
         task = self.loop.create_task(dial())
         self._dialling.add(task)
@@ -220,6 +244,7 @@ class EventLoopHooks:
         """Cancel connecting, and wait for the links to close; abort those that take too long."""
         for task in self._dialling:
             task.cancel()
+        self._names.close()
         for _ in range(_TRIES):
             if not self.links:
                 return

@@ -37,6 +37,7 @@ cdef bytes _OK_WIRE
 cdef class RespConnection(Connection):
     cdef RequestParser _parser
     cdef bint _authenticated
+    cdef bint _is_new
     cdef EpollTransport _epoll_transport
 
     @cython.locals(parser=RequestParser, committer=Committer)

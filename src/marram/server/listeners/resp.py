@@ -69,6 +69,7 @@ from marram.server.listeners.connection import (
     Connection,
     ConnectionRegistry,
 )
+from marram.server.listeners.wrong_port import refusal_of_link
 from marram.server.logs import event
 from marram.server.node.deferred import Deferred
 from marram.server.node.settings import OutputLimit
@@ -112,11 +113,12 @@ _NO_REPLY, _OK, _OK_WIRE = NO_REPLY, OK, OK.wire
 class RespConnection(Connection):
     """One client that speaks RESP."""
 
-    __slots__ = ("_authenticated", "_epoll_transport", "_parser")
+    __slots__ = ("_authenticated", "_epoll_transport", "_is_new", "_parser")
 
     def __init__(self, registry: ConnectionRegistry, limits: RespLimits) -> None:
         super().__init__(registry)
         self._parser = RequestParser(limits)
+        self._is_new = True  # no bytes have arrived
         self._authenticated = False  # what the parser was last set to
         self._epoll_transport: EpollTransport | None = None  # `transport`, if it is of this type
 
@@ -137,6 +139,12 @@ class RespConnection(Connection):
         """See Connection."""
         self._idle_s = 0
         self._traffic.received_bytes += len(data)
+        if self._is_new:
+            self._is_new = False
+            if refusal := refusal_of_link(data, self._node.replication.address):
+                self.transport.write(refusal)
+                self.close_after_error()
+                return
         committer = self._committer
         if committer.client is not self:
             committer.client = self

@@ -18,7 +18,7 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Mapping
 from typing import Final, NamedTuple
 
 from marram.cluster.replication.election import ElectionMessage
@@ -55,7 +55,7 @@ class Mesh:
 
     # -- opening and closing -----------------------------------------------------------------------
 
-    def dial(self, now_ns: int, to_try: Callable[[bytes], Iterable[str]]) -> None:
+    def dial(self, now_ns: int, to_try: Callable[[bytes], set[str]]) -> None:
         """Connect to each member without an outgoing connection; to the contact if none leads.
 
         to_try: returns the addresses at which a member may be.
@@ -63,8 +63,10 @@ class Mesh:
         state = self._state
         connected = {peer.node_id for peer in self.peers if peer.address}
         members = frozenset[bytes]() if state.is_joining else state.roster.members.all_nodes
-        for member in members - connected - {state.node_id}:
-            for address in to_try(member):
+        places = {member: to_try(member) for member in members - {state.node_id}}
+        self._close_misdialled(places, now_ns)
+        for member in places.keys() - connected:
+            for address in places[member]:
                 self.meet(address, now_ns)
         password = state.replication.node.settings.replication.password
         for peer in [each for each in self.peers if each.address and each.password != password]:
@@ -78,6 +80,17 @@ class Mesh:
             if state.is_joining and now_ns - self._dialled_ns[peer.address] > _ASK_AGAIN_NS:
                 peer.close("this node was not admitted, and asks again")
         self.meet(self._contact, now_ns)  # even as a member: all the others may have moved
+
+    def _close_misdialled(self, places: Mapping[bytes, set[str]], now_ns: int) -> None:
+        """Close the connections on which one member has answered at the address of another.
+
+        That happens while a name is outdated, and the other node has taken over its former IP.
+        """
+        for peer in [each for each in self.peers if each.address and each.node_id in places]:
+            expected = [member for member, at in places.items() if peer.address in at]
+            is_old = now_ns - self._dialled_ns[peer.address] > SILENT_NS
+            if expected and peer.node_id not in expected and is_old:
+                peer.close("another node is expected at its address")
 
     def meet(self, address: str, now_ns: int, *, is_probe: bool = False) -> None:
         """Connect to a node's frame port, unless it is connected or was tried a moment ago.
@@ -139,8 +152,10 @@ class Mesh:
         }.values()
 
     def send(self, member: bytes, message: ElectionMessage) -> None:
-        """Send a message to a member. It is dropped if there is no connection."""
-        for peer in self.peers:
-            if peer.node_id == member and peer.is_open:
-                peer.send(message)
-                return
+        """Send a message to a member. It is dropped if there is no connection.
+
+        The newest connection is the likeliest to work, unless a long message is queued on it.
+        """
+        peers = [each for each in reversed(self.peers) if each.node_id == member and each.is_open]
+        if peers:
+            min(peers, key=Peer.unsent_bytes).send(message)

@@ -2,5 +2,6 @@
 
 transport.py    what a connection needs of its transport, and a transport of its connection
 paced.py        sends long writes in pieces, where the transport is one of asyncio's
-socket_info.py  a socket's options and addresses, and whether its client is still connected
+names.py        the addresses of other servers' names
+socket_info.py  a socket's addresses, and whether its client is still connected
 """

@@ -35,6 +35,7 @@ from uvicorn.protocols.http.httptools_impl import (
 )
 
 from marram.server.config import ServerConfig
+from marram.server.listeners.wrong_port import refusal_of_link
 from marram.server.logs import event
 from marram.server.sockets.socket_info import is_connected
 from marram.server.tls import Tls
@@ -59,12 +60,13 @@ _PACE_BYTES: Final = 16 << 10  # this much progress restarts a request's timeout
 class HttpListener(uvicorn.Server):
     """uvicorn as a part of our server: our sockets, our signals, our loop."""
 
-    def __init__(self, app: ASGIApp, config: ServerConfig, tls: Tls | None = None) -> None:
+    def __init__(self, app: ASGIApp, config: ServerConfig, tls: Tls | None, addresses: str) -> None:
+        """addresses: those of all listeners, as the server announces them."""
         self._tls = tls
         super().__init__(
             uvicorn.Config(
                 app,
-                http=_protocol_class(config, tls),
+                http=_protocol_class(config, tls, addresses),
                 ws="none",
                 lifespan="off",
                 interface="asgi3",
@@ -109,6 +111,7 @@ class _Connection(HttpToolsProtocol):
     max_url_bytes = 256 << 10
     request_timeout_s = 30
     tls: Tls | None = None
+    addresses = ""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Accept a client, or refuse it if there are too many."""
@@ -133,6 +136,10 @@ class _Connection(HttpToolsProtocol):
     def data_received(self, data: bytes) -> None:
         """Pass bytes to uvicorn's parser, which calls the on_...() methods below."""
         if self.transport.is_closing() or self._is_ending:
+            return
+        if self.cycle is None and (refusal := refusal_of_link(data, self.addresses)):
+            self.transport.write(refusal)
+            self.transport.close()
             return
         self._received += len(data)
         if self._received >= _PACE_BYTES and not self._is_refused():
@@ -337,11 +344,11 @@ class _ResponseTransport(asyncio.Transport):
         self._inner.abort()
 
 
-def _protocol_class(config: ServerConfig, tls: Tls | None) -> type[_Connection]:
+def _protocol_class(config: ServerConfig, tls: Tls | None, addresses: str) -> type[_Connection]:
     limits = {
         "max_connections": config.http_max_connections,
         # An escaped byte of a key takes three in a URL; the rest is for path and query.
         "max_url_bytes": 3 * config.max_key_bytes + (64 << 10),
         "request_timeout_s": config.http_request_timeout_s,
     }
-    return type("HttpConnection", (_Connection,), {**limits, "tls": tls})
+    return type("HttpConnection", (_Connection,), {**limits, "tls": tls, "addresses": addresses})
