@@ -522,7 +522,8 @@ def test_reconnects_back_off_with_jitter() -> None:
     follower = Follower(NODE, RUN, OPTIONS)
     follower.start(0)
     for _ in range(12):
-        follower.lost("refused", now)
+        follower.connected(OWN, NONCE, now)
+        follower.lost("closed", now)
         seen.append(waits(follower, now) / MS)
         now += waits(follower, now)
         assert follower.tick(now - 1) == []
@@ -532,8 +533,18 @@ def test_reconnects_back_off_with_jitter() -> None:
     assert 5000 <= seen[-1] <= 10_000
     other = Follower(NODE, b"another run-----", OPTIONS)
     other.start(0)
-    other.lost("refused", 0)
+    other.connected(OWN, NONCE, 0)
+    other.lost("closed", 0)
     assert waits(other, 0) / MS != seen[0]
+
+
+def test_an_upstream_that_cannot_be_reached_is_dialled_every_second() -> None:
+    now, follower = 0, Follower(NODE, RUN, OPTIONS)
+    follower.start(0)
+    for _ in range(12):
+        follower.lost("refused", now)
+        now += 1000 * MS
+        assert follower.tick(now) == [fx.Connect()]
 
 
 def test_a_link_that_fails_at_its_first_batch_is_not_tried_at_once_for_ever() -> None:

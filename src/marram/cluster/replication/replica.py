@@ -199,7 +199,7 @@ class Follower:
         self.upstream_newest: int = 0
         """The newest sequence that the upstream has reported."""
         self.heard_ns: int = 0
-        """When the upstream's last message arrived."""
+        """When the upstream's last bytes arrived."""
         self.links: int = 0
         self.full_syncs: int = 0
         self._node_id = node_id
@@ -301,10 +301,10 @@ class Follower:
                 return self._end("no connection in time", now_ns, None)
             return self._refuse(Code.SILENT, "the upstream is silent", now_ns)
         if self.state in _SENDS_HEARTBEATS and now_ns >= self._heartbeat_due_ns:
-            if self.state is State.PREPARING:
-                self._heartbeat_due_ns = now_ns + self._options.heartbeat_ns
-                return [Send(Preparing())]
-            return [self._ack(now_ns)]
+            self._heartbeat_due_ns = now_ns + self._options.heartbeat_ns
+            if self._is_member and now_ns - self.heard_ns > 2 * self._options.heartbeat_ns:
+                return []  # a leader takes a heartbeat as a sign that its log arrives
+            return [Send(Preparing()) if self.state is State.PREPARING else self._ack(now_ns)]
         return []
 
     @property
@@ -659,13 +659,15 @@ class Follower:
 
     def _end(self, why: str, now_ns: int, code: Code | None) -> list[Effect]:
         effects = [*self._abort(), Close(why)]
-        self.state = State.WAITING
+        was_connected, self.state = self.state is not State.CONNECTING, State.WAITING
         self.trouble = why
         options = self._options
         doublings = min(max(0, self._tries - 1), 20)
         wait_ns = min(options.retry_max_ns, options.retry_ns << doublings)
         if code in _NEEDS_OPERATOR:
             wait_ns = options.retry_max_ns
+        elif not was_connected:  # that has cost the upstream nothing, and writes may be waiting
+            wait_ns = min(wait_ns, options.heartbeat_ns)
         # Jitter of up to a half, so that the replicas of a primary don't all reconnect at once.
         spread = crc32(b"%d" % self.links, crc32(self._run_id)) % 1000
         self._retry_ns = now_ns + wait_ns - wait_ns * spread // 2000

@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from functools import cached_property, partial
+from itertools import chain
 from typing import Any, Final, Protocol, TypeVar
 
 from marram.cluster.replication import effects as fx
@@ -104,7 +105,7 @@ class ReplicaConnection:
         self._is_answered = False
         self._tail: LogTail | None = None
         self._pin: Pin | None = None
-        self._rows: Iterator[list[fx.Row]] = iter(())
+        self._rows: Iterator[fx.Row] = iter(())
 
     @property
     def is_open(self) -> bool:
@@ -320,7 +321,7 @@ class ReplicaConnection:
 
         def pinned(found: tuple[Pin, Mark]) -> list[fx.Effect]:
             self._pin, mark = found
-            self._rows = store.rows(self._pin, 0)
+            self._rows = chain.from_iterable(store.rows(self._pin, 0))
             self.full_syncs += 1
             self._upstream.copy_begun(mark.sequence)
             about = sum(space.estimate_count() for space in store.engine.spaces)
@@ -347,12 +348,11 @@ class ReplicaConnection:
         def read() -> tuple[bytes, int]:
             rows: list[fx.Row] = []
             size = 0
-            while size < effect.max_bytes:
-                more = next(self._rows, None)
-                if more is None:
+            for row in self._rows:
+                rows.append(row)
+                size += len(row[1]) + len(row[2])
+                if size >= effect.max_bytes:
                     break
-                rows += more
-                size += sum(len(row[1]) + len(row[2]) for row in more)
             return encode_rows(rows, checksum)
 
         self._report(read, lambda rows: self.feed.rows(rows, self._now()))

@@ -7,6 +7,9 @@ next link connects.
 Batches are applied on the node's thread, so a command sees all of a batch or none of it. The
 batches that arrive during one sync share the next.
 
+Rule silence-by-bytes: a timeout between servers measures the time since the last byte, not since
+the last message. On a slow link, one message may take longer than any timeout.
+
 Back-pressure: while the engine or the disk cannot keep up, the socket is not read. What waits here
 is bounded by the window, and what waits for the disk by UNWRITTEN_BYTES plus one message.
 
@@ -226,6 +229,7 @@ class UpstreamConnection:
         if self._greeting is not None:
             messages = self._greeted(self._greeting, data)
         else:
+            self.follower.heard_ns = self._now()  # rule silence-by-bytes
             messages = self._decoder.feed(data)
         for at, message in enumerate(messages):
             if self._waiting or self._must_wait():

@@ -93,6 +93,8 @@ class Peer:
         self.version: int = VERSION
         """The newest version of the protocol that both ends speak."""
         self.is_open: bool = True
+        self.receiving_ns: int = 0
+        """When a part of a long message last arrived."""
         self.password: bytes = member.replication.node.settings.replication.password
         """This node's password when the connection began."""
         self.mismatch: Mismatch | None = None
@@ -158,7 +160,10 @@ class Peer:
         """Handle bytes from the other node."""
         if self._parser is not None:
             data = self._answer(self._parser, data)
-        for message in self._decoder.feed(data):
+        messages = self._decoder.feed(data)
+        if not messages:
+            self.receiving_ns = self._env.monotonic_ns()
+        for message in messages:
             if not self.is_open:
                 return
             self._take(message)
