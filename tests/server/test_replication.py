@@ -522,7 +522,7 @@ def test_another_port_of_marram_is_refused_as_an_upstream(servers: Servers, name
         running = following(servers, *primary.address(name))
         # RESP takes the request for a line that is not whole yet, and waits.
         said = trouble(running) if name == "http" else silent(running)
-        assert "no frame port of a marram server" in said or "is silent" in said
+        assert "this port is for clients" in said
         keeps_its_data(running)
 
 
@@ -747,3 +747,19 @@ def test_neither_end_of_a_link_delays_small_messages(servers: Servers) -> None:
         (link,) = running.call(lambda server: list(server.node.replication.hooks.links))
         sock = link._transport.get_extra_info("socket")
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+
+@pytest.mark.parametrize("port", ["resp", "http"])
+def test_a_replica_of_a_port_for_clients_names_the_frame_port_and_is_not_ready(servers, port):
+    primary = servers.start("primary", http_port=0)
+    replica = servers.start("replica", "{}:{}".format(*primary.address(port)))
+    host, frame_port = primary.address("frame")
+
+    def why_not_ready():
+        return replica.call(lambda server: server.node.replication.problems.why_not_ready())
+
+    until(lambda: f"frame port, which is {frame_port}" in info(replica).get("link_trouble", ""))
+    assert "holds nothing yet" in why_not_ready()
+    with replica.connect() as client:
+        assert client.ask(b"REPLICAOF", host.encode(), b"%d" % frame_port) == OK
+    until(lambda: not why_not_ready())

@@ -157,3 +157,17 @@ def test_a_member_whose_store_failed_says_so_and_another_one_leads(net: Net, nam
     assert any(
         "cannot write: " in each and "restart it" in each for each in problems(net, leader(net))
     )
+
+
+@pytest.mark.parametrize(("hanging", "leaders"), [("a", "bc"), ("ab", "a"), ("bc", "a")])
+def test_a_stalled_leader_gives_way_only_if_the_others_could_do_better(net, hanging, leaders):
+    begin(net, "abc")
+    net.unsynced = {net.worlds[name] for name in hanging}
+    net.worlds["a"].client()("SET", "k", "v")
+    net.worlds["a"].node.replication.send_ahead()
+    net.advance(3900)
+    assert leader(net) == "a"
+    net.advance(5000)
+    assert leader(net) in list(leaders)
+    if leaders == "a":
+        assert sum("finished no sync" in each for each in problems(net, "a")) == len(hanging)

@@ -958,3 +958,17 @@ def test_config_tells_min_acks_and_does_not_change_it(net: Net) -> None:
     client = net.world("a", min_acks=2).client()
     assert client("CONFIG", "GET", "min-replicas-to-write") == {b"min-replicas-to-write": b"2"}
     assert "set --min-acks" in client.error("CONFIG", "SET", "min-replicas-to-write", "0")
+
+
+def test_the_messages_of_a_full_copy_are_cut_by_bytes(net: Net, engine: str, monkeypatch) -> None:
+    sizes, write = [], Wire.write
+    client = net.world("a").client()
+    for number in range(40):
+        client("SET", f"k{number}", "v" * 100_000)
+    monkeypatch.setattr(Wire, "write", lambda wire, it: (sizes.append(len(it)), write(wire, it)))
+    replica = net.world("b", "a")
+    assert "holds nothing yet" in replica.node.replication.problems.why_not_ready(for_reads=True)
+    net.settle()
+    assert len(rows(replica)) == 40
+    assert max(sizes) < 400_000
+    assert not replica.node.replication.problems.why_not_ready()

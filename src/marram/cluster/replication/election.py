@@ -69,6 +69,7 @@ Tip = tuple[int, int]
 """(epoch, sequence) of the newest batch in the log."""
 _NO_HISTORY: Final[Tip] = (0, 0)
 _LEARNER_TIMEOUTS: Final = 4  # a learner waits for so many election timeouts before it campaigns
+_ASIDE_TIMEOUTS: Final = 4  # after giving way, a member waits for so many more
 _QUICK_TRIES: Final = 3  # enough to get past split votes
 _DOUBLINGS_MAX: Final = 3  # then a candidate waits for one to three election timeouts
 
@@ -212,6 +213,8 @@ class Election:
         """The number of the newest heartbeat that was sent."""
         self.confirmed: int = 0
         """The number of the newest heartbeat that a majority has answered."""
+        self.slack_ns: int = 0
+        """How much longer an election may take, because syncs are slow. The shell sets it."""
         self._me = me
         self._sets: tuple[Collection[bytes], ...] = ()  # see quorum.reached()
         self._voters: list[bytes] = []  # without this member
@@ -226,6 +229,7 @@ class Election:
         self._heard_ns = now_ns if options.lease_ns else now_ns - options.timeout_ns
         self._campaign_due_ns = 0
         self._candidacies = 0  # since a leader was last known
+        self._has_voted = False  # likewise
         self._heartbeat_due_ns = 0
         self._granted: dict[bytes, int] = {}  # 1 for each member that voted for this one
         self._answered: dict[bytes, int] = {}  # by member, the newest heartbeat it answered
@@ -251,14 +255,14 @@ class Election:
         timeout_ns = self._options.timeout_ns
         if now_ns - self._ticked_ns > timeout_ns // 2:
             # This process was paused: the replies that it waits for may have arrived, unread.
-            self._grace_from_ns = now_ns - timeout_ns // 2
+            self._grace_from_ns = max(self._grace_from_ns, now_ns - timeout_ns // 2)
         self._ticked_ns = now_ns
         if self.role is Role.LEADER:
             effects = self.send_heartbeat(now_ns) if now_ns >= self._heartbeat_due_ns else []
             is_silent = now_ns - max(self._confirmed_ns, self._grace_from_ns) > timeout_ns
             return self._become_follower(now_ns) if is_silent else effects  # rule check-quorum
-        is_early = now_ns < self._campaign_due_ns and not self._is_alone
-        if is_early or self._awaits_own_vote or not self._may_campaign or tip == _NO_HISTORY:
+        due_ns = self.deadline_ns
+        if due_ns is None or (now_ns < due_ns and not self._is_alone) or tip == _NO_HISTORY:
             return []
         return self._become_pre_candidate(tip, now_ns)
 
@@ -267,12 +271,14 @@ class Election:
         """When tick() has something to do, unless something happens before; None: never."""
         if self.role is Role.LEADER:
             return self._heartbeat_due_ns
-        return self._campaign_due_ns if self._may_campaign and not self._awaits_own_vote else None
+        if not self._may_campaign or self._awaits_own_vote:
+            return None
+        return self._campaign_due_ns + (self.slack_ns if self._has_voted else 0)
 
     @property
     def _awaits_own_vote(self) -> bool:
-        """Whether it wins once its vote is durable. A new campaign would only discard that vote."""
-        return self._is_alone and self.role is Role.CANDIDATE and self._me not in self._granted
+        """Whether its vote for itself is being synced. A new campaign would only discard it."""
+        return self.role is Role.CANDIDATE and self._me not in self._granted
 
     def send_heartbeat(self, now_ns: int) -> list[Effect]:
         """Send a heartbeat to all other members. Reads that wait to be confirmed call this, too."""
@@ -295,6 +301,12 @@ class Election:
         """Make a member that has the whole log campaign at once. Stop accepting writes first."""
         self._has_lease = False
         return [SendMessage(member, TimeoutNow(self.epoch))] if self.role is Role.LEADER else []
+
+    def give_way(self, now_ns: int) -> list[Effect]:
+        """Stop leading, and let the others campaign first: with its log, this member would win."""
+        effects = self._become_follower(now_ns)
+        self._campaign_due_ns += _ASIDE_TIMEOUTS * self._options.timeout_ns
+        return effects
 
     def retire(self) -> None:
         """Forget the leader and any own leadership: this member takes no part any more."""
@@ -391,7 +403,7 @@ class Election:
         )
         reply = SendMessage(sender, VoteReply(self.epoch, is_granted, is_pre_vote=False))
         if is_granted:
-            self._vote = sender
+            self._vote, self._has_voted = sender, True
             self._reset_election_timer(now_ns)
         elif not is_later:
             return [reply]
@@ -408,7 +420,7 @@ class Election:
         reply = SendMessage(sender, HeartbeatReply(heartbeat.epoch, heartbeat.number, has_lease))
         effects = self.observe_epoch(heartbeat.epoch, now_ns, (reply,))
         self.role = Role.FOLLOWER
-        self._heard_ns, self._candidacies = now_ns, 0
+        self._heard_ns, self._candidacies, self._has_voted = now_ns, 0, False
         self._reset_election_timer(now_ns)
         previous, self.leader = self.leader, sender
         if self._durable_epoch < self.epoch:  # persisted() will follow
@@ -490,7 +502,7 @@ class Election:
         self.role = Role.CANDIDATE
         self._shorten_election_timer(now_ns)
         self._candidacies += 1
-        self._vote = self._me
+        self._vote, self._has_voted = self._me, True
         self._granted = {}
         request = RequestVote(self.epoch, tip, is_pre_vote=False, is_transfer=is_transfer)
         requests = tuple(SendMessage(member, request) for member in self._voters)
@@ -501,7 +513,8 @@ class Election:
             return []
         self.role = Role.LEADER
         self.leader = self._me
-        self._confirmed_ns, self._candidacies = now_ns, 0
+        self._confirmed_ns, self._candidacies, self._has_voted = now_ns, 0, False
+        self._grace_from_ns = now_ns + self.slack_ns  # the shell syncs before it sends heartbeats
         self._has_lease = self._options.lease_ns > 0
         self._answered = {}
         self._sent.clear()

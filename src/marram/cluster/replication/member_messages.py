@@ -61,8 +61,8 @@ class Removed:
 class Health:
     """Whether the sender could accept writes as a leader.
 
-    has_room: it could lead, and has disk space to spare. trouble: why it cannot write and what to
-    do about it, such as "cannot write: ..."; "" if it can.
+    has_room: it could lead: its disk is not slow, and has space to spare. trouble: why it cannot
+    write and what to do about it, such as "cannot write: ..."; "" if it can.
     """
 
     has_room: bool

@@ -188,7 +188,7 @@ class ReplicaFeed:
         self._open_ns = 0  # when the throttle lets more through
         self._sent_committed = 0  # the last `committed` that was sent
         self._status = UpstreamStatus(0, 0, 0)
-        self._heard_ns = now_ns
+        self.heard_ns: int = now_ns  # when the replica's last message arrived
         self._heartbeat_due_ns = 0  # when the next heartbeat is due
         self._refuse_ns = 0
 
@@ -196,7 +196,7 @@ class ReplicaFeed:
 
     def hello(self, hello: Hello, nonce: bytes, now_ns: int) -> list[Effect]:
         """Handle the replica's first message. nonce: 16 fresh random bytes."""
-        self._heard_ns = now_ns
+        self.heard_ns = now_ns
         if self._handshake.is_challenged or self.phase is Phase.CLOSED:
             return self._refuse(Code.MALFORMED, "a second greeting")
         if not hello.oldest <= VERSION <= hello.newest:
@@ -212,7 +212,7 @@ class ReplicaFeed:
         """Handle any later message of the replica."""
         if self.phase in (Phase.CLOSED, Phase.REFUSING):
             return []
-        self._heard_ns = now_ns
+        self.heard_ns = now_ns
         if isinstance(message, Ack) and self.phase in _STREAMING:
             return self._acknowledged(message, now_ns)
         if isinstance(message, Refusal):
@@ -356,7 +356,7 @@ class ReplicaFeed:
             if now_ns < self._refuse_ns:
                 return []
             return self._refuse(Code.WRONG_PASSWORD, "wrong password")
-        if now_ns - self._heard_ns > self._options.silence_ns:
+        if now_ns - self.heard_ns > self._options.silence_ns:
             return self._refuse(Code.SILENT, "the replica is silent")
         if self.phase not in _SENDS_HEARTBEATS:
             return []
@@ -371,7 +371,7 @@ class ReplicaFeed:
         """When tick() has something to do, unless something happens before."""
         if self.phase is Phase.REFUSING:
             return self._refuse_ns
-        silent_ns = self._heard_ns + self._options.silence_ns + 1
+        silent_ns = self.heard_ns + self._options.silence_ns + 1
         if self.phase not in _SENDS_HEARTBEATS:
             return silent_ns
         due_ns = min(silent_ns, self._heartbeat_due_ns)

@@ -8,9 +8,15 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from typing import Final
 
 from marram.server.node.reports.problems import Problem
 from marram.server.replication.role import ServerRole
+
+CHECK_LINKS: Final = (
+    "Check the disks of the other servers and the links to them: on a slow link, a large write "
+    "delays all later ones"
+)
 
 
 def find_problems(replication: ServerRole, own: Iterable[Problem]) -> Iterator[Problem]:
@@ -22,6 +28,9 @@ def find_problems(replication: ServerRole, own: Iterable[Problem]) -> Iterator[P
         yield Problem(reason, f"this replica does not follow: {link.trouble}", advice)
     yield from _of_primary(replication)
     yield from of_replica(replication, _advice_for_replica(replication), "this replica")
+    if replication.why_no_data and not replication.is_verified:
+        advice = "Send it no reads until its first copy is complete: it reports all keys as missing"
+        yield Problem("not_joined", replication.why_no_data, advice)
 
 
 def of_server(
@@ -71,6 +80,8 @@ def _of_primary(replication: ServerRole) -> Iterator[Problem]:
         yield Problem("commit_unknown", replication.read_refusal, start_replicas)
     elif replication.write_refusal.startswith("NOREPLICAS"):
         yield Problem("too_few_replicas", replication.write_refusal, start_replicas)
+    elif replication.is_overdue:
+        yield Problem("too_few_replicas", "too few replicas get the writes in time", CHECK_LINKS)
 
 
 def _advice_for_replica(replication: ServerRole) -> str:
@@ -80,4 +91,6 @@ def _advice_for_replica(replication: ServerRole) -> str:
             "Point it at the newest primary; if it was restored from a backup of this one, start "
             "it with another, empty directory"
         )
+    if replication.why_no_data:
+        return "Check the primary, and that --replica-of names its frame port, by default 7381"
     return "Check the primary, or `marram promote` this replica"

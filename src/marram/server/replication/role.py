@@ -108,6 +108,7 @@ class ServerRole(ReplicationState):
         self._sent_time_ms = store.now_ms()  # the store's clock, as replicas are sent it
         self._noted = store.positions.point[:2]  # (log file, offset) of the timeline's last sample
         self._late: deque[tuple[int, int]] = deque()  # (deadline, position) of uncommitted writes
+        self._given_up = 0  # the newest position that has missed its deadline
         node.feeds.on_change = self.look_for_audience
         self.levels.begin(self._rules_of_primary())
         self._opened_at = store.last
@@ -204,6 +205,11 @@ class ServerRole(ReplicationState):
     def is_steady(self) -> bool:
         """Whether the role is not being changed, and the server is not stopping."""
         return not (self._is_changing or self._is_stopping)
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether a write has timed out, and still waits for replicas. So do all later ones."""
+        return self._store.committed < self._given_up
 
     @property
     def why_no_data(self) -> str:
@@ -524,6 +530,7 @@ class ServerRole(ReplicationState):
         self._awaits_commit = False  # the store itself holds this data back until it is committed
         self.hooks.give_up(0, before)  # these replies wait for positions of the old history
         self._late.clear()
+        self._given_up = 0
         self.node.observers.replaced()
         self.timeline = Timeline(last, self.node.env.monotonic_ns())
         self._known_from = last
@@ -577,6 +584,7 @@ class ServerRole(ReplicationState):
         while late and (late[0][0] <= now_ns or late[0][1] <= store.committed):
             position = late.popleft()[1]
         if position > store.committed:
+            self._given_up = position
             self.hooks.give_up(0, position)
 
     # -- refusals ----------------------------------------------------------------------------------

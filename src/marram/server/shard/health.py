@@ -1,4 +1,4 @@
-"""Health reports: which members could accept writes. A leader without disk space hands over.
+"""Health reports: which members could accept writes. A leader that cannot gives way to them.
 
 Once a second each member sends the others why it cannot write, if it cannot: a problem of its own
 store (node/reports/problems.py), or at a leader the lack of a majority. A node whose store has
@@ -8,6 +8,12 @@ over.
 A leader that has no room, or soon will have none, hands over only if a majority can accept writes
 without it, and to one of those members. They need far more free space than the leader's threshold,
 so that leadership does not bounce between members that are nearly full.
+
+Rule stalled-leader-gives-way: heartbeats need neither the disk nor the links for the log, so they
+do not show that a leader can commit. It steps down when batches wait, and for four election
+timeouts its own disk has synced none, or no majority has received any byte of its log. It cannot
+hand over then, because no member can get the rest of that log. It stays if no majority could do
+better without it: so disks that are all slow cause no election.
 
 Not here: the transfer of leadership (membership.py); how a store refuses writes (store/).
 Threading: the thread that owns the node.
@@ -28,10 +34,10 @@ from marram.server.shard.mesh import Mesh
 _logger = logging.getLogger("marram.server.node")
 
 NO_MAJORITY: Final = "cannot commit writes: no majority of the voters is able to store them"
-FIX_VOTERS: Final = "Fix the other voters: `marram cluster status` says what is wrong with each"
 
 _FRESH_NS: Final = 3 * 10**9  # an older report does not count: its sender may be frozen
 _AGAIN_NS: Final = 5 * 10**9  # after a handover that failed
+_STALL_TIMEOUTS: Final = 4
 _SHORT_BYTES: Final = 8 << 20  # with less spare disk space, a leader tries to hand over
 
 
@@ -55,6 +61,8 @@ class HealthReports:
         self._reports: dict[bytes, tuple[int, Health]] = {}  # by member: (when received, report)
         self._now = state.replication.node.env.monotonic_ns
         self._handed_over_ns = -_AGAIN_NS
+        self._commit = (0, 0)  # as a leader: the epoch, and the position that is committed
+        self._progress_ns = 0  # when a majority was last known to keep up, or to receive the log
 
     def heard(self, member: bytes, report: Health) -> None:
         """Record a member's report."""
@@ -86,23 +94,51 @@ class HealthReports:
         if was_short and self._is_short and may_hand_over:  # twice, so the reports are up to date
             self._hand_over(now_ns)
 
+    def why_give_way(self, now_ns: int) -> str:
+        """At each tick of a leader: why rule stalled-leader-gives-way applies; "" if not."""
+        state, node = self._state, self._state.replication.node
+        before, self._commit = self._commit, (state.epoch, node.store.committed)
+        if self._commit != before or node.store.committed == node.store.last:
+            self._progress_ns = now_ns
+            return ""
+        # A follower keeps sending on its link only while bytes arrive on it.
+        links = state.replication.replica_connections
+        heard = {link.feed.node_id: link.feed.heard_ns for link in links} | {state.node_id: now_ns}
+        self._progress_ns = max(self._progress_ns, reached(heard, *state.roster.members.sets))
+        # At least four seconds, because a follower may send only one message a second.
+        limit_ms = _STALL_TIMEOUTS * max(1000, node.settings.replication.election_timeout_ms)
+        limit_ns = limit_ms * 10**6 + state.election.slack_ns
+        is_disk_stalled = self._problems.syncs.waited_ns > limit_ns
+        if (
+            not (is_disk_stalled or now_ns - self._progress_ns > limit_ns)
+            or not self._can_others_write()
+        ):
+            return ""
+        what = "its disk has finished no sync" if is_disk_stalled else "no majority has got its log"
+        return f"{what} for {limit_ms} ms"
+
+    def _can_others_write(self) -> bool:
+        """Whether a majority could accept writes without this node."""
+        fit = {peer.node_id: 1 for peer in self._mesh.reached() if self.has_room(peer.node_id)}
+        return reached(fit, *self._state.roster.members.sets) == 1
+
     def _check(self) -> tuple[Health, bool]:
         """Return this node's report, and whether it is too short of space to lead."""
         problems = self._problems
         problem = problems.of_store()
         if problem is not None and problem.reason != "memory_limit":  # the others have that too
-            return Health(False, str(problem)), True
+            return Health(False, str(problem)), problem.reason != "disk_hangs"
         trouble = "" if problem is None else str(problem)
-        if any(each.reason == "no_majority" for each in problems.lasting()):
-            trouble = trouble or f"{NO_MAJORITY}. {FIX_VOTERS}"
+        for each in problems.lasting():
+            if each.reason == "no_majority":
+                trouble = trouble or f"{NO_MAJORITY}. {each.advice}"
         spare_bytes = problems.spare_bytes
-        return Health(spare_bytes >= AMPLE_BYTES, trouble), spare_bytes < _SHORT_BYTES
+        could_lead = spare_bytes >= AMPLE_BYTES and not problems.syncs.is_slow
+        return Health(could_lead, trouble), spare_bytes < _SHORT_BYTES
 
     def _hand_over(self, now_ns: int) -> None:
         """Resign, if a majority has room without this node."""
-        sets = self._state.roster.members.sets
-        fit = {peer.node_id: 1 for peer in self._mesh.reached() if self.has_room(peer.node_id)}
-        if reached(fit, *sets) == 1:
+        if self._can_others_write():
             self._handed_over_ns = now_ns
             why = self.own.trouble or "is short of disk space"
             _logger.warning("hands over to a node that has room for writes: this one %s", why)

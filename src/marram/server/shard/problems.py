@@ -19,11 +19,12 @@ from typing import Final
 from marram.cluster.replication.quorum import reached
 from marram.server.node.reports.problems import Problem
 from marram.server.replication.hooks import Mismatch
-from marram.server.replication.problems import of_replica, of_server
+from marram.server.replication.problems import CHECK_LINKS, of_replica, of_server
 from marram.server.replication.record import HOW_TO_REJOIN, removal
-from marram.server.shard.health import FIX_VOTERS, NO_MAJORITY
+from marram.server.shard.health import NO_MAJORITY
 from marram.server.shard.membership import Membership
 
+_FIX_VOTERS: Final = "Fix the other voters: `marram cluster status` says what is wrong with each"
 _MISMATCHES: Final = {
     Mismatch.PASSWORD: (
         "wrong_password",
@@ -90,6 +91,10 @@ def _of_nodes(membership: Membership) -> Iterator[Problem]:
             )
             text = f"{membership.name_of(node)} does not answer{why}"
             yield Problem("node_down", text, advice, node)
+        elif why := membership.why_not_dialled(node):
+            text = f"{membership.name_of(node)} runs, but could not lead: {why}"
+            advice = "Open its frame port to all other nodes, and check its --announce"
+            yield Problem("node_down", text, advice, node)
         elif membership.leads and node in members.voting and not membership.is_followed_by(node):
             text = f"{membership.name_of(node)} votes, but does not follow the leader"
             advice = "If that lasts, `marram doctor` on that node says why"
@@ -114,7 +119,10 @@ def _of_leadership(membership: Membership) -> Iterator[Problem]:
             if membership.is_followed_by(node) and not membership.health.trouble_of(node)
         }
         if not membership.leads or reached({**fit, me: 1}, *membership.roster.members.sets) != 1:
-            yield Problem("no_majority", f"{membership.name_of(me)} {NO_MAJORITY}", FIX_VOTERS, me)
+            yield Problem("no_majority", f"{membership.name_of(me)} {NO_MAJORITY}", _FIX_VOTERS, me)
+        elif membership.replication.is_overdue:
+            text = f"{membership.name_of(me)} {NO_MAJORITY} in time"
+            yield Problem("no_majority", text, CHECK_LINKS, me)
 
 
 def _no_leader(membership: Membership) -> Problem:

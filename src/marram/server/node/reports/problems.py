@@ -4,8 +4,9 @@ There is one list of problems. `marram cluster status`, `marram doctor`, /readyz
 console and the log all show this list, so they cannot disagree. To add a problem, give it a reason
 in REASONS and yield it from one of the functions that find problems.
 
-* Every lasting state in which clients get errors is a problem whose `refuses` is set. So are
-  a lost thread and a replica at a gap: no request fails yet, but clients should go elsewhere.
+* Every lasting state in which clients get errors is a problem whose `refuses` is set. So are a lost
+  thread, and a replica at a gap or without data: no request fails, but clients should go elsewhere.
+* Work that is overdue is a problem, like work that has failed.
 * A problem is logged once when two checks in a row have found it, and once when it is over. So an
   ordinary election, which takes milliseconds, logs none.
 
@@ -19,6 +20,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
+from marram.server.node.reports.syncs import SyncWatch
 from marram.server.node.state import NodeState
 from marram.storage.engines.contract import ANY
 from marram.storage.store.room.eviction import POLICIES
@@ -31,6 +33,7 @@ ALL: Final = "all"
 REASONS: Final = {
     "store_failed": ALL,
     "disk_full": WRITES,
+    "disk_hangs": WRITES,
     "flush_failed": WRITES,
     "memory_limit": WRITES,
     "too_many_clients": ALL,
@@ -67,6 +70,7 @@ public: they are the labels of the metric marram_problem."""
 AMPLE_BYTES: Final = 32 << 20
 """With so much spare disk space, a server is in no danger of refusing a write soon."""
 _CHECK_NS: Final = 10**9
+_HANG_S: Final = 3  # a sync that takes longer is a problem
 _WRITE_BYTES: Final = 64 << 10  # a batch for which there should be room
 _REJECTING_NS: Final = 5 * 10**9  # for so long a refused connection or write counts as a problem
 _MAKE_ROOM: Final = "Make room on the disk: writes then resume without a restart"
@@ -119,6 +123,7 @@ class Problems:
         """
         self.spare_bytes: int = AMPLE_BYTES
         self.certificate_expires_s: Callable[[], int] = lambda: 0
+        self.syncs: SyncWatch = SyncWatch(node.store.positions)
         self._node = node
         self._find = find
         self._count_rejected = count_rejected
@@ -151,6 +156,7 @@ class Problems:
 
     def tick(self, now_ns: int) -> bool:
         """Once a second, check the store and log what has changed; return whether it was time."""
+        self.syncs.tick(now_ns)
         if now_ns - self._checked_ns < _CHECK_NS:
             return False
         self._checked_ns = now_ns
@@ -202,6 +208,9 @@ class Problems:
         store = self._node.store
         if store.failure is not None or store.closed is not None:
             return None
+        if self.syncs.waited_ns > _HANG_S * 10**9:
+            text = f"cannot write: its disk has finished no sync for over {_HANG_S} s"
+            return Problem("disk_hangs", text, "Check the disk: writes resume when it answers")
         try:
             self.spare_bytes = store.reserve.disk().spare_bytes()
         except OSError:  # the directory is missing: the next write will report that
