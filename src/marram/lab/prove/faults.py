@@ -37,7 +37,8 @@ HOW: Final = {
     "power": "SIGKILL of one node or of all; then writes that were not synced are undone, from the "
     "journal of a preloaded library. Changes of directories are kept",
     "full": "a preloaded library fails every growth of a node's files with ENOSPC",
-    "slow": "a preloaded library delays every sync, of one node or of all, by up to 200 ms",
+    "slow": "a preloaded library delays every sync, of one node or of all, by up to 2 s",
+    "hang": "a preloaded library holds every sync, of one node or of all, for up to 12 s",
     "clock": "a preloaded library steps a node's wall clock by up to a day, forward or back",
     "owner": "SIGKILL of the background process that owns the directory",
     "move": "CLUSTER TAKE moves the slots in use to the other shard",
@@ -47,6 +48,8 @@ HOW: Final = {
 """How each fault is made, by name."""
 
 _LASTS_S: Final = (0.0, 0.3, 1.5, 2.5, 4.0)
+_HANGS_LONGER: Final = 3  # times; a leader gives way only after several seconds
+_HANG_MS: Final = 12_000
 _OPERATION_S: Final = 0.0003  # about the least that each operation adds to a burst
 _STALL_MS: Final = 200  # half of the power cuts first delay every sync by this much
 _AFTER_STALL_S: Final = 0.1  # such a cut comes this long into a burst, during its first syncs
@@ -91,7 +94,7 @@ class Faults:
         names = sorted(random.sample(self._names, count), key=lambda name: name in _ENDS_A_NODE)
         if "move" in self._names and "move" not in names and random.random() < 0.5:
             names.insert(0, "move")  # it is no fault by itself, and matters beside the others
-        lasts_s = random.choice(_LASTS_S)
+        lasts_s = random.choice(_LASTS_S) * (_HANGS_LONGER if "hang" in names else 1)
         injected = []
         for number, name in enumerate(names):
             machine = leader if random.random() < 0.7 else random.choice(system.machines)
@@ -196,7 +199,13 @@ class Faults:
         machine.set_full(False)
 
     def _slow(self, machine: Machine) -> Iterator[None]:
-        hit, sync_ms = self._one_or_all(machine), self._random.choice((20, 200))
+        return self._delay_syncs(machine, self._random.choice((20, 200, 2000)))
+
+    def _hang(self, machine: Machine) -> Iterator[None]:
+        return self._delay_syncs(machine, _HANG_MS)
+
+    def _delay_syncs(self, machine: Machine, sync_ms: int) -> Iterator[None]:
+        hit = self._one_or_all(machine)
         for each in hit:
             each.set_slow(sync_ms)
         yield

@@ -106,7 +106,8 @@ static int synced(int fd, long call) {
     if (!is_data(fd, &file)) return syscall(call, fd);
     file.number = next_number(); /* a change that begins later may miss this sync */
     file.length = -1;
-    if (control->sync_ms) usleep(control->sync_ms * 1000);
+    /* In steps, so that a sync which hangs ends when the disk is repaired. */
+    for (int64_t waited_ms = 0; waited_ms < control->sync_ms; waited_ms += 10) usleep(10000);
     if (syscall(call, fd)) return -1;
     append(&file, sizeof file);
     return 0;

@@ -44,7 +44,7 @@ from marram.version import __version__
 
 PATIENCE_S: Final = 180.0
 """How long a system without faults may take to start, or to serve again."""
-OF_DISK_AND_CLOCK: Final = ("power", "full", "slow", "clock")
+OF_DISK_AND_CLOCK: Final = ("power", "full", "slow", "hang", "clock")
 """The faults that need the library shim.c."""
 _POLL_S: Final = 0.2
 
