@@ -6,6 +6,7 @@
     queues.py       marram's queue of jobs and its peers, behind one interface
     clusters.py     starts three nodes of marram or of etcd
     load.py         one load generator for both of these
+    etcd_hosts.py   a cluster of etcd on test hosts
     seaweed.py      starts an S3 server
     results.py      keeps a part's figures, and decides whether a run may be published
     report.py       turns the kept figures into docs/results.md and the README's table

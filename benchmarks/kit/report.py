@@ -43,8 +43,8 @@ Each row compares marram with the **best** peer for that work, which is in bold.
 same durability, and take turns in several rounds. Rates and times are medians. The ratio is
 taken in each round, so on a noisy machine its median can differ from the ratio of two columns.
 Below 1, marram is slower, and a range that includes 1 shows no clear difference. Clients and
-servers share one machine, so no figure includes a network. "Interpreted" is marram without its
-compiled modules."""
+servers share one machine, so no figure includes a network unless it says so. "Interpreted" is
+marram without its compiled modules."""
 
 
 class Row(NamedTuple):

@@ -10,6 +10,7 @@ from benchmarks.parts import (
     everyday,
     full_cache,
     large,
+    network,
     opening,
     postgres,
     processes,
@@ -32,6 +33,7 @@ PARTS = (
     server.PART,
     replicas.PART,
     cluster.PART,
+    network.PART,
     postgres.PART,
 )
 

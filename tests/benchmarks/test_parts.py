@@ -21,13 +21,17 @@ from benchmarks.kit.rounds import Failed
 from benchmarks.parts import HEADLINES, PARTS
 from marram.errors import Unsupported
 from marram.lab.prove.others import postgres_programs
+from tests.network.hosts import lacking
 
-PROGRAMS = dict.fromkeys(("server", "everyday", "workers"), "redis-server") | {"cluster": "etcd"}
+PROGRAMS = dict.fromkeys(("server", "everyday", "workers"), "redis-server")
+PROGRAMS |= {"cluster": "etcd", "network": "etcd"}
 
 
 def skip_if_it_cannot_run(name: str) -> None:
     if name in PROGRAMS and not shutil.which(PROGRAMS[name]):
         pytest.skip(f"there is no {PROGRAMS[name]} on this machine")
+    if name == "network" and (why := lacking()):
+        pytest.skip(why)
     try:
         if name == "postgres":
             postgres_programs()

@@ -141,6 +141,10 @@ class Replies:
     def __init__(self, connection: socket.socket) -> None:
         self._file = connection.makefile("rb")
 
+    def close(self) -> None:
+        """Let go of the socket, which stays open until this is done."""
+        self._file.close()
+
     def read(self) -> object:
         """One reply: bytes, int, None, list, or Exception for an error. Raises EOFError."""
         line = self._file.readline()

@@ -13,16 +13,19 @@ import socket
 import ssl
 import subprocess
 from collections.abc import Sequence
+from contextlib import closing, suppress
 from functools import cache
 from pathlib import Path
 from typing import Any, Self
 
+from marram.lab.prove.machine import Machine, build_shim
 from tests.e2e.process import Replies, command
 from tests.network.hosts import Host, Network, within
 from tests.upgrade.releases import NEW, Release
 
 PASSWORD = "test-hosts"
 RESP_PORT, FRAME_PORT = 7379, 7381
+_shim = cache(build_shim)
 
 
 @cache
@@ -42,6 +45,7 @@ class Server:
     """`marram serve` on a host of its own. HTTP and gRPC are off, unless `options` give a port.
 
     named: it goes by its host's name, as in Kubernetes, and so can return at a new address.
+    faulty_disk: it has a `disk`, whose syncs can be slowed and whose unsynced writes can be lost.
     """
 
     def __init__(
@@ -50,10 +54,11 @@ class Server:
         *options: str,
         named: bool = False,
         tls: bool = False,
+        faulty_disk: bool = False,
         release: Release = NEW,
     ) -> None:
         self.net, self.host, self.release = net, net.boot(), release
-        self.directory = net.disks / self.host.name
+        self.directory = net.disks / self.host.name / "data"
         self.options = [
             "--http-port",
             "off",
@@ -69,6 +74,15 @@ class Server:
         self._log = net.folder / f"{self.host}.log"
         if named:
             self.options += ["--host", "0.0.0.0", "--announce", self.host.name]
+        self.directory.parent.mkdir()
+        if faulty_disk:
+            shim = _shim(net.folder)
+            self.disk = Machine(self.directory.parent, shim)
+            self.variables |= {
+                "LD_PRELOAD": str(shim),
+                "PROVE_SHIM": str(self.directory.with_name("shim")),
+                "PROVE_DATA": str(self.directory),
+            }
         if tls:
             self.ca, own = _certificates(net.folder, has_addresses=not named)
             self.options += ["--tls-cert", own, "--tls-key", own, "--tls-ca", self.ca]
@@ -133,6 +147,17 @@ class Server:
         except (OSError, EOFError) as error:
             return error
 
+    def write(self, key: str) -> bool:
+        """Whether this server acknowledges a write within two seconds."""
+        return bool(self.ask("SET", key, "1", timeout=2) == b"OK")
+
+    def has(self, key: str) -> bool:
+        """Whether this server's own data has a key."""
+        with suppress(OSError, EOFError), self.connect() as sock:
+            exchange(sock, "READONLY")
+            return bool(exchange(sock, "GET", key) == b"1")
+        return False
+
     def status(self) -> Any:
         """CLUSTER STATUS."""
         reply = self.ask("CLUSTER", "STATUS", timeout=20)
@@ -147,7 +172,8 @@ class Server:
 def exchange(sock: socket.socket, *words: str | bytes) -> Any:
     """Send a command, and return its reply. Raises OSError, EOFError."""
     sock.sendall(command(*(word.encode() if isinstance(word, str) else word for word in words)))
-    return Replies(sock).read()
+    with closing(Replies(sock)) as replies:
+        return replies.read()
 
 
 def url(*servers: Server) -> str:
@@ -172,7 +198,7 @@ class Shard:
         founding = (joins.nodes[0].frames, "--shard", "new") if joins else ("new",)
         first = Server(net, "--cluster", *founding, *options, **how).start()
         others = [Server(net, "--cluster", first.frames, *options, **how) for _ in range(size - 1)]
-        self.nodes = [first, *(node.start() for node in others)]
+        self.nodes: list[Server] = [first, *(node.start() for node in others)]
         self.hosts = hosts_of(self.nodes)
         self.url = url(*self.nodes)
         self.await_health()
@@ -195,4 +221,4 @@ class Shard:
 
     def epoch(self) -> int:
         """It grows with each election."""
-        return max(node.status()["groups"][0]["epoch"] for node in self.nodes)
+        return max(int(node.status()["groups"][0]["epoch"]) for node in self.nodes)

@@ -6,6 +6,9 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.lab.prove.planted import planted
+from tests.network.planted import BUGS
+
 
 @pytest.fixture
 def connect(net):
@@ -88,3 +91,8 @@ def test_a_name_follows_its_host_while_the_name_service_runs(net):
     net.stop_names()
     with pytest.raises(socket.gaierror):
         socket.gethostbyname("host1")
+
+
+def test_each_planted_mistake_still_fits_the_source():
+    for bug in BUGS.values():
+        assert compile(planted(bug), bug.file, "exec")
