@@ -230,7 +230,7 @@ class Network:
             f"link set eth0 address {_mac(host.number)} up",
             f"address add {host.address}/24 dev eth0",
             # ARP would report that a host is off.
-            *(f"neigh add 10.0.0.{n} lladdr {_mac(n)} dev eth0" for n in range(1, _CLIENT + 1)),
+            *(f"neigh replace 10.0.0.{n} lladdr {_mac(n)} dev eth0" for n in range(1, _CLIENT + 1)),
         )
         self._write_names()
 

@@ -520,9 +520,7 @@ def test_another_port_of_marram_is_refused_as_an_upstream(servers: Servers, name
     primary = servers.start("p", http_port=0)
     with unharmed(primary):
         running = following(servers, *primary.address(name))
-        # RESP takes the request for a line that is not whole yet, and waits.
-        said = trouble(running) if name == "http" else silent(running)
-        assert "this port is for clients" in said
+        assert "this port is for clients" in trouble(running)
         keeps_its_data(running)
 
 
