@@ -8,7 +8,7 @@ import random
 import re
 import warnings
 from collections import deque, namedtuple
-from collections.abc import Sequence
+from collections.abc import Iterable, MutableSet, Sequence
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from fractions import Fraction
@@ -281,46 +281,49 @@ REPEATED = datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))  # un
 
 LOSSES = [
     (dict[datetime, int], {REPEATED: 1, REPEATED.astimezone(UTC): 2}, "two keys"),
-    (*unchecked(Reply[int], {"items": [], "more": 1}), "content: Reply has no key 'more'"),
-    (*unchecked(list[Reply[int] | None], [{"items": [], "more": 1}]), "0: Reply has no key"),
-    (*model_of(Answer | None, Answer.UNKNOWN), "Answer would come back as NoneType"),
-    (*model_of(Rating | None, Rating(None)), "would come back as NoneType"),
-    (*model_of(pydantic.SkipValidation[Note], Note()), "as dict, because its field is not valid"),
-    (*model_of(Box[str | date], Box(DAY)), "content: date would come back as str"),
-    (*model_of(Reply[str | date], {"items": [DAY]}), "0: date would come back as str"),
-    (*model_of(TypeAliasType("Or", str | T, type_params=(T,))[date], DAY), "date would come back"),
-    (*model_of(TypeVar("Either", str, date), DAY), "date would come back as str"),
-    (*model_of(pydantic.SkipValidation[date], DAY), "as str, because its field is not validated"),
+    (*unchecked(Reply[int], {"items": [], "more": 1}), "content.more would be lost.*drop the key"),
+    (
+        *unchecked(list[Reply[int] | None], [{"items": [], "more": 1}]),
+        "0.more would be lost.*drop the key",
+    ),
+    (*model_of(Answer | None, Answer.UNKNOWN), "UNKNOWN.* to None.*union"),
+    (*model_of(Rating | None, Rating(None)), "to None.*union"),
+    (*model_of(pydantic.SkipValidation[Note], Note()), "to {.*its field is not valid"),
+    (*model_of(Box[str | date], Box(DAY)), "content.content .*date.*union"),
+    (*model_of(Reply[str | date], {"items": [DAY]}), "items.0 .*union"),
+    (*model_of(TypeAliasType("Or", str | T, type_params=(T,))[date], DAY), "date.*union"),
+    (*model_of(TypeVar("Either", str, date), DAY), "date.*union"),
+    (*model_of(pydantic.SkipValidation[date], DAY), "to '2026.*its field is not validated"),
     (Coded, Coded.THIRD, "could not be read"),
     (Length, Length(2.5), "number would be lost"),
-    (Placed, Placed(namedtuple("Place", "lon lat")(1, 2), Color.RED), "at: .*lon.* as .*lat"),
-    (Placed, Placed((1, 2), enum.Enum("Team", {"HOME": "red"}).HOME), "color: .*HOME.* as .*RED"),
+    (Placed, Placed(namedtuple("Place", "lon lat")(1, 2), Color.RED), "at.lon .* from 1 to 2"),
+    (Placed, Placed((1, 2), enum.Enum("Team", {"HOME": "red"}).HOME), "color .*HOME.* to .*RED"),
     (pd.Timestamp, pd.Timestamp(ODD_OFFSET), "would not be read back"),
     (pd.Timestamp, pd.Timestamp(np.datetime64("12000-01-01", "s")), "would not be read back"),
     (Recent, Recent(1).filled(), "items would be lost"),
-    (*model_of(str | date, DAY), "content: date would come back as str.*PlainCodec"),
-    (*model_of(list[Annotated[str | bytes, "note"]], [b"a"]), "0: bytes would come back as str"),
-    (*model_of(Color | str, Color.RED), "Color would come back as str"),
-    (*model_of(Literal["red"] | Color, Color.RED), "Color would come back as str"),
-    (*model_of(list[int] | set[int], {1}), "set would come back as list"),
-    (*model_of(set[str | date], {DAY}), "date would come back as str"),
-    (*model_of(Stamped, Stamped(1, DAY)), "1: date would come back as str"),
-    (*model_of(dict[str, Any] | Note, Note()), "Note would come back as dict"),
-    (Note | dict, {"text": "a", "more": 1}, "dict would come back as Note"),
-    (*model_of(dict[str | None, int], {None: 1}), "NoneType would come back as str"),
-    (*model_of(dict[str, int] | dict[int, int], {1: 1}), "int would come back as str"),
-    (Upload, Upload("abcd", ""), "data: str would come back as bytes"),
-    (Upload, Upload(b"", b"ab"), "name: bytes would come back as str"),
-    (Counts, Counts({1: 1}), "int would come back as str"),
-    (*model_of(datetime, ODD_OFFSET), "Monrovia.* would come back as datetime"),
-    (Timed, Timed(ODD_OFFSET), "Monrovia.* would come back as datetime"),
-    (*model_of(re.Pattern, re.compile("a", re.IGNORECASE)), r"IGNORECASE\) would come back as"),
-    (*model_of(datetime, pd.Timestamp(7)), "content: Timestamp.* would come back as datetime"),
-    (*model_of(dict[datetime, int], {pd.Timestamp(7): 1}), "Timestamp.* would come back as"),
+    (*model_of(str | date, DAY), "content .*date.*union.*PlainCodec"),
+    (*model_of(list[Annotated[str | bytes, "note"]], [b"a"]), "0 .*b'a' to 'a'.*union"),
+    (*model_of(Color | str, Color.RED), "to 'red'.*union"),
+    (*model_of(Literal["red"] | Color, Color.RED), "to 'red'.*union"),
+    (*model_of(list[int] | set[int], {1}), "to .1..*union"),
+    (*model_of(set[str | date], {DAY}), "to '2026.*union"),
+    (*model_of(Stamped, Stamped(1, DAY)), "when .* to '2026.*union"),
+    (*model_of(dict[str, Any] | Note, Note()), "Note.* to {.*union"),
+    (Note | dict, {"text": "a", "more": 1}, "to Note.*union"),
+    (*model_of(dict[str | None, int], {None: 1}), "None to 'None'.*union"),
+    (*model_of(dict[str, int] | dict[int, int], {1: 1}), "1 to '1'.*union"),
+    (Upload, Upload("abcd", ""), "data .*'abcd' to b.*give that type"),
+    (Upload, Upload(b"", b"ab"), "name .* to 'YWI='.*give that type"),
+    (Counts, Counts({1: 1}), "1 to '1'.*union"),
+    (*model_of(datetime, ODD_OFFSET), "Monrovia.* to datetime.*convert it"),
+    (Timed, Timed(ODD_OFFSET), "Monrovia.* to datetime.*convert it"),
+    (*model_of(re.Pattern, re.compile("a", re.IGNORECASE)), "IGNORECASE. to re.*convert it"),
+    (*model_of(datetime, pd.Timestamp(7)), "content .*Timestamp.* to datetime"),
+    (*model_of(dict[datetime, int], {pd.Timestamp(7): 1}), "keys.*Timestamp.* to"),
     (*model_of(set[datetime], {pd.Timestamp(7), pd.Timestamp(7007)}), "Timestamp.* would come"),
-    (*unchecked(timedelta, pd.Timedelta(1500)), "Timedelta.* would come back as"),
-    (*unchecked(float, 2**53 + 1), "9007199254740993 would come back as"),
-    (*unchecked(float, Fraction(1, 3)), "would come back as 0.333"),
+    (*unchecked(timedelta, pd.Timedelta(1500)), "Timedelta.* to datetime"),
+    (*unchecked(float, 2**53 + 1), "from 9007199254740993 to"),
+    (*unchecked(float, Fraction(1, 3)), "to 0.333"),
     (Toggled, Toggled(123), "Toggled.content would come back changed"),
     (Note | Toggled, Toggled("abc"), "Toggled.content would come back changed"),
     ("numpy", np.zeros(2).view(Quantity).of("km"), "its unit would be lost"),
@@ -334,13 +337,13 @@ LOSSES = [
     (Page, Page(1).filled(), "items would be lost"),
     (Login, Login("a"), "Login.password would come back changed"),
     (PurePath, FOREIGN_PATH, "another system"),
-    (*model_of(PurePath, FOREIGN_PATH), r"Path\('.*'\) would come back as Pure"),
+    (*model_of(PurePath, FOREIGN_PATH), "from Pure.* to Pure"),
     (dict[Decimal, int], {Decimal("NaN"): 1, Decimal("NaN"): 2}, "two keys"),
-    (Account, Account(), "token: a secret"),
-    (*model_of(dict[str, list[Account]], {"a": [Account()]}), "token: a secret"),
-    (set[Account], {Account()}, "token: a secret"),
-    (Message, SameText(), "without tool"),
-    (Struct | list[Measured], [Measured(math.inf)], "error: inf would"),
+    (Account, Account(), "token .*a secret"),
+    (*model_of(dict[str, list[Account]], {"a": [Account()]}), "token .*a secret"),
+    (set[Account], {Account()}, "token .*a secret"),
+    (Message, SameText(), "tool would be lost.*not declared"),
+    (Struct | list[Measured], [Measured(math.inf)], "error .*inf to None"),
     ("json", {"a": [{7: 1, "7": 2}]}, 'both become "7"'),
     ("json", {None: 1, "null": 2}, "both become"),
     ("json", {1e100: 1, "1e+100": 2}, "both become"),
@@ -349,31 +352,33 @@ LOSSES = [
     ("msgpack", {UUID(int=1): 1, str(UUID(int=1)): 2}, "same string"),
     ("msgpack", {frozenset([1]): 1, (1,): 2}, "same string"),
     (*model_of(dict, {7: 1, "7": 2}), "both become"),
-    (*model_of(SecretStr, "abc"), "content: a secret"),
-    (*model_of(list[SecretBytes], [b"abc"]), "content: 0: a secret"),
+    (*model_of(SecretStr, "abc"), "content .*a secret"),
+    (*model_of(list[SecretBytes], [b"abc"]), "content.0 .*a secret"),
     (*model_of(set[SecretStr], {"a", "b"}), "a secret"),
     (*model_of(Any, {1: SecretStr("abc")}), "a secret"),
     (*model_of(float, math.nan), "could not be read"),
-    (*model_of(float | None, -math.inf), "-inf would come back as None"),
-    (*model_of(set[float | None], {math.inf, None, 1.0}), "inf would"),
-    (*model_of(Any, Point(math.nan)), "content: x: nan would"),
+    (*model_of(float | None, -math.inf), "-inf to None.*finite"),
+    (*model_of(set[float | None], {math.inf, None, 1.0}), "inf to None"),
+    (*model_of(Any, Point(math.nan)), "content.x .*nan to None"),
     (*model_of(int, 1, exclude=True), "could not be read"),
-    (Message, ToolCall(), "ToolCall would come back as Message, without tool"),
-    (*model_of(dict[str, Message], {"a": ToolCall()}), "without tool"),
-    (*model_of(frozenset[Message], {ToolCall(), Message(text="a")}), "without tool"),
-    (*model_of(Point, Point3()), "without z"),
-    (Message | Note, Note(), "Note would come back as Message"),
-    (ToolCall | Message, Message(), "Message would come back as ToolCall"),
-    (*model_of(list[Message | Greeting], [Greeting()]), "content: 0: Greeting would come back"),
+    (Message, ToolCall(), "ToolCall.tool would be lost.*not declared"),
+    (*model_of(dict[str, Message], {"a": ToolCall()}), "a.tool would be lost.*not declared"),
+    (*model_of(frozenset[Message], {ToolCall(), Message(text="a")}), "tool would be lost"),
+    (*model_of(Point, Point3()), "z would be lost.*not declared"),
+    (Message | Note, Note(), "Note.* to Message.*Literal"),
+    (ToolCall | Message, Message(), "Message.* to ToolCall.*Literal"),
+    (*model_of(list[Message | Greeting], [Greeting()]), "content.0 .*Greeting.* to Message"),
     (Document, Document(_id=1, id=2), "an alias"),
-    (Struct, Struct(math.inf), "inf would"),
-    (Outer, Outer(LongerStruct()), "inner: .* without unit"),
+    (Struct, Struct(math.inf), "inf to None"),
+    (Outer, Outer(LongerStruct()), "inner.unit would be lost.*not declared"),
     (Struct, Struct("text"), "could not be read"),
-    (Struct, {"contnet": 1.0}, "Struct has no field 'contnet'"),
-    (list[Outer], [{"inner": {"content": 1.0, "unit": "m"}}], "0: inner: Struct has no field 'un"),
-    (Outer, Outer({"unit": "m"}), "inner: Struct has no field 'unit'"),
-    (Renamed, {"full_name": "a"}, "no field 'full_name'"),
-    (Renamed, {"options": {"depth": 1, "width": 2}}, "options: .* no field 'width'"),
+    (Struct, {"contnet": 1.0}, "contnet would be lost.*drop the key"),
+    (list[Outer], [{"inner": {"content": 1.0, "unit": "m"}}], "0.inner.unit would be lost"),
+    (Outer, Outer({"unit": "m"}), "inner.unit would be lost.*drop the key"),
+    (Renamed, {"full_name": "a"}, "full_name would be lost.*drop the key"),
+    (Renamed, {"options": {"depth": 1, "width": 2}}, "options.width would be lost.*drop the key"),
+    (Note, ValueError("unrelated"), "to Note.*give that type"),
+    (*model_of(tuple[int] | MutableSet[int], {1}), "union"),
 ]
 
 
@@ -390,10 +395,7 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         ("msgpack", {7: 1, "7": 2, (1, 2): {3}, UUID(int=1): math.nan}),
         (Revealed, Revealed(token="abc")),
         (Private, Private()),
-        (Rounded, Rounded()),
         model_of(Answer, Answer.UNKNOWN),
-        model_of(Annotated[Color | None, pydantic.PlainSerializer(lambda _: None)], Color.RED),
-        model_of(CheckedDict("Cached", {"hits": Annotated[int, Field(0, exclude=True)]}), {}),
         (Timed, Timed("2026-01-02T03:04:05")),
         ("numpy", np.zeros(2).view(Quantity)),
         model_of(object, DAY),
@@ -410,7 +412,6 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         model_of(Sequence[int] | str, (1, 2)),
         model_of(tuple[str | date, Any], ("a", DAY)),
         model_of(dict[str | date, Any], {"a": DAY}),
-        model_of(Annotated[dict, pydantic.PlainSerializer(lambda _: {})], {"left out": 1}),
         (Renamed, {"type": "Renamed", "fullName": "a", "days": {"2026-01-02": 1}}),
         model_of(tuple[int, Any], (1, (2,)), serialization_alias="other"),
         (Message, Greeting()),
@@ -422,12 +423,36 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         model_of(float | None, math.nan, default=None, exclude=True),
         model_of(dict, {1: (1, 2), "a": {3}, "b": Message()}),
         model_of(datetime, REPEATED),
+        model_of(Any, model_of(date, DAY)[1]),
+        model_of(Any, [Rating(3), Answer.UNKNOWN, Preset.CORNER]),
+        model_of(tuple[Sequence[int], ...], ((1,),)),
+        (dict[str, Timed], {"a": {"when": "2026-01-02T03:04:05"}}),
+        (Upload, {"data": "YWI=", "name": ""}),
     ]
 )
 def test_a_value_that_loses_nothing_is_stored_even_if_it_comes_back_unequal(case):
     codec = value_codec(case[0])
     stored = encoded(codec, case[1], "value")
     assert encoded(codec, codec.decode(stored), "value") == stored
+
+
+@for_each(
+    [
+        (Rounded, Rounded()),
+        model_of(Annotated[Color | None, pydantic.PlainSerializer(lambda _: None)], Color.RED),
+        model_of(CheckedDict("Cached", {"hits": Annotated[int, Field(0, exclude=True)]}), {}),
+        model_of(Annotated[dict, pydantic.PlainSerializer(lambda _: {})], {"left out": 1}),
+        model_of(pydantic.SkipValidation[Color], Color.RED),
+        model_of(pydantic.SkipValidation[set[int]], {1}),
+        model_of(Iterable[int], [1, 2]),
+    ]
+)
+def test_a_change_that_the_program_may_mean_is_stored_with_a_warning(case):
+    warn_once.cache_clear()
+    codec = value_codec(case[0])
+    with pytest.warns(RuntimeWarning, match=r"^(Model.content|Rounded.price|Rounded.when) "):
+        stored = encoded(codec, case[1], "value")
+    assert codec.decode(stored).model_dump_json().encode() == stored
 
 
 class Tracked:
@@ -624,7 +649,7 @@ def test_a_class_of_attrs_in_a_struct_is_checked_as_a_dataclass_is():
     holder = msgspec.defstruct("Holder", [("inner", base)])
     codec = value_codec(holder)
     assert codec.decode(codec.encode(holder(base(1.0)))) == holder(base(1.0))
-    with pytest.raises(ValueError, match="without unit"):
+    with pytest.raises(ValueError, match="unit would be lost"):
         codec.encode(holder(longer(1.0, "m")))
 
 

@@ -28,6 +28,7 @@ from numpy.typing import NDArray
 
 import marram
 from marram.api.codecs.values import decoded_many, encoded, value_codec
+from marram.api.recipes.warning import warn_once
 from tests.each import for_each
 
 
@@ -101,7 +102,7 @@ def changing(kind, change, value):
         (Price(100), "Price.cents"),
         (Basket({"tea": [Price(100)]}), "Basket.prices.tea.0.cents"),
         (Doubled(1), "Doubled.number"),
-        (Shifted(1), "Shifted.0"),
+        (Shifted(1), "Shifted.at"),
         (Account(password="secret"), "Account.password"),
     ]
 )
@@ -174,7 +175,9 @@ def test_code_that_changes_nothing_at_a_read_is_accepted_beside_the_formats_conv
         value = Checked(" a ", (1,), {7: (1,)}, {twice}, Decimal("NaN"), np.ones(2, "f4"), each)
         value.cache.append(1)
         assert returned(Checked, value).numbers == each
-    assert returned(Rounded, Rounded(name=" a", price=1.2)) == Rounded(name="a", price=1)
+    warn_once.cache_clear()
+    with pytest.warns(RuntimeWarning, match="Rounded.price does not come back"):
+        assert returned(Rounded, Rounded(name=" a", price=1.2)) == Rounded(name="a", price=1)
 
 
 def test_a_scan_gives_each_field_its_own_value_if_new_and_init_take_them_in_other_orders():
@@ -193,7 +196,7 @@ def test_a_scan_gives_each_field_its_own_value_if_new_and_init_take_them_in_othe
 
 
 def test_only_a_class_that_runs_code_is_read_back(monkeypatch):
-    monkeypatch.setattr("marram.api.codecs.values.check_unchanged", None)
+    monkeypatch.setattr("marram.api.codecs.values.check_stored", None)
     for options in ({}, {"frozen": True, "slots": True}):
         fields = [("x", namedtuple("Pair", "a b")), ("y", Mood), ("z", Options)]
         kind = dataclasses.make_dataclass("Plain", fields, **options)

@@ -4,6 +4,7 @@ codec.py          Codec, the type of them all
 values.py         the codec for a format or a type
 signatures.py     the types that a function names
 checks.py         refuses an encoding that has lost data
+differences.py    compares a value with what it is read back as
 expected.py       the members of a union that one part of a value may be
 advice.py         the format that an error recommends
 declared.py       the classes that a type names, and their newer definitions

@@ -18,8 +18,11 @@ import sys
 import typing
 from collections.abc import Iterable
 from functools import lru_cache
-from types import MemberDescriptorType, UnionType
-from typing import Any, NamedTuple
+from types import FunctionType, MemberDescriptorType, UnionType
+from typing import Any, Final, NamedTuple
+
+_GENERATED: Final = ("__create_fn__.", "<lambda>")
+"""How the names of the code begin that dataclass() and namedtuple() generate."""
 
 
 class Binding(NamedTuple):
@@ -77,6 +80,42 @@ def field_types(kind: Any, *, include_extras: bool = False) -> dict[str, Any]:
 
 
 @lru_cache(256)
+def stored_fields(kind: Any) -> tuple[str, ...] | None:
+    """Return the fields that are written and read back; None if a class is not made of fields."""
+    infos = getattr(kind, "__pydantic_fields__", {})
+    excluded = {name for name, info in infos.items() if info.exclude}
+    if dataclasses.is_dataclass(kind):
+        return tuple(f.name for f in dataclasses.fields(kind) if f.init and f.name not in excluded)
+    if is_model(kind):
+        return tuple(name for name in infos if name not in excluded)
+    if hasattr(kind, "__attrs_attrs__"):  # msgspec writes the classes of attrs, too
+        return tuple(field.name for field in kind.__attrs_attrs__)
+    return kind._fields if is_named_tuple(kind) else getattr(kind, "__struct_fields__", None)
+
+
+@lru_cache(256)
+def unread_fields(kind: type) -> tuple[str, ...]:
+    """Return the fields that are part of a dataclass's value, but that __init__() does not take."""
+    fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
+    return tuple(field.name for field in fields if field.compare and not field.init)
+
+
+def runs_own_code(kind: type) -> bool:
+    """Return whether making an object of a dataclass or named tuple runs code of the program."""
+    if issubclass(kind, enum.Enum):  # its members exist already
+        return False
+    methods = [getattr(kind, name) for name in ("__new__", "__init__", "__setattr__")]
+    names = [each.__code__.co_qualname for each in methods if type(each) is FunctionType]
+    return _has_hooks(kind) or not all(each.startswith(_GENERATED) for each in names)
+
+
+def _has_hooks(kind: type) -> bool:
+    if not getattr(getattr(kind, "__dataclass_params__", None), "init", True):
+        return True  # the __init__() that it inherits may not take its fields
+    return hasattr(kind, "__post_init__") or bool(fields_with_setter(kind))
+
+
+@lru_cache(256)
 def fields_with_setter(kind: type) -> frozenset[str]:
     """Return the fields of a dataclass that are properties, or other descriptors of the program."""
     fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
@@ -98,6 +137,7 @@ def other_attributes(value: object, fields: Iterable[str] = ()) -> list[str]:
         for name in attributes.keys() - fields
         if not name.startswith("_")
         and name not in getattr(kind, "__pydantic_fields__", ())  # also those that are excluded
+        and getattr(getattr(kind, "__dataclass_fields__", {}).get(name), "init", True)
         and not hasattr(getattr(kind, name, None), "__get__")
     ]
 

@@ -1,8 +1,8 @@
 """The types that annotations allow for one part of a value, to tell the members of a union apart.
 
 pydantic writes a member of a union without saying which it is, and reads the first that fits. So a
-date in `str | date` comes back as a string. checks.py walks a value together with what it is read
-as, and follows the annotations with this class.
+date in `str | date` comes back as a string. For each part that comes back changed, checks.py
+follows the annotations with this class.
 
 Threading: frozen values.
 """
@@ -21,22 +21,25 @@ _field_types: Final = lru_cache(256)(field_types)
 
 
 class Expected:
-    """The members of these annotations. One that is not a union is its own only member."""
+    """The members of these annotations. One that is not a union is its own only member.
 
-    __slots__ = ("_members",)
+    is_undeclared: the part is in a class or a TypedDict that has no field for it.
+    """
+
+    __slots__ = ("_members", "is_undeclared")
 
     def __init__(self, annotations: Iterable[object]) -> None:
-        self._members = list(_members_of(annotations))
+        listed = list(annotations)
+        self._members = list(_members_of(listed))
+        self.is_undeclared = any(each is None for each in listed)
 
     def classes_of(self, value: object) -> set[type]:
-        """Return the members' classes of which a value is an instance. Any is not among them."""
+        """Return the members' classes of which a value is an instance, except Any and object."""
         classes = {dict if is_typed_dict(kind) else kind for kind, _ in self._members}
-        return classes.intersection(type(value).__mro__)
-
-    def typed_dict_without(self, key: object) -> type | None:
-        """Return a member that is a TypedDict, and does not declare this key."""
-        kinds = (kind for kind, _ in self._members if is_typed_dict(kind))
-        return next((kind for kind in kinds if key not in _field_types(kind)), None)
+        # Not isinstance() for all: a protocol refuses it.
+        abstract = (kind for kind in classes if kind.__module__ == "collections.abc")
+        bases = classes.intersection(type(value).__mro__[:-1])
+        return bases.union(kind for kind in abstract if isinstance(value, kind))
 
     def of_keys(self) -> Expected:
         """Return what is expected of the keys of a mapping."""

@@ -26,7 +26,7 @@ from importlib import import_module
 from types import FunctionType, MemberDescriptorType
 from typing import Any, NamedTuple
 
-from marram.api.codecs.checks import are_same, changed_by_its_class, changes, check_attributes
+from marram.api.codecs.checks import check_unchanged, check_unread
 from marram.api.codecs.declared import (
     classes_named,
     fields_with_setter,
@@ -37,6 +37,7 @@ from marram.api.codecs.declared import (
     newest,
     other_attributes,
 )
+from marram.api.codecs.differences import Part, differences
 from marram.errors import InvalidArgument, InvalidType
 
 
@@ -148,7 +149,7 @@ def _member(kind: Any, state: Any) -> Any:
 
 
 def _tuple_state(value: Any) -> dict[str, Any]:
-    check_attributes(value, ())
+    check_unread(value, ())
     return dict(zip(value._fields, value, strict=True))
 
 
@@ -162,10 +163,7 @@ def _tuple(kind: Any, state: Any) -> Any:
 
 def _struct_state(value: Any) -> dict[str, Any]:
     if hasattr(value, "__post_init__") or other_attributes(value):
-        found = deepcopy(value)  # msgspec makes a copy as it reads: from the fields
-        check_attributes(value, found)
-        for path in changes(value, found):
-            raise ValueError(changed_by_its_class(path))
+        check_unchanged(value, deepcopy(value))  # msgspec copies as it reads: from the fields
     return {name: getattr(value, name) for name in value.__struct_fields__}
 
 
@@ -217,10 +215,10 @@ def _dataclass(kind: Any, state: Any) -> Any:
 def _restore_behind_setter(made: object, name: str, value: object) -> None:
     """Give a field its stored value, which its setter has already changed, as by hashing it."""
     with suppress(AttributeError, LookupError):
-        if are_same(getattr(made, name), value):  # from another attribute, such as _name
+        if not any(differences(Part(value, getattr(made, name)))):  # from one such as _name
             return
     object.__setattr__(made, name, value)
-    if name in getattr(made, "__dict__", {}) and any(changes(value, getattr(made, name))):
+    if name in getattr(made, "__dict__", {}) and any(differences(Part(value, getattr(made, name)))):
         vars(made)[name] = value
 
 

@@ -44,7 +44,7 @@ from itertools import chain, islice
 from numbers import Number
 from typing import Any, Final
 
-from marram.api.codecs.checks import check_attributes, check_unread_fields, unread_fields
+from marram.api.codecs.checks import check_unread
 from marram.api.codecs.columns import if_all
 from marram.api.codecs.declared import (
     has_built_in_base,
@@ -53,6 +53,7 @@ from marram.api.codecs.declared import (
     lost_fields,
     newest,
     other_attributes,
+    unread_fields,
     with_newest,
 )
 from marram.api.codecs.leaves import (
@@ -337,9 +338,7 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
         written = {n: _at(n, shape.write, getattr(value, n)) for n, shape in shapes.items()}
         if unread or other_attributes(value, fields):
             with suppress(TypeError, ValueError):  # what is not JSON is refused later
-                found = read(through_json(written))
-                check_unread_fields(value, found)
-                check_attributes(value, found)
+                check_unread(value, read(through_json(written)))
         if is_container and len(value) > len(read(through_json(written))):
             raise ValueError(f"{kind.__name__}'s items would be lost: keep them in a field")
         if is_number and complex(value) != complex(read(through_json(written))):

@@ -24,23 +24,28 @@ import json
 import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from functools import lru_cache, partial
+from functools import cache, partial
 from importlib import import_module
 from typing import Any, Final, NamedTuple, TypeVar, get_args
 
 from marram.api.codecs.arrays import Arrays, is_array
 from marram.api.codecs.checks import (
     Changed,
-    Model,
     check_json,
     check_keys,
-    check_model,
     check_msgpack,
-    check_unchanged,
-    runs_own_code,
+    check_stored,
 )
 from marram.api.codecs.codec import Codec as Codec  # noqa: PLC0414 - re-exported
-from marram.api.codecs.declared import binding_of, classes_named, has_fields, newest, with_newest
+from marram.api.codecs.declared import (
+    binding_of,
+    classes_named,
+    has_fields,
+    newest,
+    runs_own_code,
+    with_newest,
+)
+from marram.api.codecs.differences import nested_parts
 from marram.errors import Error, InvalidType, Unsupported
 from marram.former_names import former_module
 from marram.foundation.coding.entry import WrongType
@@ -276,7 +281,7 @@ def _shaped(kind: Any, *, is_read_back: bool) -> _Functions:
         try:
             data = to_json(shape.write(value))
             if is_read_back:
-                check_unchanged(value, data, codec)
+                check_stored(value, data, codec, kind)
         except Changed as error:
             raise ValueError(f"{error}, or {_pass_format_for(value)}") from None
         except TypeError as error:  # a part whose type is Any is not JSON
@@ -293,8 +298,6 @@ def _pass_format_for(value: object) -> str:
 
 
 def _pydantic(kind: Any) -> _Functions:
-    from marram.api.codecs.plain_classes import classes_in
-
     pydantic = import_module("pydantic")
     if tuple(map(int, pydantic.VERSION.split(".")[:2])) < _PYDANTIC:
         raise Unsupported(
@@ -306,12 +309,12 @@ def _pydantic(kind: Any) -> _Functions:
 
     # Write the fields' own names: a model may use other aliases for input than for output.
     dump = partial(adapter.dump_json, by_alias=False, round_trip=True, warnings="error")
-    model = Model(kind, Codec(dump, decode), _through_pydantic, classes_in([kind]))
+    codec, has_serializer = Codec(dump, decode), cache(lambda: _has_serializer(adapter.core_schema))
 
     def encode(value: Any) -> bytes:
         data: bytes = dump(value)
         try:
-            check_model(value, data, model)
+            check_stored(value, data, codec, kind, has_serializer)
         except Changed as error:
             raise ValueError(f"{error}, or {_pass_format_for(value)}") from None
         return data
@@ -319,25 +322,27 @@ def _pydantic(kind: Any) -> _Functions:
     return _Functions(encode, decode)
 
 
-def _through_pydantic(part: object, kind: type) -> object:
-    adapter = _adapter_of(kind)
-    return adapter.validate_json(adapter.dump_json(part, warnings=False))
-
-
-@lru_cache(64)
-def _adapter_of(kind: type) -> Any:
-    return import_module("pydantic").TypeAdapter(kind)
+def _has_serializer(schema: object) -> bool:
+    """Return whether the program decides how pydantic writes a part of a type, or leaves it out."""
+    for node in nested_parts(schema).values():
+        if type(node) is dict and type(own := node.get("serialization", {})) is dict:
+            module = getattr(own.get("function"), "__module__", None) or ""
+            is_pydantics = module.startswith(("pydantic.", "operator"))  # the second, for patterns
+            is_excluded = node.get("serialization_exclude") and node.get("type") != "model-field"
+            if (own and not is_pydantics) or is_excluded or node.get("serialization_exclude_if"):
+                return True
+    return False
 
 
 def _msgspec(kind: Any) -> _Functions:
     msgspec = import_module("msgspec")
     codec = Codec[Any](msgspec.json.encode, msgspec.json.Decoder(kind).decode)
-    model = Model(kind, codec, lambda part, to: msgspec.json.decode(codec.encode(part), type=to))
 
     def encode(value: Any) -> bytes:
         converted = msgspec.convert(value, kind)
         data = codec.encode(converted)
-        check_keys(value, check_model(converted, data, model))
+        check_keys(value, converted)
+        check_stored(converted, data, codec, kind)
         return data
 
     return _Functions(encode, codec.decode)

@@ -22,8 +22,8 @@ from numbers import Number
 from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
 
 from marram.api.codecs.arrays import python_number
-from marram.api.codecs.checks import nested_parts
 from marram.api.codecs.columns import column_of
+from marram.api.codecs.differences import nested_parts
 from marram.api.codecs.keys import KeyCodec, key_codec
 from marram.api.codecs.values import (
     Codec,

@@ -1,0 +1,192 @@
+"""Every difference between a value and what it is read back as.
+
+They are compared part by part, because a class's own == may skip some. These do not differ: equal
+values without parts, two times of the same instant, and two numbers with the same digits. Private
+attributes, and fields that are excluded on purpose, are not compared.
+
+Not here: which differences a write may have (checks.py).
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection, Iterable, Iterator, Mapping, Set
+from contextlib import suppress
+from dataclasses import MISSING
+from datetime import datetime
+from enum import Enum
+from numbers import Number
+from typing import Any, Final, NamedTuple
+
+from marram.api.codecs.declared import other_attributes, stored_fields, unread_fields
+
+SEQUENCES: Final = (list, tuple, deque, set, frozenset)
+CONTAINERS: Final = (Mapping, *SEQUENCES)
+KEY: Final = object()
+"""The place of a mapping's keys."""
+
+_SCALARS: Final = frozenset((bool, bytes, float, int, str, type(None)))
+
+
+class Part(NamedTuple):
+    """A part as it was given, and as it is found: MISSING if it is lost.
+
+    place: its name, key or index in `whole`, which is None for the value itself.
+    is_unread: it is an attribute that __init__() does not take.
+    """
+
+    given: Any
+    found: Any
+    place: object = None
+    whole: Part | None = None
+    is_unread: bool = False
+
+    @property
+    def path(self) -> str:
+        """Its name in a message, such as Order.lines.0."""
+        if self.whole is None:
+            return type(self.given).__name__
+        return f"{self.whole.path}.{'keys()' if self.place is KEY else self.place}"
+
+
+def differences(part: Part) -> Iterator[Part]:
+    """Yield the parts that have another value, class or size."""
+    given, found, kind = part.given, part.found, type(part.given)
+    if kind in SEQUENCES and _SCALARS.issuperset(map(type, given)) and _are_equal(given, found):
+        return
+    fields = fields_of(given)
+    if (pairs := _pairs(given, fields, found)) is None:
+        if not _is_kept(given, found):
+            yield part
+        return
+    if kind is not type(found) and ((fields and fields_of(found)) or not _are_equal(given, found)):
+        yield part
+    for place, item, other in pairs:
+        if not (type(item) in _SCALARS and type(item) is type(other) and item == other):
+            yield from differences(Part(item, other, place, part))
+    if fields is not None:
+        yield from unread_differences(part)
+    if kind is type(found) and isinstance(given, CONTAINERS) and len(given) != len(found):
+        yield part
+
+
+def unread_differences(part: Part) -> Iterator[Part]:
+    """Yield the attributes that differ and are not read back.
+
+    One without ==, such as a lock, is no data. None is taken apart, because it may lead back to the
+    object that contains this one.
+    """
+    kind: type = type(part.given)
+    unread = unread_fields(kind) if kind is type(part.found) else ()
+    for name in (*unread, *other_attributes(part.given, stored_fields(kind) or ())):
+        given, found = getattr(part.given, name, MISSING), getattr(part.found, name, MISSING)
+        equals: object = type(given).__eq__
+        is_data = name in unread or equals is not object.__eq__
+        if is_data and not _are_equal(given, found) and _content(given) != _content(found):
+            yield Part(given, found, name, part, is_unread=True)
+
+
+def fields_of(value: object) -> dict[str, Any] | None:
+    """Return the stored fields of a model, struct, dataclass or named tuple; else None."""
+    kind: type = type(value)
+    if (names := stored_fields(kind)) is None:
+        return None
+    extras = getattr(value, "__pydantic_extra__", None) or {}
+    # An extra may have the name of a field that has an alias. JSON then has that name twice.
+    return extras | {name: getattr(value, name, None) for name in names}
+
+
+def nested_parts(value: object) -> dict[int, object]:
+    """Return a value and its items and fields at any depth, except scalars, by their id()."""
+    found, pending = {id(value): value}, [value]
+    for part in pending:
+        if isinstance(part, dict):
+            items: Iterable[object] = part.values()
+        elif isinstance(part, SEQUENCES):
+            items = part
+        else:  # the attributes of a class or a function lead to the whole program
+            attributes = {} if callable(part) else getattr(part, "__dict__", {})
+            items = {**attributes, **(fields_of(part) or {})}.values()
+        for item in items:
+            if type(item) not in _SCALARS and id(item) not in found:
+                found[id(item)] = item
+                pending.append(item)
+    return found
+
+
+_Pairs = Iterable[tuple[object, object, object]]
+
+
+def _pairs(given: Any, fields: dict[str, Any] | None, found: Any) -> _Pairs | None:
+    """Return each place, and what both values have there; None if they are compared as wholes."""
+    found_fields = fields_of(found)
+    if found_fields is not None and fields is not None:
+        return _by_name(fields, found_fields)
+    if found_fields is not None and isinstance(given, Mapping):
+        return _by_name(given, _by_stored_name(found, found_fields))
+    if isinstance(given, SEQUENCES) and isinstance(found, SEQUENCES):
+        return _of_sets(given, found) if isinstance(found, Set) else _by_index(given, found)
+    if not isinstance(found, Mapping) or not (fields or isinstance(given, Mapping)):
+        return None
+    items = fields or given
+    if len(items) == len(found) and items.keys() != found.keys():  # JSON has converted the keys
+        keys = [pair for pair in zip(items, found, strict=True) if pair[0] not in found]
+        renamed = {**found, **{key: found[other] for key, other in keys}}
+        return [*((KEY, *pair) for pair in keys if not fields), *_by_name(items, renamed)]
+    # The JSON of an object has what its class chooses to write.
+    return [pair for pair in _by_name(items, found) if not fields or pair[0] in found]
+
+
+def _by_name(given: Mapping[Any, object], found: Mapping[Any, object]) -> _Pairs:
+    return [(name, item, found.get(name, MISSING)) for name, item in given.items()]
+
+
+def _by_index(given: Iterable[object], found: Iterable[object]) -> _Pairs:
+    others = iter(found)
+    return ((index, item, next(others, MISSING)) for index, item in enumerate(given))
+
+
+def _of_sets(given: Collection[object], found: Set[object]) -> _Pairs:
+    """Pair the equal items, and the others in the order of their texts."""
+    equals, items = {item: item for item in found}, set()
+    with suppress(TypeError):  # a list of lists was given for a set of tuples
+        items = set(given)
+    same = [(0, item, equals.pop(item)) for item in items if item in equals]
+    return [*same, *_by_index(sorted(items - found, key=str), sorted(equals, key=str))]
+
+
+def _by_stored_name(value: Any, fields: dict[str, Any]) -> dict[str, Any]:
+    """Return an object's fields under the names that they have in JSON, and a struct's tag."""
+    if not hasattr(value, "__struct_config__"):
+        return fields
+    config = value.__struct_config__
+    renamed = zip(value.__struct_encode_fields__, fields.values(), strict=True)
+    return {config.tag_field: config.tag, **dict(renamed)}
+
+
+def _are_equal(one: object, other: object) -> bool:
+    with suppress(Exception):  # arrays and tensors have no truth value, and each its own error
+        return bool(one == other)
+    return False
+
+
+def _content(value: Any) -> str:
+    """Return what to compare where == fails: for arrays, and NaN."""
+    return str(value.tobytes() if hasattr(value, "tobytes") else value)
+
+
+def _is_kept(given: Any, found: Any) -> bool:
+    """Return whether two values are equal, the same instant or digits, or have the same state."""
+    if _are_equal(given, found):
+        return type(given) is type(found) or not all(isinstance(e, Enum) for e in (given, found))
+    with suppress(Exception):  # they cannot be compared in that way
+        if isinstance(given, datetime):  # == fails in the hour that a zone repeats
+            return not given - found
+        if isinstance(given, Number):
+            return isinstance(found, Number) and str(given) == str(found)
+        if hasattr(given, "tobytes"):  # the state of an array has its layout
+            return _content(given) == _content(found)
+        if type(given) is type(found) and type(given) not in _SCALARS:
+            return not any(differences(Part(given.__reduce_ex__(4), found.__reduce_ex__(4))))
+    return False
