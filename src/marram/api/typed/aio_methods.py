@@ -13,6 +13,7 @@ from marram.api.handles.aio_operations import AsyncOperations
 from marram.api.typed.aio_scans import async_chunks_of
 from marram.api.typed.coding import (
     GAPS_MAX,
+    Attempts,
     Bound,
     K,
     Pair,
@@ -73,6 +74,26 @@ class AsyncTypedMethods(TypedBase[K, V]):
         )
         return found
 
+    async def edit(
+        self,
+        key: K,
+        function: Callable[[V], object],
+        /,
+        *,
+        default: V = MISSING,
+        ttl: Duration | None = None,
+        keep_ttl: bool = True,
+    ) -> V:
+        """Change a value in place, atomically; keep its time to live, and return it.
+
+        function: gets the value, and changes it. Its result is ignored. If another writer changes
+        the key meanwhile, it is called again with that writer's value.
+        default, ttl, keep_ttl: as for update().
+
+        Raises Conflict, and has stored nothing, after both 50 attempts and 30 seconds.
+        """
+        return await self._update(True, key, function, default=default, ttl=ttl, keep_ttl=keep_ttl)
+
     @overload
     async def update(
         self,
@@ -89,16 +110,16 @@ class AsyncTypedMethods(TypedBase[K, V]):
     async def update(self, /, *args: Any, **kwargs: Any) -> Any:
         """update(key, function): change a value atomically, keep its time to live, and return it.
 
-        function: gets the value, and returns the new one; or changes it in place, and returns None.
-        If another writer changes the key meanwhile, it is called again with that writer's value.
-        One that changes the value and returns a part of it, as pop() does, raises InvalidArgument.
+        function: gets the value, and returns the new one. If another writer changes the key
+        meanwhile, it is called again with that writer's value, without a limit. For a change in
+        place, use edit(): here the function must then return None.
         default: what the function gets for a missing key. Without it that raises NotFound.
         ttl: a new time to live, in place of the present one. keep_ttl=False removes that.
 
         update(items), with a mapping, pairs or keyword arguments, calls put_many(), as for a dict.
         """
         if args and callable(args[1] if len(args) > 1 else kwargs.get("function")):
-            return await self._update(*args, **kwargs)
+            return await self._update(False, *args, **kwargs)
         if any(isinstance(each, str | bytes) or not isinstance(each, Iterable) for each in args):
             raise InvalidType("update() takes a key and a function, or a mapping or pairs")
         items: Any
@@ -237,20 +258,25 @@ class AsyncTypedMethods(TypedBase[K, V]):
 
     async def _update(
         self,
+        is_edit: bool,
+        /,
         key: K,
-        function: Callable[[V], V | None],
+        function: Callable[[V], Any],
         *,
         default: Any = MISSING,
         ttl: Duration | None = None,
         keep_ttl: bool = True,
     ) -> V:
         stored_key, keep_ttl = self._key_to_write(key), keep_ttl and ttl is None
+        apply, attempts = self._edited if is_edit else self._updated, None
         while True:
             data = await self._db.get(stored_key)
             if data is None and default is MISSING:
                 raise NotFound(repr(key))
             # The default is decoded, too, so that the function changes a copy of it.
-            value = self._updated(key, self._data(default) if data is None else data, function)
+            value = apply(key, self._data(default) if data is None else data, function)
             new = self._data(value)
             if await self._db.compare_and_set(stored_key, data, new, ttl=ttl, keep_ttl=keep_ttl):
                 return value
+            attempts = attempts or Attempts(key, gives_up=is_edit)
+            attempts.count_conflict()

@@ -14,11 +14,13 @@ Threading: a view has no state of its own, so any thread may use it, and it is c
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from decimal import Decimal
 from itertools import chain, count
 from numbers import Number
+from types import CoroutineType
 from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
 
 from marram.api.codecs.arrays import python_number
@@ -35,7 +37,9 @@ from marram.api.codecs.values import (
 )
 from marram.api.handles.copying import Copying
 from marram.api.handles.writes import BatchWrites
-from marram.errors import InvalidArgument, InvalidType, ServerError
+from marram.api.recipes.coroutines import countdown
+from marram.api.recipes.warning import warn_once
+from marram.errors import Conflict, InvalidArgument, InvalidType, ServerError
 from marram.former_names import former_module
 from marram.foundation.arguments import Duration, items_of, not_a_pair
 from marram.foundation.coding.entry import WrongType
@@ -59,6 +63,8 @@ OWN_PREFIXES: Final = (b"marram-locks/", b"marram-memo/", b"marram-queues/")
 _OWN_RANGES: Final = [(prefix, after_prefix(prefix) or b"") for prefix in OWN_PREFIXES]
 _SCALARS: Final = (str, bytes, Number)
 _NO_KEY: Final = b""  # no store has it
+_ATTEMPTS: Final = 50  # among eight equal writers, one has needed 47
+_PATIENCE_S: Final = 30.0
 
 GAPS_MAX: Final = knob("typed.coding.gaps_max", 100)
 """clear() deletes the ranges between at most this many collections; if there are more, each key."""
@@ -178,6 +184,14 @@ class TypedBase(Copying, Generic[K, V]):
         except TypeError as error:
             raise InvalidType(f"{by!r} cannot be added to {key!r}: {error}") from None
 
+    def _edited(self, key: K, data: bytes, function: Callable[[V], object]) -> V:
+        """Return what edit() is to store. Raises InvalidType, WrongType."""
+        value: V = self._value(key, data)
+        if isinstance(returned := function(value), CoroutineType):  # it has not changed anything
+            returned.close()
+            raise InvalidType("edit() does not await its function: give a plain def")
+        return value
+
     def _updated(self, key: K, data: bytes, function: Callable[[V], V | None]) -> V:
         """Return what update() is to store. Raises InvalidArgument, WrongType."""
         value: V = self._value(key, data)
@@ -195,7 +209,15 @@ class TypedBase(Copying, Generic[K, V]):
         if is_part and self._data(value) != self._data(self._value(key, data)):
             raise InvalidArgument(
                 f"the function has changed the value of {key!r}, and also returned "
-                f"{returned!r:.60}, which would replace all of it: return None or the new value"
+                f"{returned!r:.60}, which would replace all of it: use edit()"
+            )
+        # These two change the value only at times, so the check above may miss them.
+        names = getattr(getattr(function, "__code__", None), "co_names", ())
+        if is_part and ("pop" in names or "setdefault" in names):
+            warn_once(
+                f"update() replaces a whole value of {self._prefix!r} by its function's result, "
+                "which may be only what pop() or setdefault() has returned. To change a value in "
+                "place, use edit()"
             )
         return returned
 
@@ -284,6 +306,27 @@ class TypedBase(Copying, Generic[K, V]):
             except WrongType:  # these events don't say the type, but the view never had this key
                 return None
         return TypedEvent(kind, key, value, event.position, event)
+
+
+class Attempts:
+    """The failed attempts of one edit() or update(), from the first conflict on."""
+
+    def __init__(self, key: object, *, gives_up: bool) -> None:
+        self._key, self._gives_up = key, gives_up
+        self._count, self._left_s, self._is_logged = 0, countdown(_PATIENCE_S), False
+
+    def count_conflict(self) -> None:
+        """After both many attempts and a long time, raise Conflict, or else log that once."""
+        self._count += 1
+        if self._count >= _ATTEMPTS and self._left_s() <= 0 and not self._is_logged:
+            message = (
+                f"other writers have changed {self._key!r} during each of {self._count} attempts: "
+                "make the function faster, or use an exclusive transaction"
+            )
+            if self._gives_up:
+                raise Conflict(message)
+            logging.getLogger("marram").warning("update() keeps trying, but %s", message)
+            self._is_logged = True
 
 
 class unless_server_is_older:

@@ -1,0 +1,98 @@
+"""The contract of edit() and update(), as docs/typed-views.md states it."""
+
+import asyncio
+import copy
+import random
+import warnings
+
+import pytest
+
+import marram
+from marram.api.recipes.warning import warn_once
+from marram.api.typed import coding
+from tests.depth import SEED, deep
+
+CHANGES = [
+    lambda user: user.pop("token", ""),
+    lambda user: user.setdefault("tags", []),
+    lambda user: user.setdefault("tags", []).append(1),
+    lambda user: user.update(token="t"),
+    lambda user: user.pop("tags", 0),
+    lambda user: user and user.popitem(),
+]
+
+
+@pytest.fixture
+def users(tmp_path):
+    with marram.open(tmp_path, durability="none") as db:
+        yield db.dict("users")
+
+
+def test_edit_stores_its_argument_once_whatever_is_returned_and_despite_other_writers(users):
+    def disturbed(user):
+        if draw.random() < 0.3:
+            model["visits"] = draw.random()
+            users["ada"] = model
+        return change(user)
+
+    draw, model = random.Random(SEED), {}
+    for change in draw.choices(CHANGES, k=deep(1000)):
+        stored = users.edit("ada", disturbed, default={})
+        change(model)
+        assert stored == users["ada"] == model
+
+
+def test_update_stores_the_result_or_the_argument_and_never_a_part_in_silence(users):
+    draw = random.Random(SEED)
+    for change in draw.choices([*CHANGES, lambda user: {**user, "new": 1}], k=deep(500)):
+        users["ada"] = before = dict(draw.sample([("token", "t"), ("tags", []), ("id", 1)], 2))
+        result = change(after := copy.deepcopy(before))
+        warn_once.cache_clear()
+        with warnings.catch_warnings(record=True, action="always") as warned:
+            try:
+                users.update("ada", change)
+            except marram.InvalidArgument:
+                assert users["ada"] == before != after
+            else:
+                assert users["ada"] == (after if result is None else result)
+                assert bool(warned) != isinstance(users["ada"], dict)
+
+
+@pytest.mark.parametrize(("seconds_each", "attempts"), [(10, 50), (0.25, 121)])
+def test_after_50_attempts_and_30_seconds_edit_gives_up_and_update_logs_once(
+    users, monkeypatch, caplog, seconds_each, attempts
+):
+    def overtaken(user):
+        calls.append(user)
+        if len(calls) < 200:
+            users["ada"] = [len(calls)]
+        user.append("mine")
+
+    def countdown(seconds):
+        return lambda: seconds - (len(calls) - 1) * seconds_each
+
+    monkeypatch.setattr(coding, "countdown", countdown)
+    calls = []
+    with pytest.raises(marram.Conflict, match="exclusive transaction"):
+        users.edit("ada", overtaken, default=[])
+    assert users["ada"] == [attempts]
+    calls.clear()
+    assert users.update("ada", overtaken) == [199, "mine"]
+    assert [f"each of {attempts} attempts" in each for each in caplog.messages] == [True]
+
+
+def test_edit_has_the_options_of_update_also_with_asyncio(tmp_path):
+    async def main():
+        async with marram.open_async(tmp_path, durability="none") as db:
+            lists, default = db.dict("lists"), [1, 2, 3]
+            with pytest.raises(KeyError):
+                await lists.edit("a", list.pop)
+            assert await lists.edit("a", list.pop, default=default, ttl=600) == [1, 2]
+            assert await lists.edit("a", list.pop) == [1]
+            assert await lists.ttl("a") > 500
+            assert await lists.edit("a", list.pop, keep_ttl=False) == []
+            assert (await lists.ttl("a"), default) == (None, [1, 2, 3])
+            with pytest.raises(marram.InvalidType, match="does not await"):
+                await lists.edit("a", asyncio.sleep)
+
+    asyncio.run(main())
