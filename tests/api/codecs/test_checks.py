@@ -358,7 +358,7 @@ LOSSES = [
     (*model_of(Any, {1: SecretStr("abc")}), "a secret"),
     (*model_of(float, math.nan), "could not be read"),
     (*model_of(float | None, -math.inf), "-inf to None.*finite"),
-    (*model_of(set[float | None], {math.inf, None, 1.0}), "inf to None"),
+    (*model_of(set[float | None], {math.inf, None, 1.0}), "only finite numbers"),
     (*model_of(Any, Point(math.nan)), "content.x .*nan to None"),
     (*model_of(int, 1, exclude=True), "could not be read"),
     (Message, ToolCall(), "ToolCall.tool would be lost.*not declared"),
@@ -396,6 +396,7 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         (Revealed, Revealed(token="abc")),
         (Private, Private()),
         model_of(Answer, Answer.UNKNOWN),
+        model_of(CheckedDict("Cached", {"hits": Annotated[int, Field(0, exclude=True)]}), {}),
         (Timed, Timed("2026-01-02T03:04:05")),
         ("numpy", np.zeros(2).view(Quantity)),
         model_of(object, DAY),
@@ -440,7 +441,6 @@ def test_a_value_that_loses_nothing_is_stored_even_if_it_comes_back_unequal(case
     [
         (Rounded, Rounded()),
         model_of(Annotated[Color | None, pydantic.PlainSerializer(lambda _: None)], Color.RED),
-        model_of(CheckedDict("Cached", {"hits": Annotated[int, Field(0, exclude=True)]}), {}),
         model_of(Annotated[dict, pydantic.PlainSerializer(lambda _: {})], {"left out": 1}),
         model_of(pydantic.SkipValidation[Color], Color.RED),
         model_of(pydantic.SkipValidation[set[int]], {1}),
@@ -620,6 +620,22 @@ def test_a_union_reads_its_own_member_after_an_earlier_one_has_lost_a_field(defi
     assert found == [new(text="a"), call(text="c", tool="d")]
     with pytest.raises(ValueError, match="name its own first"):  # as 0.5.0 would misread it
         value_codec(new | call).encode(found[1])
+
+
+@for_each(
+    [
+        (lambda kind: list[kind], lambda pet: [pet]),
+        (lambda kind: frozenset[kind], lambda pet: frozenset([pet])),
+        (lambda kind: tuple[int, kind], lambda pet: (1, pet)),
+        (lambda kind: dict[str, list[kind | None]], lambda pet: {"a": [None, pet]}),
+    ]
+)
+def test_a_union_of_containers_does_so_too(case):
+    (of, around), cat = case, namedtuple("Cat", "name lives")
+    old, new = namedtuple("Dog", "name breed"), namedtuple("Dog", "name")
+    write, read = value_codec(of(old) | of(cat)).encode, value_codec(of(new) | of(cat)).decode
+    assert read(write(around(cat("Tom", 9)))) == around(cat("Tom", 9))
+    assert read(write(around(old("Rex", "pug")))) == around(new("Rex"))
 
 
 def test_a_value_that_fits_two_members_after_both_have_lost_a_field_is_not_guessed():

@@ -21,7 +21,7 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Set
 from contextlib import suppress
 from dataclasses import MISSING
 from enum import Enum
@@ -187,13 +187,17 @@ def _cause_of(part: Part, expected: Expected) -> str:
     was, becomes = expected.classes_of(given), expected.classes_of(found)
     if _is_read_from_another(whole.given, part.place):
         return "because it has an alias that is another field's name: rename that field"
+    if (
+        isinstance(given, float)
+        and (found is None or isinstance(whole.found, Set))
+        and not isfinite(given)
+    ):
+        return "because JSON has only finite numbers: use None"
     if found is MISSING:
         if isinstance(whole.given, Mapping):  # a serializer may leave out a key on purpose
             return _NO_FIELD if expected.is_undeclared else ""
         is_subclass = fields_of(whole.given) and type(whole.given) is not type(whole.found)
         return "because its class is not declared: name it, as in a union" if is_subclass else ""
-    if isinstance(given, float) and found is None and not isfinite(given):
-        return "because JSON has only finite numbers: use None"
     if hasattr(given, "get_secret_value") and _is_masked(given, found):
         return (
             "because a secret is stored as stars: reveal it in a field_serializer, or exclude "

@@ -36,7 +36,7 @@ class Shape(NamedTuple):
     read_column: a shortcut for read_all(), which returns None where it does not apply.
     load_column: the same for load_all().
     is_text: write() always returns a string, which can be a name in a JSON object.
-    fields: of a class, the names that read() does not ignore.
+    ignored: of a class, or a container of such, the names that read() has ignored in a value.
     """
 
     write: Callable[[Any], Any]
@@ -44,7 +44,7 @@ class Shape(NamedTuple):
     read_column: Callable[[list[Any]], list[Any] | None] = lambda column: None
     load_column: Callable[[list[bytes]], list[Any] | None] = lambda texts: None
     is_text: bool = False
-    fields: frozenset[str] | None = None
+    ignored: Callable[[Any], set[str]] | None = None
 
     def read_all(self, column: list[Any]) -> list[Any]:
         """Read many values. This may return `column` itself if none needs a conversion."""

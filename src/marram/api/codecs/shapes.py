@@ -40,7 +40,7 @@ import types
 import typing
 from collections.abc import Callable, Mapping, MutableMapping, Sequence, Sized
 from contextlib import suppress
-from itertools import chain, islice
+from itertools import chain, cycle, islice
 from numbers import Number
 from typing import Any, Final
 
@@ -154,7 +154,7 @@ def _list(item: Shape) -> Shape:
         rest = iter(found)
         return [list(islice(rest, len(value))) for value in column]
 
-    return Shape(each(item.write), each(item.read), read_column)
+    return Shape(each(item.write), each(item.read), read_column, ignored=_ignored_in([item]))
 
 
 def _as_list(kind: Any, item: Shape) -> Shape:
@@ -179,7 +179,7 @@ def _as_list(kind: Any, item: Shape) -> Shape:
                 ) from None
         return written
 
-    return Shape(write, read)
+    return Shape(write, read, ignored=as_list.ignored)
 
 
 def _tuple(items: list[Shape]) -> Shape:
@@ -193,7 +193,8 @@ def _tuple(items: list[Shape]) -> Shape:
         return convert
 
     read = each(list, [item.read for item in items])
-    return Shape(each(tuple, [item.write for item in items]), lambda value: tuple(read(value)))
+    write = each(tuple, [item.write for item in items])
+    return Shape(write, lambda value: tuple(read(value)), ignored=_ignored_in(items))
 
 
 def _dict(kind: type, key: Shape, item: Shape) -> Shape | None:
@@ -214,7 +215,19 @@ def _dict(kind: type, key: Shape, item: Shape) -> Shape | None:
 
         return converted
 
-    return Shape(each(kind, name_of, item.write), each(dict, key_of, item.read))
+    return Shape(
+        each(kind, name_of, item.write), each(dict, key_of, item.read), ignored=_ignored_in([item])
+    )
+
+
+def _ignored_in(items: list[Shape]) -> Callable[[Any], set[str]] | None:
+    """Return Shape.ignored for a container whose items have these shapes in turn."""
+
+    def ignored(value: Any) -> set[str]:
+        pairs = zip(cycle(items), value.values() if type(value) is dict else value)
+        return set().union(*(item.ignored(part) for item, part in pairs if item.ignored and part))
+
+    return ignored if any(item.ignored for item in items) else None
 
 
 def _digits(key: Any) -> str:
@@ -240,7 +253,7 @@ def _typed_dict(kind: Any, known: dict[Any, Shape]) -> Shape:
             n: _at(n, shapes[n].read, part) for n, part in checked(value).items() if n in shapes
         }
 
-    known[kind] = Shape(write, read, fields=kind.__required_keys__ | kind.__optional_keys__)
+    known[kind] = Shape(write, read, ignored=lambda value: value.keys() - shapes)
     shapes.update({name: _shape(hint, known) for name, hint in _hints(kind).items()})
     # The class itself cannot see NotRequired in an annotation that is still a string.
     for name, hint in typing.get_type_hints(kind, include_extras=True).items():
@@ -284,18 +297,18 @@ def _union(parts: Sequence[Any], shapes: list[Shape]) -> Shape:
 
     def read(value: Any) -> Any:
         index, found = first(readers, value)
-        fields = shapes[index].fields
-        if fields is None or fields.issuperset(value):
+        ignored = shapes[index].ignored
+        if ignored is None or not (lost := ignored(value)):
             return found
         # The class has lost a field, and so may now fit what a later member has written.
         rival = None
         for tag, shape in zip(tags[index + 1 :], shapes[index + 1 :], strict=True):
-            if shape.fields is not None and value.keys() & fields < value.keys() & shape.fields:
-                with suppress(ValueError):
-                    other = shape.read(value)
-                    if shape.fields.issuperset(value):
-                        return other
-                    rival = tag
+            if shape.ignored is not None:
+                with suppress(ValueError, TypeError, AttributeError):  # it has another shape
+                    if (rest := shape.ignored(value)) < lost:
+                        other, rival = shape.read(value), tag
+                        if not rest:
+                            return other
         if rival is not None:
             raise ValueError(
                 f"it fits both {tags[index][1:]} and {rival[1:]}, and has a field of neither: "
@@ -318,7 +331,7 @@ def _optional(union: Shape, item: Shape) -> Shape:
         rest = iter(found)
         return [nothing if value is None else next(rest) for value in column]
 
-    return union._replace(read_column=read_column)
+    return union._replace(read_column=read_column, ignored=item.ignored)
 
 
 def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
@@ -373,7 +386,9 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
     parameters = signature_of(kind).parameters.values()
     places = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
     is_positional = bool(fields) and places == fields and not has_built_in_base(kind)
-    known[kind] = shape = Shape(write, read, read_column, load_column, fields=frozenset(fields))
+    known[kind] = shape = Shape(
+        write, read, read_column, load_column, ignored=lambda value: value.keys() - fields
+    )
     hints = _hints(kind)
     for name, hint in hints.items():
         if isinstance(hint, dataclasses.InitVar) and not hasattr(kind, name):
