@@ -54,7 +54,13 @@ from marram.api.memo.forms import (
     package_of,
     state_of,
 )
-from marram.api.memo.layers import call_method_of, is_from_library, is_wrapper, layers_of
+from marram.api.memo.layers import (
+    call_method_of,
+    is_foreign,
+    is_from_library,
+    is_wrapper,
+    layers_of,
+)
 from marram.api.recipes.warning import warn
 from marram.errors import InvalidType
 
@@ -175,7 +181,7 @@ def _keyless_in(layer: object) -> Keyless:
 
 
 def _keyless_in_decorator(code: object) -> Keyless:
-    return Keyless.IN_LIBRARY if is_from_library(code) else Keyless.LEFT_OUT
+    return Keyless.IN_LIBRARY if is_foreign(code) else Keyless.LEFT_OUT
 
 
 def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
@@ -389,7 +395,8 @@ class BoundForms(Forms):
             return ["class", name_of(value), *self._fields_of(value)]
         if package_of(kind) in ("types", "typing") and (origin := get_origin(value)) is not None:
             name = self.of(origin, path) if isinstance(origin, type) else annotation_form(origin)
-            return ["alias", name, *(self.of(part, path) for part in get_args(value))]
+            tag = "*alias" if getattr(value, "__unpacked__", False) is True else "alias"
+            return [tag, name, *(self.of(part, path) for part in get_args(value))]
         if kind in _BY_ITEMS:
             form = [name_of(kind), self.of(_BY_ITEMS[kind](value), path)]
             setting = getattr(value, _SETTINGS[kind]) if kind in _SETTINGS else None
@@ -429,7 +436,7 @@ class BoundForms(Forms):
         self._doubts[path] = f"all classes from one factory have the name {name_of(kind)}"
 
     def _unknown(self, value: Any, path: str) -> Form:
-        is_hidden = self._keyless is Keyless.IN_LIBRARY and is_from_library(value)
+        is_hidden = self._keyless is Keyless.IN_LIBRARY and is_foreign(value)
         is_output = value is sys.stdout or value is sys.stderr
         if not (is_hidden or is_output or self._keyless is Keyless.QUIET):
             self._doubts[path] = f"{name_of(type(value))} has no key"
@@ -444,7 +451,7 @@ class BoundForms(Forms):
         layers, ignored = layers_of(function), self._ignored
         names, bound = self._parts(layers, path)  # it adds what a memoized function ignores
         keyless = self._keyless
-        if keyless is Keyless.IN_LIBRARY and not is_from_library(layers[-1]):  # such as a callback
+        if keyless is Keyless.IN_LIBRARY and not is_foreign(layers[-1]):  # such as a callback
             keyless = Keyless.LEFT_OUT
         variables = [
             self._variable(each._replace(keyless=max(each.keyless, keyless)), f"{path}.{each.name}")

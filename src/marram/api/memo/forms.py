@@ -189,7 +189,8 @@ class Forms(ABC):
             return None
         text, zone = repr(value), getattr(value, "tzinfo", None)
         if zone is None or not (" at 0x" in text or "..." in text):
-            return [text]
+            hides_offset = repr(zone).endswith("()") and value.utcoffset()  # as tzlocal() does
+            return [text, value.isoformat()] if hides_offset else [text]
         # The zone's repr() is abridged, or has only an address, which the next zone may get.
         if not hasattr(zone, "__dict__"):
             return None

@@ -4,7 +4,7 @@ Only what memoize() needs is inspected. An annotation of an argument, for exampl
 resolved, because it may exist for type checkers only.
 
 Not here: the values that are bound into the layers (identity.py).
-Threading: pure functions.
+Threading: any thread.
 """
 
 from __future__ import annotations
@@ -28,6 +28,9 @@ _ASSEMBLING: Final = frozenset(
     ("BUILD_MAP", "CALL_INTRINSIC_1", "DICT_MERGE", "LIST_EXTEND", "LIST_TO_TUPLE", "PUSH_NULL")
 )
 _SIGNS: Final = {"BUILD_LIST": "[", "CALL_FUNCTION_EX": "()"}
+
+_callers: Final[set[str]] = set()
+"""The packages that have called memoize(). They are the program, wherever they are installed."""
 
 
 class Handling(enum.IntEnum):
@@ -93,6 +96,23 @@ def is_from_library(value: object) -> bool:
     package = module.partition(".")[0]
     is_installed = "site-packages" in file or "dist-packages" in file
     return is_installed or package == "marram" or package in sys.stdlib_module_names
+
+
+def note_caller(module: str) -> None:
+    """Count the package of a module that calls memoize() as the program's."""
+    if (package := module.partition(".")[0]) not in ("marram", *sys.stdlib_module_names):
+        _callers.add(package)
+
+
+def is_foreign(value: object) -> bool:
+    """Like is_from_library(), but False for a package that calls memoize().
+
+    Only warnings may depend on this. A key would depend on what was imported before.
+    """
+    module = (
+        value.__globals__.get("__name__") if type(value) is FunctionType else type(value).__module__
+    )
+    return is_from_library(value) and str(module).partition(".")[0] not in _callers
 
 
 def function_name(function: Any) -> str:

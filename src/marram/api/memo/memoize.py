@@ -12,6 +12,7 @@ Threading: any thread, task or process.
 from __future__ import annotations
 
 import dataclasses
+import sys
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial, update_wrapper
@@ -23,7 +24,7 @@ from marram.api.handles.operations import Operations
 from marram.api.memo.claims import Results
 from marram.api.memo.code import hash_of
 from marram.api.memo.keys import Keys
-from marram.api.memo.layers import is_awaited, layers_of, return_type
+from marram.api.memo.layers import is_awaited, layers_of, note_caller, return_type
 from marram.api.memo.record import Record
 from marram.api.recipes.coroutines import AnyHandle, finished
 from marram.api.recipes.leases import checked_ttl
@@ -116,6 +117,7 @@ class Memoize:
     def __call__(self, function: Callable[P, R]) -> Memoized[P, R]: ...
     def __call__(self, function: Callable[..., Any]) -> Any:
         """Return a wrapper that caches the results. Raises InvalidType, InvalidArgument."""
+        note_caller(sys._getframe(1).f_globals.get("__name__", ""))
         ttl_s = None if self.ttl is None else checked_ttl(self.ttl)
         hold_s = checked_ttl(self.hold, "hold")
         values = value_codec(_format_of(function) if self.value is None else self.value)
