@@ -58,7 +58,8 @@ def opened(name: str, directory: str, settings: Settings) -> closing[Store]:
 def versions(names: Sequence[str]) -> dict[str, str]:
     """The versions of these contenders' libraries. Raises Failed if one is not installed."""
     found = {"SQLite": sqlite3.sqlite_version} if "SQLite" in names else {}
-    for name, package in ("LMDB", "lmdb"), ("LevelDB", "plyvel"), ("RocksDB", "rocksdict"):
+    packages = {"LMDB": "lmdb", "LevelDB": "plyvel", "RocksDB": "rocksdict", "orjson": "orjson"}
+    for name, package in packages.items():
         if name in names:
             try:
                 found[package] = metadata.version(package)

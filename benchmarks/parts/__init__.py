@@ -6,6 +6,7 @@ from benchmarks.kit.report import Headline
 from benchmarks.parts import (
     cache,
     cluster,
+    dicts,
     embedded,
     everyday,
     full_cache,
@@ -22,6 +23,7 @@ from benchmarks.parts import (
 
 PARTS = (
     embedded.PART,
+    dicts.PART,
     processes.PART,
     everyday.PART,
     workers.PART,

@@ -6,11 +6,17 @@ import json
 from base64 import b64encode
 from random import Random
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from marram.compiled import state
-from marram.foundation.native.json_text import dumped_strings, loads_many, member_columns
+from marram.foundation.native.json_text import (
+    dumped_strings,
+    dumps,
+    loads,
+    loads_many,
+    member_columns,
+)
 from marram.storage.interchange.dump import dump_lines, parse_line
 from tests.depth import deep
 
@@ -28,6 +34,7 @@ EDGES = [
     *rb'"\ud83d\ude00" "\ud83d\u0041" "\u0000" {"\n":1} {"":1}'.split(),
     b"",
     b" ",
+    *("[1]".encode(name) for name in ("utf-8-sig", "utf-16", "utf-16-le", "utf-32-be")),
     b" [ 1 , { } ] ",
     b"\t1\n",
     b"1 1",
@@ -56,6 +63,7 @@ def outcome(read, text: bytes) -> str | None:
 
 
 def check_read_like_json(text: bytes) -> None:
+    assert outcome(loads, text) == outcome(json.loads, text), text
     assert outcome(lambda text: loads_many([text])[0], text) == outcome(json.loads, text), text
 
 
@@ -70,7 +78,24 @@ def damaged(text: bytes, random: Random) -> bytes:
 @given(st.lists(VALUES, min_size=1, max_size=4), st.booleans())
 def test_values_are_read_as_json_reads_them(values, is_ascii):
     texts = [json.dumps(it, ensure_ascii=is_ascii).encode(errors="surrogatepass") for it in values]
-    assert repr(loads_many(texts)) == repr(list(map(json.loads, texts)))
+    assert repr(loads_many(texts)) == repr([*map(loads, texts)]) == repr([*map(json.loads, texts)])
+
+
+@settings(max_examples=deep(300))
+@given(VALUES)
+@example(["".join(map(chr, range(0x100))) * times for times in (1, 100)])
+def test_values_are_written_as_json_writes_them(value):
+    write = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
+    expected = outcome(lambda it: write(it).encode(), value) if dumps(0) else None
+    assert repr(dumps(value)) == (expected or "None")
+
+
+def test_what_would_not_come_back_exactly_is_left_to_json():
+    endless = []
+    endless.append(endless)
+    subclasses = [type("Own", (kind,), {})() for kind in (str, int, float, list, dict)]
+    for value in ((1,), {1: 1}, {subclasses[0]: 1}, "\ud800", 10**5000, endless, *subclasses):
+        assert dumps({"a": [value]}) is None
 
 
 def test_odd_and_damaged_texts_are_read_or_refused_as_json_does():

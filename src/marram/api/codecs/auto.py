@@ -16,7 +16,7 @@ from typing import Any, Final
 from marram.api.codecs.advice import option_for
 from marram.api.codecs.plain import NotPlain, PlainCodec
 from marram.api.codecs.plain_classes import can_be_named
-from marram.foundation.native.json_text import loads_many
+from marram.foundation.native.json_text import dumps, loads, loads_many
 
 MARK: Final = b"\xc1"
 
@@ -31,6 +31,8 @@ def encode(value: object) -> bytes:
     >>> encode({"a": [1, 2]}), encode((1, 2))
     (b'{"a":[1,2]}', b'\xc1\x89\x02\x01\x02')
     """
+    if (data := dumps(value)) is not None:
+        return data
     try:
         data = _dumps(value).encode()
         if _has_only_json_types(value):
@@ -45,7 +47,7 @@ def encode(value: object) -> bytes:
 
 def decode(data: bytes) -> Any:
     """Return the value in these bytes. Raises ValueError."""
-    return _PLAIN.decode(data[1:]) if data.startswith(MARK) else json.loads(data)
+    return _PLAIN.decode(data[1:]) if data.startswith(MARK) else loads(data)
 
 
 def decode_many(column: list[bytes]) -> list[Any]:

@@ -49,7 +49,7 @@ from marram.api.codecs.differences import nested_parts
 from marram.errors import Error, InvalidType, Unsupported
 from marram.former_names import former_module
 from marram.foundation.coding.entry import WrongType
-from marram.foundation.native.json_text import loads_many
+from marram.foundation.native.json_text import dumps, loads, loads_many
 from marram.foundation.native.stack import check_stack
 
 T = TypeVar("T")
@@ -121,6 +121,8 @@ def decoded_many(codec: Codec[T], column: list[bytes]) -> Iterable[T]:
 
 def to_json(value: Any) -> bytes:
     """Return compact JSON in UTF-8. Raises TypeError, or ValueError, for example for NaN."""
+    if (data := dumps(value)) is not None:
+        return data
     text = _dumps(value)
     check_json(text)
     return text.encode()
@@ -247,7 +249,7 @@ def _str() -> _Functions:
 
 
 def _json() -> _Functions:
-    return _Functions(to_json, json.loads, loads_many)
+    return _Functions(to_json, loads, loads_many)
 
 
 def _msgpack() -> _Functions:
@@ -274,7 +276,7 @@ def _shaped(kind: Any, *, is_read_back: bool) -> _Functions:
 
         raise InvalidType(f"{error}: pass value={format_for_type(kind)}") from None
     codec = Codec[Any](
-        lambda value: to_json(shape.write(value)), lambda data: shape.read(json.loads(data))
+        lambda value: to_json(shape.write(value)), lambda data: shape.read(loads(data))
     )
 
     def encode(value: Any) -> bytes:

@@ -4,12 +4,13 @@
 # The readers keep no end of their input: a bytes object is followed by a zero byte, which is valid
 # nowhere in JSON, and stops every loop. They raise ValueError for whatever they leave to json.
 
+import json
 from binascii import a2b_base64, b2a_base64
-from json import loads
 
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_Resize
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.unicode cimport PyUnicode_DecodeUTF8
+from libc.math cimport isfinite
 from libc.stdint cimport int64_t, uint64_t
 from libc.string cimport memchr, memcpy, strncmp
 
@@ -57,19 +58,32 @@ cdef const char* _HEX = b"0123456789abcdef"
 cdef list _names = [(b"", "")] * _NAMES
 
 
-def loads_many(list texts not None):
-    cdef list found = []
-    cdef bytes text
+cpdef loads(text):
     cdef chars at, end
-    for text in texts:
+    if type(text) is bytes:
         at = <chars>PyBytes_AS_STRING(text)
-        end = at + len(text)
+        end = at + PyBytes_GET_SIZE(text)
         try:
             value = _value(&at, _DEEPEST)
+            if at == end:
+                return value
         except ValueError:
-            at = NULL
-        found.append(value if at == end else loads(text))
-    return found
+            pass
+    return json.loads(text)
+
+
+def dumps(value):
+    cdef bytearray out = bytearray()
+    cdef Py_ssize_t used = 0
+    try:
+        _write_value(out, &used, value, _DEEPEST)
+    except ValueError:
+        return None
+    return PyByteArray_AS_STRING(out)[:used]
+
+
+def loads_many(list texts not None):
+    return [loads(text) for text in texts]
 
 
 def member_columns(list texts not None, list names not None):
@@ -156,6 +170,36 @@ cdef _value(chars* at, int depth):
         raise ValueError
     _after_spaces(at)
     return value
+
+
+cdef int _write_value(bytearray out, Py_ssize_t* used, value, int depth) except -1:
+    """Raises ValueError for a value that JSON would convert, or that is too deep."""
+    cdef bytes comma = b""
+    if type(value) is str:
+        return _write_text(out, used, (<str>value).encode(), False)
+    if type(value) is int or (type(value) is float and isfinite(value)):
+        return _write(out, used, repr(value).encode())
+    if value is None or type(value) is bool:
+        return _write(out, used, b"null" if value is None else b"true" if value else b"false")
+    if type(value) is list and depth:
+        _write(out, used, b"[")
+        for item in <list>value:
+            _write(out, used, comma)
+            _write_value(out, used, item, depth - 1)
+            comma = b","
+        return _write(out, used, b"]")
+    if type(value) is not dict or not depth:
+        raise ValueError
+    _write(out, used, b"{")
+    for name, item in (<dict>value).items():
+        if type(name) is not str:
+            raise ValueError
+        _write(out, used, comma)
+        _write_text(out, used, (<str>name).encode(), False)
+        _write(out, used, b":")
+        _write_value(out, used, item, depth - 1)
+        comma = b","
+    return _write(out, used, b"}")
 
 
 cdef list _array(chars* at, int depth):
@@ -312,16 +356,23 @@ cdef inline int _write(bytearray out, Py_ssize_t* used, bytes data) except -1:
 
 cdef int _write_field(bytearray out, Py_ssize_t* used, bytes data) except -1:
     """Write the rest of a record's field, after "key" or "value" in its name."""
-    cdef Py_ssize_t most = 6 * len(data)
-    cdef chars first = <chars>PyBytes_AS_STRING(data), end = first + len(data)
-    if _is_utf8(first, end):
-        _write(out, used, b'": "')
-        if end - first > _SHORT:
-            most = _escape(first, end, NULL)
-        used[0] += _escape(first, end, _room(out, used[0], most))
-    else:
-        _write(out, used, b'_base64": "')
-        _write(out, used, b2a_base64(data, newline=False))
+    cdef chars first = <chars>PyBytes_AS_STRING(data)
+    if _is_utf8(first, first + len(data)):
+        _write(out, used, b'": ')
+        return _write_text(out, used, data, True)
+    _write(out, used, b'_base64": "')
+    _write(out, used, b2a_base64(data, newline=False))
+    return _write(out, used, b'"')
+
+
+cdef int _write_text(bytearray out, Py_ssize_t* used, bytes text, bint all_controls) except -1:
+    """Write UTF-8 as a string. all_controls: also escape those from 0x7F on, unlike json."""
+    cdef chars first = <chars>PyBytes_AS_STRING(text), end = first + len(text)
+    cdef Py_ssize_t most = 6 * len(text)
+    if end - first > _SHORT:
+        most = _escape(first, end, NULL, all_controls)
+    _write(out, used, b'"')
+    used[0] += _escape(first, end, _room(out, used[0], most), all_controls)
     return _write(out, used, b'"')
 
 
@@ -415,14 +466,14 @@ cdef int _code_unit(chars* at) except -1:
     return unit
 
 
-cdef Py_ssize_t _escape(chars at, chars end, char* to) noexcept:
+cdef Py_ssize_t _escape(chars at, chars end, char* to, bint all_controls) noexcept:
     """Copy UTF-8 with escapes to `to`, unless that is NULL; return the size that it takes."""
     cdef Py_ssize_t size = 0
     cdef unsigned char byte, letter
     while at < end:
         byte, at = at[0], at + 1
         letter = _LETTER_OF[byte]
-        if not letter or (byte == 0xC2 and at[0] >= 0xA0):
+        if not letter or (byte >= 0x7F and not all_controls) or (byte == 0xC2 and at[0] >= 0xA0):
             if to != NULL:
                 to[size] = byte
             size += 1
