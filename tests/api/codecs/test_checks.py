@@ -452,7 +452,7 @@ def test_a_change_that_the_program_may_mean_is_stored_with_a_warning(case):
     codec = value_codec(case[0])
     with pytest.warns(RuntimeWarning, match=r"^(Model.content|Rounded.price|Rounded.when) "):
         stored = encoded(codec, case[1], "value")
-    assert codec.decode(stored).model_dump_json().encode() == stored
+    assert codec.decode(stored).model_dump_json(warnings=False).encode() == stored
 
 
 class Tracked:

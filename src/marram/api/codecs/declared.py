@@ -19,7 +19,9 @@ import typing
 from collections.abc import Iterable
 from functools import lru_cache
 from types import FunctionType, MemberDescriptorType, UnionType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
+
+T = TypeVar("T")
 
 _GENERATED: Final = ("__create_fn__.", "<lambda>")
 """How the names of the code begin that dataclass() and namedtuple() generate."""
@@ -31,6 +33,11 @@ class Binding(NamedTuple):
     variables: dict[str, object]
     name: str
     value: object
+
+
+def real_class(kind: type[T]) -> type[T]:
+    """Return the class of datetime that freezegun has replaced by this one; else this one."""
+    return kind.__mro__[1] if kind.__module__ == "freezegun.api" else kind
 
 
 def is_named_tuple(kind: type) -> bool:

@@ -53,14 +53,14 @@ class Part(NamedTuple):
 def differences(part: Part) -> Iterator[Part]:
     """Yield the parts that have another value, class or size."""
     given, found, kind = part.given, part.found, type(part.given)
-    if kind in SEQUENCES and _SCALARS.issuperset(map(type, given)) and _are_equal(given, found):
+    if kind in SEQUENCES and _SCALARS.issuperset(map(type, given)) and are_equal(given, found):
         return
     fields = fields_of(given)
     if (pairs := _pairs(given, fields, found)) is None:
         if not _is_kept(given, found):
             yield part
         return
-    if kind is not type(found) and ((fields and fields_of(found)) or not _are_equal(given, found)):
+    if kind is not type(found) and ((fields and fields_of(found)) or not are_equal(given, found)):
         yield part
     for place, item, other in pairs:
         if not (type(item) in _SCALARS and type(item) is type(other) and item == other):
@@ -78,12 +78,12 @@ def unread_differences(part: Part) -> Iterator[Part]:
     object that contains this one.
     """
     kind: type = type(part.given)
-    unread = unread_fields(kind) if kind is type(part.found) else ()
+    unread = unread_fields(kind) if isinstance(part.found, kind) else ()
     for name in (*unread, *other_attributes(part.given, stored_fields(kind) or ())):
         given, found = getattr(part.given, name, MISSING), getattr(part.found, name, MISSING)
         equals: object = type(given).__eq__
         is_data = name in unread or equals is not object.__eq__
-        if is_data and not _are_equal(given, found) and _content(given) != _content(found):
+        if is_data and not are_equal(given, found) and _content(given) != _content(found):
             yield Part(given, found, name, part, is_unread=True)
 
 
@@ -165,7 +165,8 @@ def _by_stored_name(value: Any, fields: dict[str, Any]) -> dict[str, Any]:
     return {config.tag_field: config.tag, **dict(renamed)}
 
 
-def _are_equal(one: object, other: object) -> bool:
+def are_equal(one: object, other: object) -> bool:
+    """Return one == other; False if that raises."""
     with suppress(Exception):  # arrays and tensors have no truth value, and each its own error
         return bool(one == other)
     return False
@@ -178,7 +179,7 @@ def _content(value: Any) -> str:
 
 def _is_kept(given: Any, found: Any) -> bool:
     """Return whether two values are equal, the same instant or digits, or have the same state."""
-    if _are_equal(given, found):
+    if are_equal(given, found):
         return type(given) is type(found) or not all(isinstance(e, Enum) for e in (given, found))
     with suppress(Exception):  # they cannot be compared in that way
         if isinstance(given, datetime):  # == fails in the hour that a zone repeats

@@ -36,6 +36,7 @@ from typing import Any, Final, NamedTuple, get_args, get_origin
 from uuid import UUID  # noqa: TID251 - only the type
 
 from marram.api.codecs.columns import BYTES, END, ESCAPED, INT, TEXT, datetimes, read_fields
+from marram.api.codecs.declared import real_class
 from marram.api.codecs.values import CODECS, Codec, T, value_codec
 from marram.errors import InvalidArgument, InvalidType
 from marram.former_names import former_module
@@ -119,8 +120,8 @@ def _item(kind: Any) -> _Item:
     if hasattr(kind, "__supertype__"):  # a NewType
         return _item(kind.__supertype__)
     if isinstance(kind, type) and kind is not bool:
-        if kind in _ITEMS:
-            return _ITEMS[kind]
+        if real_class(kind) in _ITEMS:
+            return _ITEMS[real_class(kind)]
         if issubclass(kind, datetime) and hasattr(kind, "nanosecond"):
             return _Item(_encode_timestamp, _TIME_LAYOUT, partial(_timestamps, kind))
         if issubclass(kind, str):
@@ -274,8 +275,10 @@ _ITEMS: Final[dict[type, _Item]] = {
     bytes: _Item(_encode_bytes, bytes((BYTES,))),
     int: _Item(encode_int, bytes((INT,))),
     float: _Item(_encode_float, bytes((8,)), _floats),
-    datetime: _Item(_encode_datetime, _TIME_LAYOUT, datetimes),
-    date: _Item(_encode_date, bytes((3,)), lambda column: list(map(date.fromordinal, column))),
+    real_class(datetime): _Item(_encode_datetime, _TIME_LAYOUT, datetimes),
+    real_class(date): _Item(
+        _encode_date, bytes((3,)), lambda column: list(map(date.fromordinal, column))
+    ),
     UUID: _Item(_encode_uuid, bytes((16,)), lambda column: [UUID(int=each) for each in column]),
 }
 

@@ -23,10 +23,11 @@ from uuid import UUID  # noqa: TID251 - only the type
 
 from marram.api.codecs.arrays import Arrays, is_array, python_number
 from marram.api.codecs.columns import if_all
-from marram.api.codecs.declared import newest
+from marram.api.codecs.declared import newest, real_class
 from marram.api.codecs.plain_classes import name_of
 from marram.foundation.native.json_text import loads_many
 
+_DATETIME: Final = real_class(datetime)  # this module may be imported while the clock is frozen
 _DURATION: Final = re.compile(r"(-?)P(\d+)DT(\d+)\.(\d{6})S")
 
 
@@ -59,6 +60,7 @@ class Shape(NamedTuple):
 
 def leaf_of(kind: Any) -> Shape | None:
     """Return the Shape of a type; None if it has parts, or is not supported."""
+    kind = real_class(kind) if isinstance(kind, type) else kind
     if isinstance(kind, type | None) and kind in _PLAIN:
         return _PLAIN[kind]
     if is_array(kind):
@@ -101,7 +103,7 @@ def instance(value: Any, kind: type) -> Any:
 
 def _exactly(kind: type) -> Shape:
     def check(value: Any) -> Any:
-        if type(value) is not kind:
+        if type(value) is not kind and real_class(type(value)) is not kind:
             raise wrong_type(value, kind)
         return value
 
@@ -200,8 +202,8 @@ _PLAIN: Final[dict[Any, Shape]] = {
     timedelta: _text(timedelta, _write_duration, _read_duration),
     None: _exactly(types.NoneType),
     float: FLOAT,
-    **{kind: _text(kind, kind.isoformat, kind.fromisoformat) for kind in (date, time)},
-    datetime: _text(datetime, str, datetime.fromisoformat)._replace(write=_write_datetime),
+    **{kind: _text(kind, kind.isoformat, kind.fromisoformat) for kind in (real_class(date), time)},
+    _DATETIME: _text(_DATETIME, str, _DATETIME.fromisoformat)._replace(write=_write_datetime),
     **{kind: _text(kind, str, kind) for kind in (UUID, Decimal)},
     bytes: _text(
         bytes, lambda value: b64encode(value).decode(), lambda text: b64decode(text, validate=True)

@@ -25,7 +25,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from marram.api.codecs.codec import Codec
-from marram.api.codecs.declared import newest
+from marram.api.codecs.declared import newest, real_class
 from marram.api.codecs.plain_bytes import PastLimit, pack, unpack
 from marram.api.codecs.plain_classes import (
     Named,
@@ -205,9 +205,11 @@ class _Record(NamedTuple):
 def _class_of(name: str) -> Any:
     module, _, attribute = name.partition(".")
     try:
-        return getattr(import_module(module), attribute)
+        kind = getattr(import_module(module), attribute)
     except ModuleNotFoundError:
         raise NotAllowed(f"the value has a {name}: pip install {module}") from None
+    # A test may have put a subclass there for a while, to freeze the clock.
+    return next((each for each in reversed(kind.__mro__) if each.__name__ == attribute), kind)
 
 
 def has_record(kind: type) -> bool:
@@ -219,6 +221,7 @@ def _record_of(kind: type) -> _Record | None:
     """Return the record for exactly this type, if there is one."""
     record = _by_class.get(kind)
     if record is None:
+        kind = real_class(kind)
         package = str(kind.__module__).partition(".")[0]
         record = _BY_NAME.get(f"{package}.{kind.__name__}")
         if package == "numpy" and issubclass(kind, _class_of("numpy.generic")):
