@@ -197,6 +197,7 @@ class Handle(Retrying):
         value: Any = None,
         hold: Duration = 30.0,
         track_code: bool = False,
+        allow_pickle: bool = False,
     ) -> Memoize:
         """`@db.memoize(ttl=60)`: cache a function's results in the store.
 
@@ -216,10 +217,12 @@ class Handle(Retrying):
         hold: the seconds after which another caller takes over from one that died while computing.
         track_code: an edit of the function invalidates its results, as a new version does. It does
         not see other functions or globals. Recommended for scripts and notebooks.
+        allow_pickle: pickle the results, and hash the pickles of the arguments, that would be
+        refused or converted. A program that can write to the store can then run code in this one.
         """
         from marram.api.memo.memoize import Memoize
 
-        return Memoize(self, ttl, ignore, name, version, value, hold, key, track_code)
+        return Memoize(self, ttl, ignore, name, version, value, hold, key, track_code, allow_pickle)
 
     @overload
     def dict(self, name: str, value: type[V] | Codec[V]) -> TypedDB[str, V]: ...

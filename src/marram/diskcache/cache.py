@@ -55,7 +55,7 @@ from marram.diskcache.names import (
     NO_EVICTION,
     Timeout,
 )
-from marram.diskcache.rows import CONFLICT, Claim, Transaction
+from marram.diskcache.rows import CONFLICT, Rows, Transaction
 from marram.errors import InvalidType
 
 if TYPE_CHECKING:
@@ -211,7 +211,7 @@ class Cache(KeyMethods):
             self.set(key, result, expire, tag=tag, retry=True)
 
         is_kept = expire is None or expire > 0
-        return memoizer(name, typed, ignore, find, save if is_kept else None, self._claim)
+        return memoizer(name, typed, ignore, find, save if is_kept else None, self._place_of_claim)
 
     # -- deleting ----------------------------------------------------------------------------------
 
@@ -403,8 +403,8 @@ class Cache(KeyMethods):
             raise InvalidType(f"keys must be a list of keys, not the one key {keys!r:.60}")
         return [self._key(key) for key in keys]
 
-    def _claim(self, key: Any) -> Claim:
-        return Claim(self._rows, self._key(key))
+    def _place_of_claim(self, key: Any) -> tuple[Rows, bytes]:
+        return self._rows, self._key(key)
 
     def _transact(self, retry: bool) -> Transaction:
         return self._rows.transaction(retry)

@@ -177,7 +177,7 @@ class DjangoCache(BaseCache):  # type: ignore[misc]  # Django need not be instal
             ignore,
             lambda key: self.get(key, ENOVAL, version, retry=True),
             save if expire is None or expire > 0 else None,
-            lambda key: self._cache._claim(self.make_key(key, version)),
+            lambda key: self._cache._place_of_claim(self.make_key(key, version)),
         )
 
     def cache(self, name: str) -> Cache:

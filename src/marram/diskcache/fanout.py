@@ -293,8 +293,8 @@ class FanoutCache:
     def __exit__(self, *exception: object) -> None:
         self.close()
 
-    def _claim(self, key: Any) -> Any:
-        return self._shards[0]._claim(key)
+    def _place_of_claim(self, key: Any) -> Any:
+        return self._shards[0]._place_of_claim(key)
 
     def _child(
         self,

@@ -1,13 +1,8 @@
 """memoize() of a cache, for functions and for coroutine functions.
 
 A function's result is computed by every caller that misses it, as in diskcache. A coroutine's is
-computed once: the first task writes a claim, and other tasks, in any process, wait for the result.
-The claim is a lease (api/recipes/leases.py), so a waiter takes over if its owner dies. If the owner
-raises or is cancelled, nothing is stored, and the next task computes. A task waits for at most two
-others, and then computes without the claim, because the function probably keeps failing.
-
-db.memoize() does the same on a plain store. Here a result must be an item, with diskcache's key,
-so that programs can read it, tag it and evict it.
+computed once, under the claims of db.memoize() (api/memo/claims.py). But the result is an item,
+with diskcache's key, so that programs can read it, tag it and evict it.
 
 Threading: any thread, task or process.
 """
@@ -15,29 +10,24 @@ Threading: any thread, task or process.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from contextvars import ContextVar
 from functools import wraps
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar
 
 from marram.diskcache.names import ENOVAL
-from marram.errors import InvalidArgument
+from marram.errors import Error, Locked
 from marram.shared.preloading import load_client
 
 if TYPE_CHECKING:
-    from marram.diskcache.rows import Claim
+    from marram.diskcache.rows import Rows
 
 P = ParamSpec("P")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 F = TypeVar("F", bound=Callable[..., Any])
 
-_FIRST_POLL_S: Final = 0.002
-_MAX_POLL_S: Final = 0.05
-_OWNERS_MAX: Final = 2
-
-_computing: ContextVar[tuple[Claim, ...]] = ContextVar("marram_claims", default=())
-"""The claims of this task and the tasks that started it. Waiting for one of them would deadlock."""
+_CLAIMS: Final = b"c"
+_HOLD_S: Final = 10.0  # for how long a claim outlives its process
 
 
 class Memoized(Protocol[P, R_co]):
@@ -66,11 +56,12 @@ def memoizer(
     ignore: Iterable[int | str],
     load: Callable[[Any], Any],
     save: Callable[[Any, Any], object] | None,
-    claim: Callable[[Any], Claim],
+    place: Callable[[Any], tuple[Rows, bytes]],
 ) -> Decorator:
     """Return a decorator. Its other arguments take a key.
 
     load: returns the result, or ENOVAL. save: stores a result; None if results are not kept.
+    place: returns the store that has its claim, and the key of its row.
     """
     if callable(name):
         raise TypeError("name cannot be callable")
@@ -89,7 +80,7 @@ def memoizer(
             if save is None:
                 return await function(*args, **kwargs)
             key = memoized.__cache_key__(*args, **kwargs)
-            return await _once(key, lambda: function(*args, **kwargs), load, save, claim)
+            return await _once(key, lambda: function(*args, **kwargs), load, save, place)
 
         memoized: Any = wraps(function)(await_once if iscoroutinefunction(function) else call)
         memoized.__cache_key__ = key_maker(function, name, typed, ignore)
@@ -133,28 +124,29 @@ async def _once(
     compute: Callable[[], Any],
     load: Callable[[Any], Any],
     save: Callable[[Any, Any], object],
-    new_claim: Callable[[Any], Claim],
+    place: Callable[[Any], tuple[Rows, bytes]],
 ) -> Any:
     """Return the stored result; or compute and store it, unless another task is doing that."""
-    from asyncio import get_running_loop, shield, sleep, to_thread
+    from marram.api.memo.claims import Claims, on_thread
+    from marram.api.memo.forms import digest_of
 
     load_client()  # for those threads
-    result = await to_thread(load, key)
-    if result is not ENOVAL:
-        return result
-    claim, poll_s = new_claim(key), _FIRST_POLL_S
-    if any(each.is_held and each.name == claim.name for each in _computing.get()):
-        raise InvalidArgument(f"{key[0]} awaits its own result, which would never come")
-    token = _computing.set((*_computing.get(), claim))
-    try:
-        while not await to_thread(claim.take) and len(claim.others) <= _OWNERS_MAX:
-            await sleep(poll_s)
-            poll_s = min(2 * poll_s, _MAX_POLL_S)
-        result = await to_thread(load, key)
-        if result is ENOVAL:
-            result = await compute()
-            await to_thread(save, key, result)
-        return result
-    finally:
-        _computing.reset(token)
-        await shield(get_running_loop().run_in_executor(None, claim.release))
+    result, has_begun = await on_thread(load, key), False
+
+    async def load_or_compute() -> None:
+        nonlocal result, has_begun
+        has_begun = True
+        if (found := await on_thread(load, key)) is ENOVAL:
+            await on_thread(save, key, found := await compute())
+        result = found
+
+    while result is ENOVAL and not has_begun:
+        rows, row = place(key)
+        handle, claim = rows.handle(), _CLAIMS + digest_of(row).encode()
+        try:
+            await Claims(handle.db, _HOLD_S, for_tasks=True).once(claim, load_or_compute)
+        except Error as error:
+            # A claim waits for a transaction of any length. One that cannot be released expires.
+            if result is ENOVAL and (has_begun or not isinstance(error, Locked)):
+                raise
+    return result

@@ -61,7 +61,7 @@ def test_each_order_of_a_dict_has_its_result_and_forget_deletes_them_all(db):
 
 
 def test_forget_all_deletes_all_versions_and_closures_of_one_function(db, monkeypatch):
-    monkeypatch.setattr(memo_claims, "_PAGE_KEYS", 4)
+    monkeypatch.setattr("marram.api.memo.results._PAGE_KEYS", 4)
 
     def times(factor, **options):
         return memoized(db, lambda number: factor * number, **options)
@@ -102,7 +102,7 @@ def test_a_caller_waits_for_two_others_and_then_computes_without_storing(db, mon
         handle, claim = results._db, key + b"/claim"
         await done(handle.put(claim, successor) if successor else handle.delete(claim))
 
-    monkeypatch.setattr(memo_claims.Results, "_wait", owner_fails)
+    monkeypatch.setattr(memo_claims.Claims, "_wait", owner_fails)
     function = memoized(db, abs)
     key = function.key(-1)
     for successors, stored in (
@@ -138,7 +138,7 @@ def test_a_caller_that_waits_for_long_logs_that_once(db, monkeypatch, caplog):
             await done(results._db.delete(key + b"/claim"))
 
     logged = []
-    monkeypatch.setattr(memo_claims.Results, "_wait", owner_goes_on)
+    monkeypatch.setattr(memo_claims.Claims, "_wait", owner_goes_on)
     monkeypatch.setattr(memo_claims, "countdown", lambda seconds: lambda: seconds - 2 * len(logged))
     function = memoized(db, abs)
     db.put(function.key(-1) + b"/claim", b"another process", ttl=1000)

@@ -949,7 +949,7 @@ def test_ordinary_return_annotations_work_or_name_the_way_out(db):
     for annotation, result, stored, wrong in (
         (typing.Literal["a", 1, None], 1, 1, True),
         (tuple, (1, "a"), (1, "a"), [1]),
-        (typing.Sequence[Colour], (Colour.RED,), [Colour.RED], [1]),
+        (typing.Sequence[Colour], [Colour.RED], [Colour.RED], [1]),
         (collections.abc.Sequence, ["a"], ["a"], "a"),
         (Pair, Pair("a"), Pair("a"), Pair("a", "b")),
         (Span, Span(1, 2), Span(1, 2), (1, 2)),

@@ -211,7 +211,8 @@ def test_a_result_without_an_annotation_comes_back_exactly(db):
 
 def test_a_result_that_only_json_takes_is_stored_as_json(db):
     load = returning(db, defaultdict(list, a=(1, 2)))
-    assert (load(), db[load.key()]) == ({"a": [1, 2]}, b'{"a":[1,2]}')
+    with pytest.warns(RuntimeWarning, match="converted to JSON"):
+        assert (load(), db[load.key()]) == ({"a": [1, 2]}, b'{"a":[1,2]}')
 
 
 def test_a_result_that_fits_nothing_gets_a_line_that_works(db):

@@ -8,6 +8,8 @@ its content. And since a program passes different values in turn, more things co
 * the code of any function, and that of the program's decorators around it
 * the attributes of a class, such as `class Config: rate = 0.1`
 
+With allow_pickle=True, a part that would be refused counts by the hash of its pickle (pickles.py).
+
 Not here: the key that is made of them (keys.py).
 Threading: each object by one thread at a time.
 """
@@ -26,6 +28,7 @@ from marram.api.memo.classes import attributes_of
 from marram.api.memo.code import code_hash
 from marram.api.memo.forms import NOTHING, Form, json_of, package_of
 from marram.api.memo.layers import is_from_library
+from marram.api.memo.pickles import digest_of_pickle
 from marram.api.recipes.warning import warn
 from marram.errors import InvalidType
 from marram.foundation.native.stack import check_stack
@@ -37,20 +40,25 @@ CHOSEN: Final = "key="
 class ArgumentForms(BoundForms):
     """Makes the forms of one call's arguments, and refuses a value that has none."""
 
-    def __init__(self, function: str, ignored: Set[str], warned: set[str]) -> None:
+    def __init__(
+        self, function: str, ignored: Set[str], warned: set[str], allow_pickle: bool
+    ) -> None:
         """function: its name. warned: the paths that have had their warning."""
         super().__init__(ignored)
         self._memoized = function
         self._warned = warned
+        self._allow_pickle = allow_pickle
         self._classes: dict[int, int] = {}  # a number for each id: classes may refer to each other
 
     def json_of(self, value: Any, name: str) -> bytes:
         """Return the bytes of an argument's form. Raises InvalidType."""
+        known = len(self.orders)
         try:
             return json_of(self.of(value, name))
         except RecursionError:
             check_stack()  # the caller's recursion may be to blame
-            raise self._refusal(name, "contains itself, or is nested too deeply") from None
+            del self.orders[known:]  # how many it has added depends on the depth of the stack
+        return json_of(self._by_pickle(value, name, "contains itself, or is nested too deeply"))
 
     def _other(self, value: Any, path: str) -> Form:
         kind = type(value)
@@ -72,7 +80,7 @@ class ArgumentForms(BoundForms):
         return *super()._fields_of(kind), attributes
 
     def _unknown(self, value: Any, path: str) -> Form:
-        raise self._refusal(path, f"is of type {name_of(type(value))}, which has no key")
+        return self._by_pickle(value, path, f"is of type {name_of(type(value))}, which has no key")
 
     def _parts(self, layers: list[Any], path: str) -> tuple[list[Form], list[Bound]]:
         names, bound = super()._parts(layers, path)
@@ -103,12 +111,21 @@ class ArgumentForms(BoundForms):
         forms.warn(self._memoized, self._warned)
         return form
 
-    def _refusal(self, path: str, fault: str) -> InvalidType:
+    def _by_pickle(self, value: object, path: str, fault: str) -> Form:
+        """Return the form of a value that has no other. Raises InvalidType, which says `fault`."""
+        more = ". With allow_pickle=True, most objects count by their pickle"
+        if self._allow_pickle:
+            try:
+                return ["pickle", digest_of_pickle(value)]
+            except Exception as error:  # a __reduce__() may raise anything
+                more = f". Its pickle cannot count either: {error}"
         if path.startswith(CHOSEN):
-            return InvalidType(f"what key= of {self._memoized} returns, or a part of it, {fault}")
-        return InvalidType(
+            raise InvalidType(
+                f"what key= of {self._memoized} returns, or a part of it, {fault}{more}"
+            )
+        raise InvalidType(
             f"the argument {path} of {self._memoized} {fault}: pass key= a function that returns "
-            "what identifies it, or name it in ignore="
+            f"what identifies it, or name it in ignore={more}"
         )
 
 

@@ -49,7 +49,9 @@ Form: TypeAlias = "bool | int | str | list[Form] | None"
 NOTHING: Final[Form] = ["nothing"]
 """The form of a value that does not count. A field or variable that has it is left out."""
 
-_BY_REPR: Final = frozenset(("datetime", "decimal", "fractions", "pathlib", "uuid", "ipaddress"))
+_BY_REPR: Final = frozenset(
+    ("datetime", "decimal", "fractions", "freezegun", "pathlib", "uuid", "ipaddress")
+)
 """Modules whose public classes have a repr() that describes them fully, but for a foreign zone."""
 
 _EXTENDED: Final = frozenset(

@@ -3,7 +3,8 @@
     marram-memo/NAME/VERSION/{DIGEST}           a result
     marram-memo/NAME/VERSION/{DIGEST}/oORDER    a result that also depends on an order
 
-With track_code=True, VERSION ends with a + and the hash of the function's code (code.py).
+With allow_pickle=True, +pickle follows VERSION. With track_code=True, so do a + and the hash of the
+function's code (code.py).
 DIGEST is the hash of the function's identity and the arguments' forms, in which dicts are sorted.
 ORDER is the hash of their real orders, which a function can see. The braces are a hash tag: they
 keep the results for all orders, and their claims (claims.py), on one shard.
@@ -69,6 +70,7 @@ class Keys:
         ignore: Set[str],
         key: Callable[..., object] | None,
         code_hash: str | None,
+        allow_pickle: bool = False,
     ) -> None:
         """code_hash: None unless it is tracked. The other arguments are those of memoize().
 
@@ -78,6 +80,7 @@ class Keys:
         self.name = name = name or function_name(function)
         self._function = function
         self._choose = key
+        self._allow_pickle = allow_pickle
         self._signature = signature_of(function)
         parameters = self._signature.parameters
         arguments = parameters if key is None else ()
@@ -95,8 +98,8 @@ class Keys:
             name, function, self._signature, ignore, key=key, tracks_code=bool(code_hash)
         )
         self.all_prefix = f"{MEMO}{quote(name, safe='.<>')}/".encode()
-        tracked = "" if code_hash is None else f"+{code_hash}"
-        self.prefix = self.all_prefix + f"{quote(str(version), safe='')}{tracked}/".encode()
+        marks = ("+pickle" if allow_pickle else "") + (f"+{code_hash}" if code_hash else "")
+        self.prefix = self.all_prefix + f"{quote(str(version), safe='')}{marks}/".encode()
         self._identity.check_decorators(function, self.prefix)
         if not is_named:
             self._identity.check_definition(function, self.prefix)
@@ -114,7 +117,9 @@ class Keys:
             elif kind is str:
                 text = encode_basestring(value).encode(errors="surrogatepass")
             else:
-                forms = forms or ArgumentForms(self.name, self._ignored, self._warned)
+                forms = forms or ArgumentForms(
+                    self.name, self._ignored, self._warned, self._allow_pickle
+                )
                 text = forms.json_of(value, name)
             parts.append(self._heads[name] + text + b"]")
         key = b"%b{%b}" % (self.prefix, self._identity.digest(parts))
@@ -149,10 +154,10 @@ class Keys:
     def _check(self) -> None:
         first = next(iter(self._names), "")
         if self._choose is None:
-            if first in ("self", "cls") and first not in self._ignored:
+            if first in ("self", "cls") and first not in self._ignored and not self._allow_pickle:
                 raise InvalidArgument(
                     f"{self.name} is a method: its results need key=, or ignore=({first!r},) if "
-                    "they are the same for all objects"
+                    "they are the same for all objects, or allow_pickle=True"
                 )
         elif not callable(self._choose):
             raise InvalidType(f"key must be a function of the arguments, not {self._choose!r}")
@@ -233,7 +238,7 @@ class Keys:
 
     def _is_default(self, value: Any, parameter: Parameter) -> bool:
         if type(value) is type(parameter.default):
-            json = ArgumentForms(self.name, self._ignored, self._warned).json_of
+            json = ArgumentForms(self.name, self._ignored, self._warned, self._allow_pickle).json_of
             with suppress(InvalidType):
                 return json(value, parameter.name) == json(parameter.default, parameter.name)
         return False

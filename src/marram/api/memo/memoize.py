@@ -21,11 +21,13 @@ from typing import Any, Concatenate, NamedTuple, ParamSpec, Protocol, Self, Type
 
 from marram.api.codecs.values import value_codec
 from marram.api.handles.operations import Operations
-from marram.api.memo.claims import Results
 from marram.api.memo.code import hash_of
+from marram.api.memo.formats import annotated_codec, for_results
 from marram.api.memo.keys import Keys
-from marram.api.memo.layers import is_awaited, layers_of, note_caller, return_type
+from marram.api.memo.layers import is_awaited, layers_of, note_caller
+from marram.api.memo.pickles import exact_codec, or_pickle
 from marram.api.memo.record import Record
+from marram.api.memo.results import Results
 from marram.api.recipes.coroutines import AnyHandle, finished
 from marram.api.recipes.leases import checked_ttl
 from marram.errors import InvalidType
@@ -104,6 +106,7 @@ class Memoize:
     hold: Duration
     key: Callable[..., object] | None
     track_code: bool
+    allow_pickle: bool
 
     def __post_init__(self) -> None:
         if callable(self.ttl):
@@ -120,10 +123,23 @@ class Memoize:
         note_caller(sys._getframe(1).f_globals.get("__name__", ""))
         ttl_s = None if self.ttl is None else checked_ttl(self.ttl)
         hold_s = checked_ttl(self.hold, "hold")
-        values = value_codec(_format_of(function) if self.value is None else self.value)
+        codec_of = exact_codec if self.allow_pickle else annotated_codec
+        values = codec_of(function) if self.value is None else value_codec(self.value)
         code_hash = hash_of(function, values, self.key)
         tracked = code_hash if self.track_code else None
-        keys = Keys(function, self.name, self.version, frozenset(self.ignore), self.key, tracked)
+        keys = Keys(
+            function,
+            self.name,
+            self.version,
+            frozenset(self.ignore),
+            self.key,
+            tracked,
+            self.allow_pickle,
+        )
+        if self.allow_pickle:
+            values = or_pickle(values)
+        else:
+            values = for_results(values, keys.name, is_chosen=self.value is not None)
         record = Record(function, keys.name, keys.prefix, code_hash)
         results = partial(Results, self.db, function, record, values, ttl_s, hold_s)
         has_coroutine = any(map(iscoroutinefunction, layers_of(function)))
@@ -149,11 +165,6 @@ class _Calls(NamedTuple):
     call: Callable[..., Any]
     forget: Callable[..., Any]
     forget_all: Callable[..., Any]
-
-
-def _format_of(function: Callable[..., Any]) -> object:
-    kind = return_type(function)
-    return "auto" if kind is Any else kind
 
 
 def _for_threads(db: Operations, keys: Keys, results: Results) -> _Calls:

@@ -1,0 +1,98 @@
+"""The codec of a memoized function's results, where value= does not choose one.
+
+Rule no-silent-conversion: such a result comes back as it was, or the program gets a warning.
+
+* Without a return annotation the format is "auto". What that refuses is converted to JSON if that
+  takes it, as releases up to 0.5 did.
+* An annotation that leaves a part open, such as `dict` or `list[Any]`, takes all plain data. What
+  its JSON refuses is stored as "auto" stores it.
+
+Not here: results with allow_pickle=True (pickles.py).
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, MutableMapping, Sequence
+from contextlib import suppress
+from functools import partial
+from types import UnionType
+from typing import Any, Final, Union, get_args, get_origin
+
+from marram.api.codecs.auto import MARK
+from marram.api.codecs.differences import Part, are_equal, differences
+from marram.api.codecs.values import Codec, KindCodec, encoded, value_codec
+from marram.api.memo.layers import return_type
+from marram.api.recipes.warning import warn_once
+from marram.errors import InvalidType
+
+_OR_PICKLE: Final = "Or pass allow_pickle=True to memoize()"
+_JSON: Final = value_codec("json")
+_PLAIN: Final = value_codec("plain")
+_SCALARS: Final = (bool, bytes, float, int, str, type(None))
+_OPEN: Final = (Any, object, dict, list, tuple, set, frozenset, Mapping, MutableMapping, Sequence)
+
+
+def annotated_codec(function: Callable[..., object]) -> Codec[Any]:
+    """Return the codec of a function's return annotation. Raises InvalidType."""
+    try:
+        kind = return_type(function)
+        return value_codec("auto" if kind is Any else kind)
+    except InvalidType as error:
+        raise InvalidType(f"{error}. {_OR_PICKLE}") from error
+
+
+def for_results(values: Codec[Any], name: str, *, is_chosen: bool) -> Codec[Any]:
+    """Return a codec with the rules above. name: the function's. is_chosen: by value=."""
+    if not isinstance(values, KindCodec) or (is_chosen and values.kind != "auto"):
+        return values
+    decode = partial(_decode, values) if _is_open(values.kind) else values.decode
+    return Codec(partial(_encode, values, name), decode)
+
+
+def _encode(values: KindCodec[Any], name: str, result: object) -> bytes:
+    try:
+        data = encoded(values, result, "result")
+    except InvalidType as error:
+        with suppress(InvalidType):
+            if _is_open(values.kind) and _has_outer_class(result, values.kind):
+                return MARK + encoded(_PLAIN, result, "result")
+            if values.kind == "auto":
+                data = encoded(_JSON, result, "result")
+                _warn(name, "it is not plain data, and is converted to JSON")
+                return data
+        raise InvalidType(f"{error}. {_OR_PICKLE}") from error
+    if values.kind != "auto" and type(result) not in _SCALARS:
+        found = values.decode(data)
+        changes = () if are_equal(result, found) else differences(Part(result, found))
+        if part := next((each for each in changes if not each.is_unread), None):
+            _warn(
+                name, f"a {type(part.given).__name__} in it becomes a {type(part.found).__name__}"
+            )
+    return data
+
+
+def _decode(values: Codec[Any], data: bytes) -> object:
+    return _PLAIN.decode(data[1:]) if data.startswith(MARK) else values.decode(data)
+
+
+def _warn(name: str, cause: str) -> None:
+    warn_once(
+        f"memoize() changes a result of {name}: {cause}. To keep it, annotate its exact type, or "
+        "pass allow_pickle=True. To accept that, name the format in value=, with a new version="
+    )
+
+
+def _is_open(kind: object) -> bool:
+    """Return whether an annotation is a container or a union with a part of any type."""
+    if (get_origin(kind) or kind) not in (*_OPEN, Union, UnionType):
+        return False
+    return not get_args(kind) or any(map(_is_open, get_args(kind)))
+
+
+def _has_outer_class(result: object, kind: Any) -> bool:
+    """Return whether a result is of the container's class that an open annotation names."""
+    outer = get_origin(kind) or kind
+    if outer in (Union, UnionType):
+        return any(_has_outer_class(result, each) for each in get_args(kind) if _is_open(each))
+    return outer is Any or (isinstance(result, outer) and not isinstance(result, str))

@@ -1,0 +1,81 @@
+"""What memoize(allow_pickle=True) does with the results and arguments that are not plain data.
+
+    v BYTES     a result in the format of value=; without one, "plain" with the annotation's classes
+    p PICKLE    a result that this format refuses
+
+Only functions with that option read these: their keys have a mark of their own (keys.py).
+
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle  # noqa: TID251 - only with allow_pickle=True
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from marram.api.codecs.plain import PlainCodec
+from marram.api.codecs.plain_classes import classes_in, name_of
+from marram.api.codecs.values import Codec, encoded
+from marram.api.memo.forms import digest_of, package_of
+from marram.api.memo.layers import return_type
+from marram.errors import InvalidArgument, InvalidType
+
+_PROTOCOL: Final = 4  # with 5, an array's pickle depends on whether it is writable
+_RANDOM: Final = {
+    "_random": ("Random",),
+    "numpy": ("BitGenerator", "Generator", "RandomState"),
+    "torch": ("Generator",),
+}
+
+
+def exact_codec(function: Callable[..., object]) -> Codec[Any]:
+    """Return a codec that converts nothing, and knows the classes of the return annotation."""
+    with suppress(InvalidType, InvalidArgument):  # it may exist for type checkers only
+        return PlainCodec(classes_in([return_type(function)]))
+    return PlainCodec()
+
+
+def or_pickle(values: Codec[Any]) -> Codec[Any]:
+    """Return a codec that pickles what `values` refuses."""
+    return Codec(partial(_encode, values), partial(_decode, values))
+
+
+def digest_of_pickle(value: object) -> str:
+    """Return the hash of an argument's pickle. Raises whatever pickling it does."""
+    _ArgumentPickler(file := io.BytesIO(), _PROTOCOL).dump(value)
+    return digest_of(file.getvalue())
+
+
+def _encode(values: Codec[Any], result: object) -> bytes:
+    with suppress(InvalidType):
+        return b"v" + encoded(values, result, "result")
+    try:
+        return b"p" + pickle.dumps(result, _PROTOCOL)
+    except (pickle.PicklingError, AttributeError) as error:  # the second, for a local class
+        raise TypeError(str(error)) from error
+
+
+def _decode(values: Codec[Any], data: bytes) -> object:
+    if data.startswith(b"v"):
+        return values.decode(data[1:])
+    try:
+        return pickle.loads(memoryview(data)[1:])
+    except (pickle.UnpicklingError, AttributeError, EOFError, ImportError) as error:
+        raise ValueError(str(error)) from error  # its class may be gone: compute it again
+
+
+class _ArgumentPickler(pickle.Pickler):
+    """Refuses the parts whose pickle would give wrong results, and not only misses."""
+
+    def reducer_override(self, part: object) -> Any:
+        is_iterator = isinstance(part, Iterator) and not isinstance(part, io.IOBase)
+        for base in type(part).__mro__:
+            if is_iterator or base.__name__ in _RANDOM.get(package_of(base), ()):
+                raise TypeError(f"a stored result would not advance a {name_of(type(part))}")
+            if package_of(base) == "marram":
+                raise TypeError(f"the pickle of a {name_of(type(part))} lacks its content")
+        return NotImplemented

@@ -1,0 +1,182 @@
+"""The stored results of one memoized function: reading, computing and forgetting them.
+
+* Forgetting a result deletes its claim, so a computation in flight is not stored.
+* The caller that computes a result gets it decoded from its bytes, just as later callers do. A
+  stored result that cannot be decoded was written by other code, and is computed again.
+
+Not here: which key a call has (keys.py), how callers wait for each other (claims.py), and the bytes
+of a result (formats.py).
+Threading: any thread, task or process.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from marram.api.codecs.values import (
+    Codec,
+    decoded,
+    encoded,
+)
+from marram.api.handles.conditional import Outcome, Values
+from marram.api.handles.operations import Operations
+from marram.api.handles.writes import ttl_ms_of
+from marram.api.memo.claims import CLAIM, FOR_EVER, Claims, Computing, owner_ids, stored_at
+from marram.api.memo.layers import without_loop
+from marram.api.memo.record import Record
+from marram.api.recipes.coroutines import (
+    AnyHandle,
+    AnyTransaction,
+    done,
+    finished,
+    rows,
+)
+from marram.api.recipes.retry import run
+from marram.errors import CrossSlot, Error, InvalidArgument, ServerError, StoreFull
+from marram.foundation.arguments import LOCK_WAIT_S
+from marram.foundation.coding.entry import WrongType
+from marram.foundation.knobs import knob
+from marram.foundation.native.stack import check_stack
+
+_PAGE_KEYS: Final = knob("memo.claims.page_keys", 1000)
+
+
+class Results(Claims):
+    """The results of one function, for threads or for tasks."""
+
+    def __init__(
+        self,
+        db: AnyHandle,
+        function: Callable[..., Any],
+        record: Record,
+        values: Codec[Any],
+        ttl_s: float | None,
+        hold_s: float,
+        *,
+        for_tasks: bool,
+    ) -> None:
+        super().__init__(db, hold_s, for_tasks=for_tasks)
+        self.record = record
+        self._function = function
+        self._values = values
+        self._ttl = ttl_s
+
+    def read(self, key: bytes, stored: bytes, args: Any, kwargs: Any) -> Any:
+        """answer() for a thread that has found a result."""
+        try:
+            return decoded(self._values, stored, key)
+        except WrongType:
+            pass
+        return finished(self._answer(key, stored, args, kwargs))
+
+    def compute(self, db: Operations, key: bytes, args: Any, kwargs: Any) -> Any:
+        """answer() for a thread that has found none. It takes two commits unless callers meet."""
+        check_stack(2)
+        claim, owner = key + CLAIM, owner_ids.new()
+        try:
+            if _claim_at_once(db, key, owner, self._hold):
+                with Computing(self, key, owner) as computing:
+                    made = without_loop(self._function, self._function(*args, **kwargs))
+                    result = encoded(self._values, made, "result")
+                    computing.log_if_lost()
+                    try:
+                        _commit(db, {claim: owner}, {key: result, claim: None}, self._ttl)
+                    except (StoreFull, InvalidArgument):  # there is no room, or it is too long
+                        db.compare_and_set(claim, owner, None)
+                return decoded(self._values, result, key)
+        except BaseException:  # also if the claim was interrupted: it may have committed
+            with suppress(Error):
+                db.compare_and_set(claim, owner, None)
+            raise
+        return finished(self._answer(key, None, args, kwargs))
+
+    async def answer(self, key: bytes, args: Any, kwargs: Any) -> Any:
+        """Return the result of a call: the stored one, another caller's, or one computed here."""
+        result = await self._answer(key, await self._do(stored_at, key), args, kwargs)
+        if not self.record.is_checked:
+            await self.check_record()
+        return result
+
+    async def check_record(self) -> None:
+        """Warn if other code has had this function's name and version first."""
+        self.record.check(await self._do(self.record.first))
+
+    async def forget(self, key: bytes) -> bool:
+        """Delete a result and its claim; return whether there was a result."""
+        return await self._do(_forget, key)
+
+    async def forget_below(self, prefix: bytes) -> int:
+        """Delete the results and claims with a prefix, in pages; return the number of results."""
+        limit = min(_PAGE_KEYS, self._db._portion.rows // 2)  # a key may take two deletions
+        forgotten, start = 0, prefix
+        while True:
+            page = await self._do(_delete_page, prefix, start, limit)
+            forgotten += sum(not key.endswith(CLAIM) for key in page)
+            if len(page) < limit:
+                return forgotten
+            start = page[-1] + b"\0"
+
+    async def _answer(self, key: bytes, stored: bytes | None, args: Any, kwargs: Any) -> Any:
+        compute, is_ours = partial(self._encoded_result, args, kwargs), False
+        while True:
+            if stored is None:
+                stored, is_ours = await self.once(key, compute, self._ttl)
+            try:
+                return decoded(self._values, stored, key)
+            except WrongType:
+                if is_ours:
+                    raise
+                await self.forget(key)  # other code wrote it: compute it again
+                stored = None
+
+    async def _encoded_result(self, args: Any, kwargs: Any) -> bytes:
+        made = self._function(*args, **kwargs)
+        made = await done(made) if self._for_tasks else without_loop(self._function, made)
+        return encoded(self._values, made, "result")
+
+
+def _claim_at_once(db: Operations, key: bytes, owner: bytes, hold_s: float) -> bool:
+    """Claim a result with one commit; return False if that is refused."""
+    claim = key + CLAIM
+    try:
+        return _commit(db, {key: None, claim: None}, {claim: owner}, hold_s).committed
+    except (StoreFull, ServerError):  # a server of release 0.2 lacks the command
+        return False
+
+
+def _commit(db: Operations, expected: Values, writes: Values, ttl: float | None) -> Outcome:
+    """commit_if(), with a time to live for the keys that it puts."""
+    return db._commit_if(expected, writes, None, ttl_ms_of(ttl), LOCK_WAIT_S, None)
+
+
+async def _forget(db: AnyHandle, key: bytes) -> bool:
+    async def work(transaction: AnyTransaction) -> bool:
+        was_there = await done(transaction.get(key)) is not None
+        transaction.delete(key)
+        transaction.delete(key + CLAIM)
+        return was_there
+
+    return bool(await run(db, work, FOR_EVER))
+
+
+async def _delete_page(db: AnyHandle, prefix: bytes, start: bytes, limit: int) -> list[bytes]:
+    """Delete the first results and claims with a prefix from `start` on, and return their keys."""
+    chunks = await rows(db._key_chunks(prefix, start, limit=limit))
+    page = [key for chunk in chunks for key, _ in chunk]
+    # A claim may have become a result since the scan. That cannot happen once it is deleted.
+    claims = [key for key in page if key.endswith(CLAIM)]
+    keys = [*claims, *{key.removesuffix(CLAIM) for key in page}]
+
+    def work(transaction: AnyTransaction) -> None:
+        for key in keys:
+            transaction.delete(key)
+
+    try:
+        await run(db, work, FOR_EVER)
+    except CrossSlot:
+        for key in keys:
+            await done(db.delete(key))
+    return page
