@@ -52,7 +52,7 @@ class Shop:
 
     async def add(self, request: Request) -> JSONResponse:
         key, item = request.path_params["session"], request.path_params["item"]
-        session = await self.sessions.update(key, lambda session: session.basket.append(item))
+        session = await self.sessions.edit(key, lambda session: session.basket.append(item))
         await self.wanted.increment((date.today(), item))
         return JSONResponse(session.basket)
 
