@@ -38,6 +38,7 @@ from marram.api.codecs.shapes import shape_of
 from marram.api.codecs.signatures import resolved, signature_of
 from marram.api.codecs.values import REFUSALS, Codec, value_codec
 from marram.errors import InvalidType
+from marram.foundation.native.json_text import loads
 
 _BINARY: Final = "$base64"
 _RETURN: Final = "return"  # which no parameter can be called
@@ -107,7 +108,7 @@ class Function:
 
     def decode_result(self, record: bytes) -> Any:
         """Return the value in a result record. Raises one of REFUSALS."""
-        stored = json.loads(record)
+        stored = loads(record)
         return self._read(stored, _RETURN, _RETURN, stored["value"])
 
     # -- private -----------------------------------------------------------------------------------
@@ -213,7 +214,7 @@ def _json(stored: dict[str, object], typed: Mapping[str, str]) -> bytes:
 def _embedded(data: bytes) -> object:
     """Return what stands for an encoding inside JSON."""
     with suppress(ValueError, RecursionError):
-        parsed = json.loads(data)
+        parsed = loads(data)
         if _dumps(parsed).encode() == data and not _is_binary(parsed):
             return parsed
     return {_BINARY: b64encode(data).decode()}
@@ -258,7 +259,7 @@ def _codec_of(kind: Any) -> Codec[Any]:
         shape = shape_of(kind)
         return Codec(
             lambda value: _dumps(shape.write(value)).encode(),
-            lambda data: shape.read(json.loads(data)),
+            lambda data: shape.read(loads(data)),
         )
     if kind not in (Parameter.empty, Any, object):
         with suppress(InvalidType):
