@@ -152,9 +152,11 @@ def test_cursors_are_bounded_in_number_and_bytes() -> None:
     assert (len(small), small.key(0, number)) == (1, b"x" * 1000)
 
 
-def test_cursors_fit_a_signed_integer_and_are_not_zero() -> None:
+def test_cursors_survive_the_numbers_of_javascript_and_lua() -> None:
     cursors = ScanCursors()
-    assert all(0 < cursors.cursor(0, b"%d" % number) < 2**63 for number in range(10_000))
+    for number in range(10_000):
+        cursor = cursors.cursor(0, b"%d" % number)
+        assert cursor > 0 and f"{float(cursor):.14g}" == str(cursor)
 
 
 def test_the_least_recently_used_cursor_goes_first() -> None:
@@ -174,7 +176,7 @@ def test_two_places_never_share_a_cursor(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr("marram.commands.scan.blake2b", SameDigest)
     cursors = ScanCursors()
     numbers = [cursors.cursor(0, b"a"), cursors.cursor(0, b"b"), cursors.cursor(1, b"a")]
-    assert numbers == [2**63 - 1, 1, 2]
+    assert numbers == [2**46 - 1, 1, 2]
     assert [cursors.key(0, number) for number in numbers] == [b"a", b"b", None]
     assert cursors.cursor(0, b"b") == 1
     assert cursors.size_bytes == 3

@@ -4,7 +4,7 @@ SCAN walks the keys in order. A cursor is a number that stands for a position, "
 and a position keeps its meaning whatever is inserted or deleted meanwhile. So a full iteration
 returns, at least once, every key that exists from its start to its end.
 
-* Cursors are in [1, 2**63). The server remembers a bounded number of them, and of key bytes.
+* Cursors are in [1, 2**46). The server remembers a bounded number of them, and of key bytes.
 * An unknown cursor (evicted, from before a restart, invented, or another keyspace's) starts from
   the beginning. That may repeat keys, but skips none.
 * While a position is remembered, it always gets the same cursor. A cursor can be used repeatedly.
@@ -25,7 +25,8 @@ from marram.foundation.coding.live import TYPE_NAMES
 from marram.foundation.protocol.replies import Reply
 from marram.storage.store.keyspace_reader import KeyspaceReader
 
-_CURSOR_MAX: Final = 2**63 - 1
+_CURSOR_MAX: Final = 2**46 - 1
+"""Clients keep a cursor in a double, and Lua turns one into text with only 14 digits."""
 _DEFAULT_COUNT: Final = 10
 _MAX_COUNT: Final = 10_000
 """The most keys that one call examines, whatever COUNT says; other clients wait meanwhile."""
