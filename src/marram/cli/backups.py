@@ -8,7 +8,9 @@ Threading: the main thread.
 
 from __future__ import annotations
 
-from contextlib import closing
+import logging
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
 import click
@@ -34,6 +36,7 @@ from marram.foundation.env.paths import absolute
 if TYPE_CHECKING:
     from marram.storage.bucket.archive import Archive
     from marram.storage.store.store import Store
+    from marram.storage.tools.restore import Reached
     from marram.storage.tools.verify import Report
 
 _DAY_S = 24 * 3600
@@ -46,6 +49,34 @@ key_option = click.option(
     envvar="MARRAM_BACKUP_KEY_FILE",
     help="The key that encrypts the backups at a URL [MARRAM_BACKUP_KEY_FILE].",
 )
+
+
+@contextmanager
+def printed_warnings() -> Iterator[list[str]]:
+    """Print each warning about backups once, to stderr, and collect them for --json."""
+    logger, found = logging.getLogger("marram.backup"), list[str]()
+
+    def take(record: logging.LogRecord) -> bool:
+        if record.levelno >= logging.WARNING and (text := record.getMessage()) not in found:
+            found.append(text)
+            click.echo(f"Warning: {text}", err=True)
+        return False
+
+    logger.addFilter(take)
+    try:
+        yield found
+    finally:
+        logger.removeFilter(take)
+
+
+def reach_fields(reached: Reached | None, warnings: list[str]) -> dict[str, object]:
+    """Return the fields of --json that say how far backups reach, and what they lack."""
+    from marram.storage.tools.restore import time_text
+
+    fields: dict[str, object] = {"warnings": warnings}
+    if reached is not None:
+        fields |= {"position": reached.position._asdict(), "time": time_text(reached.time_ms)}
+    return fields
 
 
 def archive_at(place: str, key_file: str) -> Archive | None:
@@ -111,6 +142,7 @@ def backup(
 
     A URL such as s3://bucket/app gets only what it lacks, as from `marram serve --backup-to`.
     """
+    warnings = click.get_current_context().with_resource(printed_warnings())
     is_name = location.directory is None and not lists and "://" not in target
     archive = None if is_name and not key_file else archive_at(target, key_file)
     if lists:
@@ -134,7 +166,9 @@ def backup(
         target = absolute(target)
         position = _copy(location, target)
     if as_json:
-        print_json({"ok": True, "target": target, "position": position._asdict()})
+        print_json(
+            {"ok": True, "target": target, "position": position._asdict(), "warnings": warnings}
+        )
     else:
         click.echo(f"OK ({target} holds position {position})")
 
@@ -165,7 +199,7 @@ def _add(location: Location, root: str, keep_days: int) -> tuple[str, Position]:
 
     advice = "make a full backup without --add, or run `marram serve --backup-every` there"
     with _open(location, advice) as store:
-        made = BackupSeries(store, root, keep_days * _DAY_S).run()
+        made = BackupSeries(store, root, keep_days * _DAY_S).run(verifies=True)
     return made.path, Position(made.epoch, made.stop)
 
 
@@ -269,7 +303,8 @@ def restore(
 
     SOURCE is a backup, a directory of backups, or a URL such as s3://bucket/app; the newest backup
     that covers --to is used. Every byte is checked, and SOURCE is not changed. --dir must be new or
-    empty.
+    empty. It prints the position and the time that it has reached, and warns of all that it misses
+    or passes over.
     """
     from marram.foundation.env import posix_env
     from marram.storage.tools.restore import parse_restore_point
@@ -280,21 +315,23 @@ def restore(
     env, path, target = posix_env(), absolute(source), new_directory(location.directory)
     to = None if moment is None else parse_restore_point(moment)
     archive = archive_at(source, key_file)
-    with progress.show("restore", size=True) as on_progress:
+    with printed_warnings() as warnings, progress.show("restore", size=True) as on_progress:
         if archive is not None:
             from marram.storage.bucket.restore import restore as restore_archive
 
             path = archive.url
-            restore_archive(archive, target, on_progress, to)
+            reached = restore_archive(archive, target, on_progress, to)
         else:
-            path = choose(env, path, to).path if is_series(env, path) else path
-            restore_backup(env, path, target, on_progress, to)
+            is_folder = is_series(env, path)
+            path = choose(env, path, to).path if is_folder else path
+            reached = restore_backup(env, path, target, on_progress, to, is_in_series=is_folder)
     slots = _slots_of_part(target)
     if as_json:
         part = {} if slots is None else {"slots": slots}
-        print_json({"ok": True, "target": target, "source": path, **part})
+        fields = reach_fields(reached, warnings) | part
+        print_json({"ok": True, "target": target, "source": path, **fields})
         return
-    click.echo(f"OK ({location.directory} holds what {path} holds{_as_of(moment)})")
+    click.echo(f"OK ({location.directory} holds what {path} holds, up to {reached})")
     if slots is not None:
         click.echo(
             f"That is one shard of a cluster, with {slots} of {SLOTS} slots. If the shard is lost, "
@@ -312,7 +349,3 @@ def _slots_of_part(directory: str) -> int | None:
     with closing(open_store(directory, posix_env(), Options(read_only=True))) as store:
         part = part_held(store)
     return None if part is None else len(part)
-
-
-def _as_of(moment: str | None) -> str:
-    return "" if moment is None else f" as of {moment}"

@@ -8,12 +8,19 @@ Threading: the main thread.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from marram.cli import progress
-from marram.cli.backups import archive_at, key_option, verify_archive
+from marram.cli.backups import (
+    archive_at,
+    key_option,
+    printed_warnings,
+    reach_fields,
+    verify_archive,
+)
 from marram.cli.levels import stats_lines
 from marram.cli.options import (
     Location,
@@ -29,6 +36,7 @@ from marram.foundation.env.paths import absolute
 if TYPE_CHECKING:
     from marram.api.client.url import Target
     from marram.api.handle import Handle
+    from marram.storage.tools.restore import Reached
     from marram.storage.tools.verify import Report
 
 EXIT_DAMAGED = 1
@@ -98,54 +106,65 @@ def verify(location: Location, as_json: bool, key_file: str) -> int:
     The exit code is 1 if anything is wrong. Nothing is changed. If a server has the store open, use
     --connect: the server then checks it while it keeps serving. Given a directory of backups, it
     checks each of them. Given a URL as --dir, it checks every object, and restores the newest state
-    into a temporary directory (TMPDIR) to check that too.
+    into a temporary directory (TMPDIR) to check that too. Of backups it prints how far they reach.
     """
-    directory = location.directory
-    if directory is None:
-        with location.connect() as server:
-            report = server.verify()
-    elif (archive := archive_at(directory, key_file)) is not None:
-        report = verify_archive(archive)
-    else:
-        report = directly_or_shared(directory, lambda: _verify_directory(directory), _verify_shared)
+    directory, reached = location.directory, None
+    with printed_warnings() as warnings:
+        if directory is None:
+            with location.connect() as server:
+                report = server.verify()
+        elif (archive := archive_at(directory, key_file)) is not None:
+            from marram.storage.bucket.restore import reached_by
+
+            report = verify_archive(archive)
+            reached = reached_by(archive.series()[0][-1].end) if report.ok else None
+        else:
+            directly = partial(_verify_directory, directory)
+            report, reached = directly_or_shared(directory, directly, _verify_shared)
     if as_json:
-        print_json(
-            {
-                "ok": report.ok,
-                "problems": report.problems,
-                "checked": [{"file": name, "size_bytes": size} for name, size in report.checked],
-                "rows": report.rows,
-                "batches": report.batches,
-                "torn_tail_bytes": report.torn_tail_bytes,
-                "orphans": report.orphans,
-            }
-        )
-        return 0 if report.ok else EXIT_DAMAGED
+        print_json(_report_fields(report) | reach_fields(reached, warnings))
+    else:
+        _print_report(report, reached)
+    return 0 if report.ok else EXIT_DAMAGED
+
+
+def _report_fields(report: Report) -> dict[str, object]:
+    return {
+        "ok": report.ok,
+        "problems": report.problems,
+        "checked": [{"file": name, "size_bytes": size} for name, size in report.checked],
+        "rows": report.rows,
+        "batches": report.batches,
+        "torn_tail_bytes": report.torn_tail_bytes,
+        "orphans": report.orphans,
+    }
+
+
+def _print_report(report: Report, reached: Reached | None) -> None:
     for name, size in report.checked:
         click.echo(f"{name}: {size_text(size)}")
     if report.torn_tail_bytes:
         click.echo(f"unfinished tail: {size_text(report.torn_tail_bytes)}, cut at the next opening")
     for name in report.orphans:
         click.echo(f"{name}: left by a crash, removed at the next opening")
+    if reached is not None:
+        click.echo(f"a restore reaches {reached}")
     for problem in report.problems:
         click.echo(f"Error: {problem}", err=True)
-    if not report.ok:
-        return EXIT_DAMAGED
-    rows = f"{report.rows} rows in the checkpoint and the tables"
-    click.echo(f"OK ({rows}, {report.batches} batches in the log)")
-    return 0
+    if report.ok:
+        rows = f"{report.rows} rows in the checkpoint and the tables"
+        click.echo(f"OK ({rows}, {report.batches} batches in the log)")
 
 
-def _verify_shared(target: Target) -> Report:
+def _verify_shared(target: Target) -> tuple[Report, Reached | None]:
     with connect_to_owner(target) as owner:
-        return owner.verify()
+        return owner.verify(), None
 
 
-def _verify_directory(directory: str) -> Report:
+def _verify_directory(directory: str) -> tuple[Report, Reached | None]:
     from marram.errors import NotAStore
     from marram.foundation.env import posix_env
-    from marram.storage.tools.series import is_series, verify_series
-    from marram.storage.tools.verify import verify_directory
+    from marram.storage.tools.series import is_series, verify_backup, verify_series
 
     path = absolute(directory)
     env = posix_env()
@@ -154,7 +173,7 @@ def _verify_directory(directory: str) -> Report:
     with progress.show("verify", size=True) as on_progress:
         if is_series(env, path):
             return verify_series(env, path, on_progress)
-        return verify_directory(env, path, on_progress)
+        return verify_backup(env, path, on_progress)
 
 
 def _echo_lines(lines: Iterable[str]) -> None:

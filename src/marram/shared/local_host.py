@@ -84,6 +84,7 @@ def needs_checkpoint(store: Store) -> bool:
     return bool(
         stats["log"]["bytes"] > max(_SHORT_LOG_BYTES, rewritten_bytes // _DATA_PER_LOG)
         and rewritten_bytes <= _CHECKPOINT_MAX_BYTES
+        and not store.checkpointer.is_resting()
         # A feed may still need the log on the other side. These hold it there by themselves.
         and all(
             name.startswith(("backup to ", OWNER_WATCH)) for name in stats["history"]["followers"]

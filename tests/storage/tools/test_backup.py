@@ -20,6 +20,7 @@ from marram.foundation.env import posix_env
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import DirectoryLock
 from marram.foundation.options import Options
+from marram.storage.store.backup_end import Record, read_record
 from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
 from marram.storage.tools import backup as backup_module
@@ -290,7 +291,9 @@ def test_a_restored_store_keeps_its_series_over_failovers(written: Written) -> N
     assert (last.path, last.stop) == (first.path, 6)
 
 
-def test_an_ambiguous_restore_names_the_newest_backup_of_each_store(written: Written) -> None:
+def test_a_restore_names_the_newest_backup_of_each_store(
+    written: Written, caplog: pytest.LogCaptureFixture
+) -> None:
     machine = written.machine
     written.write(1, every_ms=1000)
     BackupSeries(written.store, "/backups", keep_s=9 * DAY_MS).run()
@@ -299,9 +302,16 @@ def test_an_ambiguous_restore_names_the_newest_backup_of_each_store(written: Wri
     for each in [copy, *[written] * 20]:
         each.write(1, every_ms=DAY_MS // 8)
         BackupSeries(each.store, "/backups", keep_s=9 * DAY_MS).run()
-    copy.store.close()
-    *_, original, copied = backups_in(machine, "/backups")
+    copied, *_, original = backups_in(machine, "/backups")
     assert original.stop == written.store.last
+    assert choose(machine, "/backups", None) == original
+    assert f"takes {original}, and passes over {copied}" in caplog.text
+
+    for each in (copy, written):  # now both are running
+        each.write(1)
+        BackupSeries(each.store, "/backups", keep_s=9 * DAY_MS).run()
+    copy.store.close()
+    copied = backups_in(machine, "/backups")[-1]
     with pytest.raises(InvalidArgument, match=f"restore {original.path} or {copied.path}"):
         choose(machine, "/backups", None)
 
@@ -501,18 +511,18 @@ def test_under_load_a_restore_has_all_writes_acknowledged_before_its_time(
 
 @pytest.mark.parametrize(
     ("engine", "step"),
-    [("memory", "_write_rows"), ("lsm", "_link_tables"), ("lsm", "_link_listed")],
+    [("memory", "_write_rows"), ("lsm", "_write_tables"), ("lsm", "_place_tables")],
 )
 def test_a_backup_raises_closed_whichever_step_close_meets(tmp_path, monkeypatch, engine, step):
     db = marram.open(tmp_path / "data", engine=engine)
     db.put(b"key", b"value")
     real = getattr(backup_module, step)
 
-    def close_first(*args):
+    def close_first(*args, **options):
         closer = threading.Thread(target=db.close)
         closer.start()
         closer.join()
-        return real(*args)
+        return real(*args, **options)
 
     monkeypatch.setattr(backup_module, step, close_first)
     with pytest.raises(marram.Closed):
@@ -535,3 +545,17 @@ def test_verify_beside_close_raises_closed_and_reports_no_damage(tmp_path, monke
     monkeypatch.setattr(_Verifier, "tables", close_first)
     with pytest.raises(marram.Closed):
         verify_store(db._store)
+
+
+def test_a_copy_that_takes_long_claims_only_the_time_of_its_state(written: Written) -> None:
+    written.write(1)
+    begun_ms = written.machine.wall_ms()
+    backup(written.store, "/copy", lambda done, total: written.machine.advance(1000))
+    assert restore(written.machine, "/copy", "/restored").time_ms == begun_ms
+
+
+def test_the_record_of_a_backups_end_keeps_its_format() -> None:
+    env = MemoryEnv()
+    golden = "0700000000000000080000000068e5cf8b010000f7ffffffffffffff00011ee8c471"
+    env.put_file("/copy/backup.end", bytes.fromhex(golden))
+    assert read_record(env, "/copy") == Record(7, 8, 1_700_000_000_000, -9, is_abandoned=True)

@@ -117,7 +117,7 @@ class Handlers:
             return ErrorReply(str(error))
         finally:
             self._depend_on(reader.reads_at)
-            self._delete_expired(reader)
+            self._delete_expired(reader, row.writes)
         if isinstance(reply, Batch):
             self.append(changes_of(reply))
             reply = reply.reply
@@ -127,14 +127,14 @@ class Handlers:
             return loose(reply)
         return None if isinstance(reply, NullArray) else reply
 
-    def _delete_expired(self, reader: KeyspaceReader) -> None:
+    def _delete_expired(self, reader: KeyspaceReader, writes: bool) -> None:
         """Delete the keys that a handler found expired, before its own changes are written.
 
         A key that was seen as expired must stay expired. A store that can't write at present just
-        hides the key.
+        hides the key, and so does a backup that is only read (rule backup-rests).
         """
         found, store = dict.fromkeys(reader.expired), self._store
-        if found and not store.read_only:
+        if found and not store.read_only and (writes or not store.checkpointer.is_resting()):
             with suppress(StoreFull, StoreFailed):
                 self.append(store.expiry.expire_deletes(store.engine.spaces, found, reader.now_ms))
 

@@ -15,6 +15,7 @@
     reserve        holds disk space for the steps that free space (store/disk/reserve.py)
     clock          how far the store's clock is ahead of the wall clock, ms; 0 if missing (clock.py)
     compression    how new checkpoints and tables are compressed (storage/store/compression.py)
+    backup.end     in a backup: where the original's history ends (storage/store/backup_end.py)
     diverged-E-F-T.log  batches F to T of epoch E that the primary lacks (store/replica/diverged.py)
     owner.sock, owner.lock, owner.log  files of the process that shares the store (marram/shared)
     owner.backup   where the processes that share the store back it up (shared/backup_plans.py)
@@ -48,6 +49,8 @@ CLOCK = "clock"
 NEW_CLOCK = "newClock"
 COMPRESSION = "compression"
 NEW_COMPRESSION = "newCompression"
+BACKUP_END = "backup.end"
+NEW_BACKUP_END = "newBackupEnd"
 TABLES = "tables"
 UPGRADE = "upgrade"
 COPYING = "copying"
@@ -81,6 +84,8 @@ _NAMES = frozenset(
         NEW_CLOCK,
         COMPRESSION,
         NEW_COMPRESSION,
+        BACKUP_END,
+        NEW_BACKUP_END,
         COPYING,
         UPGRADE,
         RESERVE,
@@ -161,7 +166,7 @@ def numbered(names: list[str]) -> dict[str, list[int]]:
 
 def unfinished(names: list[str]) -> list[str]:
     """The names in a listing that a crash left half-finished. The next open removes them."""
-    left = (NEW_VERSION, NEW_LOG, NEW_CLOCK, NEW_COMPRESSION, COPYING)
+    left = (NEW_VERSION, NEW_LOG, NEW_CLOCK, NEW_COMPRESSION, NEW_BACKUP_END, COPYING)
     return [name for name in names if name in left]
 
 

@@ -80,12 +80,7 @@ class DirectoryLock:
 
     def read_note(self) -> CloseNote | None:
         """The note of the last clean close, or None if there is no intact one. Raises OSError."""
-        text = _read_text(self.env, self._directory)
-        numbers = text.partition(b"[")[2].split(b",")[:2]
-        if len(numbers) < 2 or not all(0 < len(n) < 21 and n.strip().isdigit() for n in numbers):
-            return None
-        note = CloseNote(*map(int, numbers))
-        return note if text.strip() == _note_text(note).strip() else None
+        return read_note(self.env, self._directory)
 
     def write_owner(self, address: str | None = None) -> None:
         """Record in LOCK that this process owns the directory, and where it serves it."""
@@ -129,6 +124,16 @@ class DirectoryLock:
 
 # The locks of dropped handles, by directory. A reference is dead once close() has finished.
 _lost: dict[str, ref[DirectoryLock]] = {}
+
+
+def read_note(env: Env, directory: str) -> CloseNote | None:
+    """DirectoryLock.read_note(), for a reader that does not lock the directory."""
+    text = _read_text(env, directory)
+    numbers = text.partition(b"[")[2].split(b",")[:2]
+    if len(numbers) < 2 or not all(0 < len(n) < 21 and n.strip().isdigit() for n in numbers):
+        return None
+    note = CloseNote(*map(int, numbers))
+    return note if text.strip() == _note_text(note).strip() else None
 
 
 def _note_text(note: CloseNote) -> bytes:

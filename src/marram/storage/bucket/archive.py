@@ -19,6 +19,7 @@ Threading: any thread. An Archive has no state.
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
@@ -30,6 +31,8 @@ from marram.storage.bucket.bucket import Body, Bucket, read_key
 from marram.storage.bucket.objects import DirectoryObjects, Objects, locate
 from marram.storage.bucket.segment import End, Segment, unpack
 from marram.storage.tools.restore import RestorePoint
+
+_logger = logging.getLogger("marram.backup")
 
 LOG: Final = "log"
 COPIES: Final = "copies"
@@ -174,22 +177,28 @@ class Archive:
         if hole <= max(first, listing.last):
             raise self._missing(hole)
 
-    def series(self, copies: Sequence[Copy] | None = None) -> tuple[list[Series], End | None]:
+    def series(
+        self, copies: Sequence[Copy] | None = None, *, skips_damage: bool = False
+    ) -> tuple[list[Series], End | None]:
         """Return the series that can be restored, the oldest first, and the newest segment.
 
         A hole ends a series, and the next copy after it begins another.
         copies: consider only these, and list only the log that follows them.
+        skips_damage: end each series before its last segments if those are damaged, and warn.
         """
         copies = self.copies() if copies is None else copies
         listing, found = self.listing(copies[0].segment if copies else 0), list[Series]()
         for copy in copies:
             if not found or copy.segment > found[-1].end.number:
-                if (end := self._end_of_chain(copy.segment, listing)) is None:
+                if (end := self._end_of_chain(copy.segment, listing, skips_damage)) is None:
                     continue
                 found.append(Series([], end))
             if copy.sequence <= found[-1].end.mark.sequence:
                 found[-1].copies.append(copy)
-        newest = self._needed(listing.last, listing)[-1].end if listing.last else self.end()
+        newest = (
+            self._intact_end(listing.last, listing, skips_damage) if listing.last else self.end()
+        )
+        newest = newest or (found[-1].end if found else None)
         return [each for each in found if each.copies], newest
 
     def sizes_of(self, found: Sequence[Series]) -> list[int]:
@@ -248,15 +257,25 @@ class Archive:
             number += 1
         return number
 
-    def _end_of_chain(self, first: int, listing: Listing) -> End | None:
+    def _end_of_chain(self, first: int, listing: Listing, skips_damage: bool) -> End | None:
         """Return the last segment that follows number `first`; None if that one is missing."""
         last = self._first_missing(first, listing) - 1
         while last >= first:
-            end = self._needed(last, listing)[-1].end
-            if end.series <= first:
+            end = self._intact_end(last, listing, skips_damage)
+            if end is not None and end.series <= first:
                 return end
-            last = end.series - 1
+            last = (last if end is None else end.series) - 1
         return None
+
+    def _intact_end(self, number: int, listing: Listing, skips_damage: bool) -> End | None:
+        """Return how a segment ends; None if it is damaged, and that is to be skipped."""
+        try:
+            return self._needed(number, listing)[-1].end
+        except Corruption as error:
+            if not skips_damage:
+                raise
+            _logger.warning("a damaged segment is passed over: %s", error)
+            return None
 
     def _needed(self, number: int, listing: Listing) -> list[Segment]:
         """Return the block that ends with `number` if it is listed; else only that segment."""

@@ -20,6 +20,7 @@ from enum import Enum
 from typing import Final
 
 from marram.errors import Corruption, InvalidArgument, NotAStore
+from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import DirectoryLock
@@ -44,6 +45,7 @@ from marram.storage.store.recovery import header_at, is_store
 from marram.storage.tools.convert import convert_generation
 from marram.storage.tools.restore import (
     NEWEST_STATE,
+    Reached,
     RestorePoint,
     cut_log,
     epoch_of_restore,
@@ -76,14 +78,14 @@ def restore(
     to: RestorePoint | None = None,
     purpose: Purpose = Purpose.NEW_HISTORY,
     engine: str | None = None,
-) -> None:
+) -> Reached:
     """Make a store in the new or empty directory `target`, as of the point `to` or of the end.
 
     engine: the new store's; None for that of the backup.
     Raises NotAStore; InvalidArgument if the target is not empty, or no series covers that point;
     Locked, and what Archive's methods raise. After an error the target is as it was.
     """
-    found, newest = restorable(archive, only_newest=to is None)
+    found, newest = restorable(archive, only_newest=to is None, skips_damage=to is not None)
     if to is None and found[-1].end != newest:
         _logger.warning(
             "%s is restored as of %s: later writes lack a copy to begin with",
@@ -101,8 +103,7 @@ def restore(
         try:
             with new_directory(archive.bucket.env, target) as env:
                 into = _Restore(archive, env, target, newest, engine)
-                into.run(series, copy, progress, to, purpose)
-            return
+                return into.run(series, copy, progress, to, purpose)
         except InvalidArgument as error:
             if to is None or not to.epoch:  # else an earlier series may have that epoch's batch
                 raise
@@ -145,14 +146,18 @@ def restore_if_empty(
         _logger.info("restored from %s", archive.url)
 
 
-def restorable(archive: Archive, *, only_newest: bool = False) -> tuple[list[Series], End]:
+def restorable(
+    archive: Archive, *, only_newest: bool = False, skips_damage: bool = False
+) -> tuple[list[Series], End]:
     """Return Archive.series(). Raises NotAStore if there is none.
 
     only_newest: consider only the newest copy. Raises Corruption if that lacks an object, so that
     an older state is never passed off as the newest.
     """
     copies = archive.copies()
-    found, newest = archive.series(copies[-1:] if only_newest else copies)
+    found, newest = archive.series(
+        copies[-1:] if only_newest else copies, skips_damage=skips_damage
+    )
     if copies and (only_newest or not found):
         check_copy(archive, copies[-1], newest)
     if newest is None:
@@ -170,6 +175,11 @@ def describe(series: Series) -> str:
     first, end = series.copies[0], series.end
     positions = f"positions {first.sequence} to {end.mark.sequence}"
     return f"{time_text(first.wall_ms)} to {time_text(end.wall_ms)}, {positions}"
+
+
+def reached_by(end: End) -> Reached:
+    """Return how far a restore gets that ends with this segment."""
+    return Reached(Position(end.epoch, end.mark.sequence), end.wall_ms)
 
 
 class _Restore:
@@ -195,7 +205,7 @@ class _Restore:
         progress: Progress | None,
         to: RestorePoint | None,
         purpose: Purpose,
-    ) -> None:
+    ) -> Reached:
         env, target, contents = self._env, self._target, read_contents(self._archive.bucket, copy)
         store_id, generation = series.end.store_id, contents.generation
         self._download(contents, store_id, progress)
@@ -224,10 +234,12 @@ class _Restore:
             log.mark(self._sequence, header.epoch, max(header.time_ms, self._end.time_ms))
             log.trim()
         write_ahead(env, target, self._end.ahead_ms)
+        reached = reached_by(self._end)
         if to is not None:
-            cut_log(env, target, header, to, self._archive.url)
+            reached = cut_log(env, target, header, to, self._archive.url)
         epoch = self._end.epoch if purpose is Purpose.FOLLOW else epoch
         finish_store(env, target, header.number, header, epoch)
+        return reached
 
     def _download(self, contents: Contents, store_id: bytes, progress: Progress | None) -> None:
         """Write the copy's files."""

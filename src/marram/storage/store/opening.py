@@ -18,6 +18,7 @@ from marram.foundation.env.key_versions import invalidate_all
 from marram.foundation.env.lock import DirectoryLock
 from marram.foundation.options import Options
 from marram.storage.engines import choice as engines
+from marram.storage.store.backup_end import has_history, record_before_opening
 from marram.storage.store.compression import with_compression, write_compression
 from marram.storage.store.creation import create_store
 from marram.storage.store.directory import prepare_directory
@@ -51,9 +52,11 @@ def open_store(
             create_store(env, directory, options)
         elif writes:
             note = upgrade(lock, directory, options, note)
+            record_before_opening(env, directory)
         else:
             env, note = readable(env, directory, note)
         recovered = recover(env, directory, note, options, engines.load, is_held=bool(holder))
+        is_backup = writes and has_history(env, directory, recovered)
         if writes:
             with contextlib.suppress(OSError):  # a full disk must not keep the store closed
                 write_compression(env, directory, options.compression)
@@ -65,5 +68,5 @@ def open_store(
             raise OutOfMemory(why) from error
         raise
     store = kind(directory, env, options, lock, recovered, Eviction)
-    store.start(holder)
+    store.start(holder, is_backup=is_backup)
     return store

@@ -189,8 +189,11 @@ class Store(StoreAccess, Resource):
 
     # -- opening ---------------------------------------------------------------------------------
 
-    def start(self, holder: str) -> None:
-        """Start the background work, unless the store is only read. holder: as for open_store()."""
+    def start(self, holder: str, *, is_backup: bool = False) -> None:
+        """Start the background work, unless the store is only read.
+
+        holder: as for open_store(). is_backup: it rests until its first write (rule backup-rests).
+        """
         _open_stores.add(self)
         if self.options.read_only:
             with self.lock:
@@ -204,7 +207,7 @@ class Store(StoreAccess, Resource):
             self.history.hold(holder, self.history.oldest)
         self.generations.open()
         self.logs.open()
-        self.engine.open(self.checkpointer.context, self.group_commit.fail)
+        self.checkpointer.open(rests=is_backup)
         self.reserve.open()
         if self.room.max_bytes:
             with self.lock, contextlib.suppress(OSError):
@@ -230,6 +233,7 @@ class Store(StoreAccess, Resource):
         Writes raise ReadOnly, and the clock advances only with the primary's. This works on a store
         that has failed, too. Raises Closed.
         """
+        self.checkpointer.end_rest()
         with self.lock:
             if self.failure is None:
                 self.check_open()
@@ -476,7 +480,7 @@ class Store(StoreAccess, Resource):
             with self.generations.held():  # a checkpoint in another thread gives up first
                 if self.failure is not None or self.options.read_only:
                     return None
-                return self.logs.finish()
+                return self.logs.finish(marks=not self.checkpointer.is_resting())
         finally:
             self.reserve.close()
             with contextlib.suppress(OSError):  # the directory must be unlocked all the same

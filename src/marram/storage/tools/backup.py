@@ -1,8 +1,8 @@
 """Online backup: a consistent copy of an open store, which can be extended incrementally.
 
 A backup is itself a store, with the same store id. It can be opened, verified, and copied with
-ordinary tools. backup() writes the state at one committed position. Files that never change are
-hard-linked where the file system allows it, so backing up an lsm store takes as long as a flush.
+ordinary tools. backup() writes the state at one committed position. An lsm store's tables are
+copied and checked. They are hard-linked only from an earlier backup, or if there is no room.
 
 extend() appends the batches written since then to the backup's own log, as a replica would. An
 extended backup can therefore be restored to any position since it was started.
@@ -12,7 +12,7 @@ extended backup can therefore be restored to any position since it was started.
   the earlier contents intact.
 * Both directories are locked meanwhile, and a backup that is only read is not changed.
 * A backup's log ends with a mark. Every write that was acknowledged before the mark's time is in
-  the backup.
+  the backup. That end is then recorded beside the log (store/backup_end.py).
 * A backup never fills its disk, because the store may be on the same one (check_room()).
 
 Not here: the file formats, restoring (restore.py), and directories of backups (series.py).
@@ -22,7 +22,8 @@ Threading: runs concurrently with writers; one backup at a time for each target.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+import logging
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from errno import ENOSPC
 from functools import partial
@@ -37,17 +38,20 @@ from marram.storage.engines.contract import Origin, Progress
 from marram.storage.log.format import LOG, LogHeader
 from marram.storage.log.reader import FrameReader, mark_before
 from marram.storage.log.writer import GROW_MAX, LogWriter
+from marram.storage.store.backup_end import Reach, Record, reach_of, write_record
 from marram.storage.store.clock import write_ahead
 from marram.storage.store.compression import write_compression
 from marram.storage.store.creation import start_first_log, write_first_generation
 from marram.storage.store.directory import new_directory
-from marram.storage.store.recovery import log_headers
+from marram.storage.store.disk.reserve import NO_SPACE
+from marram.storage.store.history import Mark
 from marram.storage.store.store import Store
 from marram.storage.tools.waiting import lock_backup
 
 if TYPE_CHECKING:
-    from marram.storage.engines.lsm.versions.manifest import Listing
     from marram.storage.engines.lsm.versions.version import Version
+
+_logger = logging.getLogger("marram.backup")
 
 _RESERVE_BYTES = 4 * GROW_MAX  # disk space that a backup leaves free: a store may start two logs
 
@@ -70,37 +74,38 @@ def backup(
 ) -> Position:
     """Copy the current state of `store` into the new or empty directory `target`.
 
-    previous: an earlier backup. Tables that it already has are linked from there, so a backup on
-        another disk needs space only for new tables.
+    previous: an earlier backup. Tables that it already has are linked from there, so a series
+        needs space only for new tables.
 
     Returns the position of the backup. Raises InvalidArgument if the target is not empty; Locked;
     OSError, also if the disk would be nearly full; StoreFull or StoreFailed if the flush fails;
-    Closed; Moved. After an error the target is as it was.
+    Corruption if a table is damaged; Closed; Moved. After an error the target is as it was.
     """
     store.check_open()
     with store.until_closed(), new_directory(store.env, target) as env:
         write_ahead(env, target, store.clock.ahead_ms)
         write_compression(env, target, store.options.compression)
-        if store.engine.name == engines.LSM:
-            return _link_tables(env, store, target, progress, previous)
-        return _write_rows(env, store, target, progress)
+        # Copying tables needs a flush, which would erase the history of a backup that is read.
+        if store.engine.name == engines.LSM and not store.checkpointer.is_resting():
+            position = _write_tables(env, store, target, progress, previous)
+        else:
+            position = _write_rows(env, store, target, progress)
+        write_record(env, target, reach_of(env, target).record)
+        return position
 
 
 def extend(store: Store, target: str) -> Position:
     """Append to the backup in `target` what has been written to `store` since its end.
 
     Returns the backup's new position. Raises LogGone if the store's log no longer reaches back that
-    far, or the backup is of another history. After Locked, Corruption or OSError the backup is
-    unchanged.
+    far, or the backup is of another history, or was changed. After Locked, Corruption or OSError
+    the backup has all that it had.
     """
     with _locked(store, target) as env:
-        number, header = _last_log(env, target)
-        file = env.open(layout.log_path(target, number), write=True)
+        reach = reach_of(env, target)
+        mark, header, end = _continuation(env, store, target, reach), reach.headers[-1], reach.last
+        file = env.open(layout.log_path(target, header.number), write=True)
         try:
-            end = end_of_log(file, header)
-            mark = store.history.mark(end.sequence)
-            if header.store_id != store.store_id or mark is None or mark.chain != end.chain:
-                raise LogGone(f"the store's log does not continue the backup in {target}")
             write_ahead(env, target, store.clock.ahead_ms)
             time_ms = store.now_ms()  # read first, so the copy has all that is acknowledged by then
             newest = store.history.newest()
@@ -121,7 +126,28 @@ def extend(store: Store, target: str) -> Position:
                 raise
         finally:
             file.close()
+        write_record(env, target, Record(newest.sequence, log.chain, time_ms, store.clock.ahead_ms))
     return store.position_at(newest.sequence)
+
+
+def _continuation(env: Env, store: Store, target: str, reach: Reach) -> Mark:
+    """Return the store's mark at the end of a backup's log. Raises LogGone if it has no such mark.
+
+    If that is because the store has gone back, the backup's record says so from now on.
+    """
+    record, header = reach.record, reach.headers[-1]
+    mark = store.history.mark(record.sequence) if header.store_id == store.store_id else None
+    why = "it does not reach back that far"
+    if header.store_id != store.store_id:
+        why = "that is of another store"
+    elif record.sequence > store.last or (mark is not None and mark.chain != record.chain):
+        write_record(env, target, record._replace(is_abandoned=True))
+        why = "the store was put back to an earlier state, and lacks writes that this backup has"
+    elif reach.damage or header.number or reach.last.sequence != record.sequence:
+        why = reach.damage or "the backup was changed, or cut short"
+    elif mark is not None and mark.chain == reach.last.chain:
+        return mark
+    raise LogGone(f"the store's log does not continue the backup in {target}: {why}")
 
 
 def end_of_log(file: File, header: LogHeader) -> LogEnd:
@@ -157,14 +183,6 @@ def _locked(store: Store, directory: str) -> Iterator[Env]:
         lock.release()
 
 
-def _last_log(env: Env, directory: str) -> tuple[int, LogHeader]:
-    """Return the number and header of a closed store's newest log. Raises Corruption, OSError."""
-    generation = layout.read_version(env, directory)
-    numbers = layout.numbered(env.list_dir(directory))["logfile"]
-    headers, _ = log_headers(env, directory, [n for n in numbers if n >= generation])
-    return headers[-1].number, headers[-1]
-
-
 def _write_rows(env: Env, store: Store, target: str, progress: Progress | None) -> Position:
     """Write a snapshot of the store's rows as the first generation of `target`."""
     check_room(env, target, store.engine.sizes().checkpoint_bytes)
@@ -182,25 +200,36 @@ def _write_rows(env: Env, store: Store, target: str, progress: Progress | None) 
     return store.position_at(origin.sequence)
 
 
-def _link_tables(
+def _write_tables(
     env: Env, store: Store, target: str, progress: Progress | None, previous: str | None
 ) -> Position:
-    """Flush an lsm store, then link its tables into `target`. Tables never change."""
+    """Flush an lsm store, then put its tables and its manifest into `target`."""
     from marram.storage.engines.lsm.engine import LsmEngine
+    from marram.storage.engines.lsm.versions.manifest import write_manifest
 
-    engine = store.engine
+    engine, folder = store.engine, layout.tables_path(target)
     assert isinstance(engine, LsmEngine)
-    make_folder(env, layout.tables_path(target), target)
-    sources: list[tuple[str, frozenset[_Stamp] | None]] = [(store.directory, None)]
-    if previous is not None:
-        sources.append((previous, _tables_in(env, previous, store.store_id)))
     store.checkpoint()
     with engine.listing() as listing:
-        _link_listed(env, sources, target, listing, progress)
+        try:
+            _place_tables(env, store, target, listing.version, progress, previous, links=False)
+        except OSError as error:
+            if error.errno not in NO_SPACE:
+                raise
+            layout.remove_folder(env, folder)
+            _place_tables(env, store, target, listing.version, progress, previous, links=True)
+            _logger.warning(
+                "there is no room for a copy, so %s shares its tables with the store by hard "
+                "links, and damage to one is damage to both: copy it to another disk",
+                target,
+            )
+        env.sync_dir(folder)
+        write_manifest(env, target, 0, listing).close()
         origin = listing.origin
         del listing  # a reference to it would keep the files from being removed
     store.wait(origin.sequence)
-    start_first_log(env, target, origin, store.epoch, store.now_ms())
+    # The time is that of the flush: the backup lacks what was written while it was copied.
+    start_first_log(env, target, origin, store.epoch, origin.time_ms)
     return store.position_at(origin.sequence)
 
 
@@ -216,32 +245,60 @@ def _tables_in(env: Env, directory: str, store_id: bytes) -> frozenset[_Stamp]:
     return frozenset([*found, *((blob.number, blob.stamp) for blob in blobs)])
 
 
-def _link_listed(
+def _place_tables(
     env: Env,
-    sources: list[tuple[str, frozenset[_Stamp] | None]],
+    store: Store,
     target: str,
-    listing: Listing,
+    version: Version,
     progress: Progress | None,
+    previous: str | None,
+    *,
+    links: bool,
 ) -> None:
-    """Link or copy the tables and blobs of a listing into `target`, then write its manifest.
+    """Put the tables and blobs of a version into `target`, and check each of them.
 
-    sources: the directories to link from, each with the files that it has; None if it has all.
+    links: link the store's files where the file system allows it. Raises Corruption, OSError.
     """
-    from marram.storage.engines.lsm.versions.manifest import write_manifest
-
-    version = listing.version
+    folder, files = layout.tables_path(target), table_files(version)
+    make_folder(env, folder, target)
+    earlier = frozenset() if previous is None else _tables_in(env, previous, store.store_id)
+    if not links:  # beforehand, so that a copy which cannot succeed does not fill the disk
+        check_room(env, target, sum(size for _, size, stamp in files if stamp not in earlier))
     done, total = 0, version.size_bytes + version.blob_bytes
-    for name, size_bytes, stamp in table_files(version):
-        path = f"{layout.tables_path(target)}/{name}"
-        candidates = [directory for directory, has in sources if has is None or stamp in has]
-        if not any(_link(env, f"{layout.tables_path(each)}/{name}", path) for each in candidates):
-            check_room(env, target, size_bytes)
-            layout.copy_file(env, f"{layout.tables_path(candidates[0])}/{name}", path)
+    for (name, size_bytes, stamp), check in zip(files, _checks(store, version), strict=True):
+        store.check_open()
+        source, path = f"{layout.tables_path(store.directory)}/{name}", f"{folder}/{name}"
+        kept = f"{previous}/{layout.TABLES}/{name}"
+        if not (stamp in earlier and _is_intact(env, kept, check) and _link(env, kept, path)):
+            with contextlib.closing(env.open(source)) as file:
+                check(file)
+            if not (links and _link(env, source, path)):
+                check_room(env, target, size_bytes)
+                layout.copy_file(env, source, path)
         done += size_bytes
         if progress is not None:
             progress(done, total)
-    env.sync_dir(layout.tables_path(target))
-    write_manifest(env, target, 0, listing).close()
+
+
+def _checks(store: Store, version: Version) -> list[Callable[[File], object]]:
+    """Return the check of each of table_files()."""
+    from marram.storage.engines.lsm.verify import check_blob, check_listed
+
+    tables = [table for level in version.levels for table in level.tables]
+    return [
+        *(partial(check_listed, meta=meta, store_id=store.store_id) for meta in tables),
+        *(partial(check_blob, ref=ref, store_id=store.store_id) for ref in version.blobs.values()),
+    ]
+
+
+def _is_intact(env: Env, path: str, check: Callable[[File], object]) -> bool:
+    try:
+        with contextlib.closing(env.open(path)) as file:
+            check(file)
+    except (Error, OSError) as error:
+        _logger.warning("an earlier backup is damaged, so a table is copied again: %s", error)
+        return False
+    return True
 
 
 def table_files(version: Version) -> list[tuple[str, int, _Stamp]]:

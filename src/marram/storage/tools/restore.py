@@ -8,6 +8,8 @@ the source too, for any point since its last checkpoint.
 * A store restored to a time has every write that was acknowledged before that time, and none that
   started after it. A write that was in flight may or may not be there. Times in the log are in
   milliseconds, by the clock of the store that wrote it (store/clock.py).
+* It returns the position and the time that it has reached, and logs a warning for all that the
+  backup lacks or that is left out. Damage in the log after the requested point is only a warning.
 * The restored store continues in a higher epoch than any of the original, and in another one than
   any other restore of it. So a watcher or a backup cannot mistake a position of one for a position
   of the other.
@@ -17,27 +19,40 @@ Threading: both directories are locked meanwhile.
 
 from __future__ import annotations
 
+import logging
 import re
 from datetime import UTC, datetime
+from functools import partial
 from typing import Final, NamedTuple
 
 from marram.errors import Corruption, InvalidArgument, NotAStore
+from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
+from marram.foundation.env.lock import CloseNote, DirectoryLock
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Progress
-from marram.storage.log.format import LOG, FrameHeader, LogHeader
-from marram.storage.log.reader import FrameReader, end_of
+from marram.storage.log.format import FILE_HEADER_SIZE, FrameHeader, LogHeader
+from marram.storage.log.reader import end_of
 from marram.storage.log.tail import Frame
 from marram.storage.log.writer import LogWriter
-from marram.storage.store.clock import read_ahead, store_time, wall_time
+from marram.storage.store.backup_end import (
+    Point,
+    Reach,
+    final_mark,
+    frames_of,
+    is_scheduled,
+    reach_of,
+)
+from marram.storage.store.clock import read_ahead, store_time, wall_time, write_ahead
 from marram.storage.store.directory import new_directory
 from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.history import SKIPPED_EPOCHS
-from marram.storage.store.recovery import log_headers
 from marram.storage.tools.backup import end_of_log, make_folder
 from marram.storage.tools.verify import verify_locked
 from marram.storage.tools.waiting import lock_backup
+
+_logger = logging.getLogger("marram.backup")
 
 _POSITION = re.compile(r"(?:(\d{1,18})-)?(\d{1,18})\Z", re.ASCII)
 
@@ -63,6 +78,16 @@ class RestorePoint(NamedTuple):
 
     def __str__(self) -> str:
         return time_text(self.time_ms) if self.time_ms else f"position {self.sequence}"
+
+
+class Reached(NamedTuple):
+    """How far a restore gets: its last batch, and the wall-clock time up to which it is whole."""
+
+    position: Position
+    time_ms: int
+
+    def __str__(self) -> str:
+        return f"position {self.position}, {time_text(self.time_ms)}"
 
 
 def parse_restore_point(text: str) -> RestorePoint:
@@ -97,10 +122,13 @@ def restore(
     target: str,
     progress: Progress | None = None,
     to: RestorePoint | None = None,
-) -> None:
+    *,
+    is_in_series: bool = False,
+) -> Reached:
     """Verify the backup in `source`, then copy it into the new or empty directory `target`.
 
     to: the point to restore to; None for the end of the backup.
+    is_in_series: leave out what programs have written to it, as for any scheduled backup.
 
     Raises NotAStore; Corruption if the backup is damaged; InvalidArgument if the target is not
     empty, or the backup does not cover that point; Locked, OSError.
@@ -109,13 +137,75 @@ def restore(
         raise NotAStore(f"{source} holds no store")
     lock = lock_backup(env, source)
     try:
-        report = verify_locked(lock, source)
-        if report.problems:
-            raise Corruption(f"the backup is damaged: {report.problems[0]}")
+        env, problems = readable(lock.env, source)[0], verify_locked(lock, source).problems
+        is_in_series = is_in_series or is_scheduled(source)
+        reach = reach_of(env, source, is_in_series=is_in_series, reads_all=bool(problems))
+        logs = logs_to_restore(env, source, reach, is_in_series=is_in_series)
+        if problems:
+            _check_usable(lock, source, logs, to, problems[0])
         with new_directory(lock.env, target) as both:
-            _copy_store(readable(both, source)[0], source, target, progress, to)
+            return _copy_store(readable(both, source)[0], source, target, progress, logs, to)
     finally:
         lock.release()
+
+
+class Logs(NamedTuple):
+    """The part of a store's logs that can be restored. ahead_ms: the offset of their clock."""
+
+    headers: list[LogHeader]
+    end: Point
+    ahead_ms: int
+
+    @property
+    def reached(self) -> Reached:
+        """What a restore of all of it reaches."""
+        end = self.end
+        return Reached(Position(end.epoch, end.sequence), wall_time(end.time_ms, self.ahead_ms))
+
+
+def logs_to_restore(env: Env, source: str, reach: Reach, *, is_in_series: bool) -> Logs:
+    """Return what a restore takes of a backup; warn of what that lacks, leaves out or adds."""
+    end, last, record = reach.end, reach.last, reach.record
+    whole = Logs(reach.headers, last, read_ahead(env, source))
+    if not reach.is_backup:
+        return whole
+    keeps_own = reach.is_overwritten or not is_in_series
+    warn = partial(_logger.warning, "%s %s", source)
+    if end.sequence < record.sequence:
+        warn(lack_of(reach))
+    elif (
+        not last.is_mark
+        and not reach.is_changed
+        and (is_in_series or last.offset > FILE_HEADER_SIZE)
+    ):
+        warn("has no end mark: a backup or a copy was interrupted, so later writes may be missing")
+    if reach.is_changed:
+        outcome = "has them too" if keeps_own else "leaves them out"
+        warn(f"was opened, and has writes that are not the store's: a restore {outcome}")
+    if record.is_estimate:
+        warn("was opened without a record of its end, so it may have writes that were made in it")
+    if reach.headers[0].number:
+        warn("was opened, and a checkpoint has erased its earlier times")
+    return whole if reach.is_changed and keeps_own else Logs(reach.headers, end, record.ahead_ms)
+
+
+def lack_of(reach: Reach) -> str:
+    """Say what a backup lacks whose log ends before its record."""
+    record = reach.record
+    until = time_text(wall_time(record.time_ms, record.ahead_ms))
+    return f"lacks its end: positions {reach.end.sequence + 1} to {record.sequence}, up to {until}"
+
+
+def _check_usable(
+    lock: DirectoryLock, source: str, logs: Logs, to: RestorePoint | None, problem: str
+) -> None:
+    """Raise Corruption unless all damage of a backup lies after the point `to`."""
+    intact = CloseNote(logs.end.log_number, logs.end.offset)
+    if earlier := verify_locked(lock, source, until=intact).problems:
+        raise Corruption(f"the backup is damaged: {earlier[0]}")
+    if to is None or to.time_ms > logs.reached.time_ms or to.sequence > logs.end.sequence:
+        raise Corruption(f"the backup is damaged: {problem}. --to restores up to {logs.reached}")
+    _logger.warning("the backup is damaged after %s: %s", logs.reached, problem)
 
 
 def check_covered(env: Env, source: str, to: RestorePoint) -> None:
@@ -123,20 +213,23 @@ def check_covered(env: Env, source: str, to: RestorePoint) -> None:
 
     Raises InvalidArgument if it does not; Corruption, OSError.
     """
-    generation = layout.read_version(env, source)
-    headers = _headers(env, source, generation)
-    origin, _ = engines.state_of(env, source, generation, headers[0].store_id)
-    _find_cut(env, source, headers, origin.sequence, to)
+    reach = reach_of(env, source, reads_all=True)
+    logs = Logs(reach.headers, reach.end, reach.record.ahead_ms)
+    if not reach.damage or to.sequence <= reach.end.sequence:  # else restore() reports the damage
+        _find_cut(env, source, logs, reach.headers[0].base_sequence, to)
 
 
-def cut_log(env: Env, directory: str, header: LogHeader, to: RestorePoint, source: str) -> None:
+def cut_log(env: Env, directory: str, header: LogHeader, to: RestorePoint, source: str) -> Reached:
     """Cut off what follows a point in the only log of a store that is being restored.
 
     source: where the log came from, for messages. Raises as check_covered().
     """
-    cut = _find_cut(env, directory, [header], header.base_sequence, to, source)
-    if cut is not None:
-        _end_at(env, directory, cut)
+    end = final_mark(env, directory, header)
+    assert end is not None, "the caller has ended the log"
+    logs = Logs([header], end, read_ahead(env, directory))
+    cut = _find_cut(env, directory, logs, header.base_sequence, to, source)
+    _end_at(env, directory, cut)
+    return cut.reached
 
 
 def finish_store(env: Env, directory: str, generation: int, last: LogHeader, epoch: int) -> None:
@@ -147,12 +240,6 @@ def finish_store(env: Env, directory: str, generation: int, last: LogHeader, epo
     env.sync_dir(directory)
     layout.write_version(env, directory, generation)
     layout.switch_version(env, directory)
-
-
-def _headers(env: Env, source: str, generation: int) -> list[LogHeader]:
-    numbers = layout.numbered(env.list_dir(source))["logfile"]
-    headers, _ = log_headers(env, source, [n for n in numbers if n >= generation])
-    return headers
 
 
 class _Cut(NamedTuple):
@@ -166,20 +253,23 @@ class _Cut(NamedTuple):
     epoch: int
     chain: int
     rest: Frame | None
+    reached: Reached
 
 
 def _copy_store(
-    env: Env, source: str, target: str, progress: Progress | None, to: RestorePoint | None
-) -> None:
-    generation = layout.read_version(env, source)
-    headers = _headers(env, source, generation)
-    epoch = epoch_of_restore(env, headers[-1].epoch)
-    origin, tables = engines.state_of(env, source, generation, headers[0].store_id)
-    cut = None if to is None else _find_cut(env, source, headers, origin.sequence, to)
-    if cut is not None:
-        headers = headers[: headers.index(cut.header) + 1]
+    env: Env,
+    source: str,
+    target: str,
+    progress: Progress | None,
+    logs: Logs,
+    to: RestorePoint | None,
+) -> Reached:
+    first, generation = logs.headers[0], logs.headers[0].number
+    origin, tables = engines.state_of(env, source, generation, first.store_id)
+    cut = _at_end(logs) if to is None else _find_cut(env, source, logs, origin.sequence, to)
+    headers = logs.headers[: logs.headers.index(cut.header) + 1]
     names = [f"checkpoint.{generation}", *[f"logfile.{header.number}" for header in headers]]
-    names += [name for name in (layout.CLOCK, layout.COMPRESSION) if env.exists(f"{source}/{name}")]
+    names += [layout.COMPRESSION] if env.exists(f"{source}/{layout.COMPRESSION}") else []
     if tables is not None:
         make_folder(env, layout.tables_path(target), target)
         names += [f"{layout.TABLES}/{name}" for name in tables]
@@ -192,64 +282,59 @@ def _copy_store(
             progress(done, total)
 
     for name in names:
-        is_cut = cut is not None and name == f"logfile.{cut.header.number}"
-        stop = cut.offset if cut is not None and is_cut else None
+        stop = cut.offset if name == f"logfile.{cut.header.number}" else None
         layout.copy_file(env, f"{source}/{name}", f"{target}/{name}", stop, on_copied)
-    if cut is not None:
-        _end_at(env, target, cut)
-    finish_store(env, target, generation, headers[-1], epoch)
+    write_ahead(env, target, logs.ahead_ms)
+    _end_at(env, target, cut)
+    finish_store(env, target, generation, cut.header, epoch_of_restore(env, logs.headers[-1].epoch))
+    return cut.reached
+
+
+def _at_end(logs: Logs) -> _Cut:
+    end = logs.end
+    header = next(each for each in logs.headers if each.number == end.log_number)
+    return _Cut(header, end.offset, end.epoch, end.chain, None, logs.reached)
 
 
 def _find_cut(
-    env: Env,
-    directory: str,
-    headers: list[LogHeader],
-    base: int,
-    to: RestorePoint,
-    source: str = "",
-) -> _Cut | None:
-    """Return where to cut the logs for the point `to`; None if it is their end.
+    env: Env, directory: str, logs: Logs, base: int, to: RestorePoint, source: str = ""
+) -> _Cut:
+    """Return where to cut the logs for the point `to`.
 
     base: the last batch in the checkpoint. source: for messages, if not the directory.
     Raises InvalidArgument if the point is before the checkpoint, or after the end of the logs.
     """
-    source, ahead_ms = source or directory, read_ahead(env, directory)
-    time_ms = store_time(to.time_ms, ahead_ms)
-    first = headers[0]
+    source, first, end = source or directory, logs.headers[0], logs.end
+    time_ms = store_time(to.time_ms, logs.ahead_ms)
     sequence, epoch, last_ms = first.base_sequence, first.batch_epoch, first.time_ms
+
+    def refusal(what: str, at: int, at_ms: int, advice: str = "") -> InvalidArgument:
+        where = f"at position {at}, {time_text(wall_time(at_ms, logs.ahead_ms))}"
+        return InvalidArgument(f"{source} does not hold {to}: it {what} {where}{advice}")
+
     if time_ms < last_ms if time_ms else to.sequence < base:
-        raise _not_covered(source, to, "begins", base, wall_time(last_ms, ahead_ms))
-    for header, following in zip(headers, [*headers[1:], None], strict=True):
-        limit = None if following is None else following.previous_end
-        file = env.open(layout.log_path(directory, header.number))
-        try:
-            reader = FrameReader(file, LOG, header, limit or 0, limit)
-            for frame, payload in reader.frames():
-                last = frame.first_sequence + frame.batch_count - 1
-                if frame.time_ms > time_ms if time_ms else last > to.sequence:
-                    if sequence < base:  # the checkpoint already has later batches
-                        raise _not_covered(source, to, "begins", base, wall_time(last_ms, ahead_ms))
-                    rest = None
-                    if not time_ms and frame.first_sequence <= to.sequence:
-                        rest = _part_of(frame, payload, to.sequence)
-                    _check_epoch(source, to, epoch if rest is None else rest.epoch, frame.epoch)
-                    return _Cut(header, reader.end, epoch, reader.chain, rest)
-                sequence, last_ms = last, frame.time_ms
-                epoch = frame.epoch if frame.batch_count else epoch
-        finally:
-            file.close()
-    if time_ms > last_ms or to.sequence > sequence:
-        raise _not_covered(source, to, "ends", sequence, wall_time(last_ms, ahead_ms))
-    _check_epoch(source, to, epoch, to.epoch)
-    return None
-
-
-def _not_covered(
-    source: str, to: RestorePoint, what: str, sequence: int, time_ms: int
-) -> InvalidArgument:
-    where = f"at position {sequence}, {time_text(time_ms)}"
-    advice = f". {NEWEST_STATE}" if what == "ends" else ""
-    return InvalidArgument(f"{source} does not hold {to}: it {what} {where}{advice}")
+        raise refusal("begins", base, last_ms)
+    if time_ms > end.time_ms or to.sequence > end.sequence:
+        raise refusal("ends", end.sequence, end.time_ms, f". {NEWEST_STATE}")
+    cut, following = _at_end(logs), to.epoch
+    for header, reader, frame, payload in frames_of(env, directory, logs.headers, end):
+        last = frame.first_sequence + frame.batch_count - 1
+        # Marks end nothing: a program that has opened a backup may have left one of a later time.
+        if not frame.batch_count:
+            continue
+        if frame.time_ms > time_ms if time_ms else last > to.sequence:
+            if sequence < base:  # the checkpoint already has later batches
+                raise refusal("begins", base, last_ms)
+            cut = _Cut(header, reader.end, epoch, reader.chain, None, cut.reached)
+            following = frame.epoch
+            if not time_ms and frame.first_sequence <= to.sequence:
+                cut = cut._replace(rest=_part_of(frame, payload, to.sequence))
+                sequence, epoch, last_ms = to.sequence, frame.epoch, frame.time_ms
+            break
+        sequence, epoch, last_ms = last, frame.epoch, frame.time_ms
+    _check_epoch(source, to, epoch, following)
+    position = Position(epoch or first.epoch, sequence)
+    return cut._replace(reached=Reached(position, to.time_ms or wall_time(last_ms, logs.ahead_ms)))
 
 
 def _check_epoch(source: str, to: RestorePoint, epoch: int, following: int) -> None:

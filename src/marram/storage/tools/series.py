@@ -12,6 +12,8 @@ also contain manual backups. They are listed and can be restored, but are never 
 * A new backup starts before the previous one ends, so there is no gap between them.
 * The remains of a backup that a crash or a full disk interrupted are not listed, and the next run
   removes them.
+* A folder may have several histories: of another store, of a restored one, or of one that was put
+  back to an earlier state. A restore takes the one that was written last, and names the others.
 
 Not here: making or extending one backup (backup.py), and restoring (restore.py).
 Threading: one run() at a time for each directory, concurrently with the store's writers.
@@ -31,21 +33,23 @@ from marram.foundation.env.lock import DirectoryLock
 from marram.foundation.knobs import knob
 from marram.storage.engines.choice import LSM, state_of
 from marram.storage.engines.contract import Progress
-from marram.storage.store.clock import read_ahead, wall_time
+from marram.storage.store.backup_end import is_scheduled, reach_of
+from marram.storage.store.clock import wall_time
 from marram.storage.store.directory import remove_store
 from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.history import SKIPPED_EPOCHS
-from marram.storage.store.recovery import log_headers
 from marram.storage.store.store import Store
-from marram.storage.tools.backup import backup, end_of_log, extend
+from marram.storage.tools.backup import backup, extend
 from marram.storage.tools.restore import (
     NEWEST_STATE,
+    Reached,
     RestorePoint,
     check_covered,
+    lack_of,
+    logs_to_restore,
     time_text,
 )
 from marram.storage.tools.verify import Report, verify_directory
-from marram.storage.tools.waiting import is_scheduled
 
 _logger = logging.getLogger("marram.backup")
 
@@ -67,6 +71,9 @@ class Backup(NamedTuple):
     start_ms, stop_ms: their wall-clock times, in milliseconds since 1970 UTC.
     log_bytes: the size of its log.
     begun_ms: the start by the store's clock, which unlike the wall clock never goes back.
+    is_abandoned: the store has since gone back to an earlier state.
+    is_dated: its times are the store's. They are not if 0.6 has made a checkpoint in it.
+    lost_ms: how much time is missing at its end.
     """
 
     path: str
@@ -78,6 +85,17 @@ class Backup(NamedTuple):
     stop_ms: int
     log_bytes: int
     begun_ms: int
+    is_abandoned: bool = False
+    is_dated: bool = True
+    lost_ms: int = 0
+
+    def __str__(self) -> str:
+        return f"{self.path} (up to position {self.stop}, {time_text(self.stop_ms)})"
+
+    @property
+    def ended_ms(self) -> int:
+        """When it was last extended, by the store's clock."""
+        return self.begun_ms + self.stop_ms - self.start_ms + self.lost_ms
 
     @property
     def name(self) -> str:
@@ -108,8 +126,7 @@ def _history(store_id: bytes, epoch: int) -> tuple[bytes, int]:
 def backups_in(env: Env, root: str) -> list[Backup]:
     """Return the backups in a directory, the oldest first. Raises OSError.
 
-    The backups of one store are adjacent. Those of a restored copy come after those of the
-    original, whatever the clocks said. A backup that cannot be read is skipped with a warning.
+    The backups of one store are adjacent. A backup that cannot be read is skipped with a warning.
     """
     return _list_backups(env, root)[0]
 
@@ -122,38 +139,36 @@ def _list_backups(env: Env, root: str) -> tuple[list[Backup], list[str]]:
         try:
             if env.exists(f"{path}/{layout.VERSION}"):
                 found.append(describe(env, path))
+            elif is_scheduled(name) or env.exists(f"{path}/{layout.BACKUP_END}"):
+                _logger.warning("%s is passed over: it is unfinished, or has lost `version`", path)
         except (Corruption, OSError) as error:
             _logger.warning("a backup cannot be used: %s", error)
             unreadable.append(name)
     found.sort(key=lambda backup: backup.begun_ms)
-    newest = {backup.store_id: backup.begun_ms for backup in found}
-    return sorted(found, key=lambda b: (newest[b.store_id], b.history, b.begun_ms)), unreadable
+    newest = {each.history: each.begun_ms for each in sorted(found, key=lambda b: b.is_dated)}
+    return sorted(found, key=lambda b: (newest[b.history], b.history, b.begun_ms)), unreadable
 
 
 def describe(env: Env, path: str) -> Backup:
     """Read the range of the backup in `path` from its logs. Raises Corruption, OSError."""
-    env, _ = readable(env, path)
-    numbers = layout.numbered(env.list_dir(path))["logfile"]
-    generation = layout.read_version(env, path)
-    headers, _ = log_headers(env, path, [n for n in numbers if n >= generation])
-    if not headers:
-        raise Corruption("the file is missing", layout.log_path(path, generation))
-    file = env.open(layout.log_path(path, headers[-1].number))
-    try:
-        end = end_of_log(file, headers[-1])
-    finally:
-        file.close()
-    ahead_ms, first = read_ahead(env, path), headers[0]
+    reach = reach_of(readable(env, path)[0], path)
+    if reach.is_overwritten and not reach.record.is_estimate:
+        raise Corruption("a program's writes have replaced the store's history", path)
+    headers, end, record = reach.headers, reach.end, reach.record
+    begun_ms = min(headers[0].time_ms, end.time_ms)
     return Backup(
         path,
-        first.store_id,
+        headers[0].store_id,
         headers[-1].epoch,
-        first.base_sequence,
+        headers[0].base_sequence,
         end.sequence,
-        wall_time(first.time_ms, ahead_ms),
-        wall_time(end.time_ms, ahead_ms),
+        wall_time(begun_ms, record.ahead_ms),
+        wall_time(end.time_ms, record.ahead_ms),
         sum(header.previous_end for header in headers[1:]) + end.offset,
-        first.time_ms,
+        begun_ms,
+        record.is_abandoned,
+        not (record.is_estimate and headers[0].number),
+        record.time_ms - end.time_ms if end.sequence < record.sequence else 0,
     )
 
 
@@ -173,24 +188,50 @@ def is_series(env: Env, path: str) -> bool:
     return any(env.exists(f"{path}/{name}/{layout.VERSION}") for name in env.list_dir(path))
 
 
-def verify_series(env: Env, root: str, progress: Progress | None = None) -> Report:
-    """Verify every backup in a directory. File names in the report are relative to `root`."""
-    total = Report()
+def verify_backup(
+    env: Env, path: str, progress: Progress | None = None, *, is_in_series: bool = False
+) -> tuple[Report, Reached | None]:
+    """Verify a backup or a closed store; of an intact backup, also return how far it reaches.
+
+    It logs the warnings that a restore would. Raises Locked, OSError.
+    """
+    report = verify_directory(env, path, progress)
+    if not report.ok:
+        return report, None
+    env, is_in_series = readable(env, path)[0], is_in_series or is_scheduled(path)
+    reach = reach_of(env, path, is_in_series=is_in_series)
+    if not reach.is_backup:
+        return report, None
+    if reach.end.sequence < reach.record.sequence:
+        report.problems.append(f"{path} {lack_of(reach)}")
+    return report, logs_to_restore(env, path, reach, is_in_series=is_in_series).reached
+
+
+def verify_series(
+    env: Env, root: str, progress: Progress | None = None
+) -> tuple[Report, Reached | None]:
+    """Like verify_backup(), for all in a directory. File names are relative to `root`."""
+    total, reached = Report(), dict[str, Reached | None]()
     for name in env.list_dir(root):
-        if not env.exists(f"{root}/{name}/{layout.VERSION}"):
+        path = f"{root}/{name}"
+        if not env.exists(f"{path}/{layout.VERSION}"):
             continue
-        report = verify_directory(env, f"{root}/{name}", progress)
+        report, reached[path] = verify_backup(env, path, progress, is_in_series=True)
         total.checked += [(f"{name}/{file}", size) for file, size in report.checked]
         total.orphans += [f"{name}/{file}" for file in report.orphans]
         total.problems += report.problems
         total.rows += report.rows
         total.batches += report.batches
         total.torn_tail_bytes += report.torn_tail_bytes
-    return total
+    try:
+        return total, reached.get(choose(env, root, None).path)
+    except (Corruption, InvalidArgument, NotAStore) as error:
+        _logger.warning("a restore of the newest state is refused: %s", error)
+        return total, None
 
 
 def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
-    """Return the newest backup that covers the point `to`; for None, the one that ends last.
+    """Return the newest backup that covers the point `to`; for None, the one written last.
 
     A position with an epoch is looked up in the backup's log, because after a restore two histories
     may have the same sequence number.
@@ -205,6 +246,7 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
         newest = _newest_like(found[-1], found)
         _check_unambiguous(newest, found, to)
         _check_none_later(root, newest, unreadable)
+        _warn_of_others(newest, found)
         return newest
     refusal: InvalidArgument | None = None
     for each in reversed(found):
@@ -216,6 +258,7 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
                 refusal = refusal or error
                 continue
             _check_unambiguous(each, found, to)
+            _warn_of_others(each, [other for other in found if other.holds(to)])
             return each
     if refusal is not None:
         raise refusal
@@ -230,9 +273,32 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
 
 
 def _newest_like(backup: Backup, found: Sequence[Backup]) -> Backup:
-    """Return the backup of the same history that ends last."""
-    same = (each for each in found if each.history == backup.history)
-    return max(same, key=lambda each: (each.stop, each.begun_ms))
+    """Return the backup of the same store that was written last."""
+    same = [each for each in found if each.history == backup.history]
+    if not all(each.is_dated for each in same):
+        return max(same, key=lambda each: (each.stop, each.is_dated, each.ended_ms))
+    return max(same, key=lambda each: (each.ended_ms, each.stop, each.begun_ms))
+
+
+def _warn_of_others(chosen: Backup, found: Sequence[Backup]) -> None:
+    """Name the newest backup of each history that a restore of `chosen` passes over."""
+    others: dict[Backup, str] = {}
+    for each in found:
+        if each.history != chosen.history:
+            others[_newest_like(each, found)] = (
+                "is of another store, or of this one before a restore"
+            )
+        elif each != chosen and each.is_abandoned:
+            others[each] = "has writes that were undone when the store was put back"
+        elif each.stop > chosen.stop and each.ended_ms < chosen.ended_ms:
+            others[each] = "is older, but has later positions"
+    for other, why in others.items():
+        _logger.warning(
+            "a restore takes %s, and passes over %s, which %s. To get that one, restore its path",
+            chosen,
+            other,
+            why,
+        )
 
 
 def _check_none_later(root: str, newest: Backup, unreadable: Sequence[str]) -> None:
@@ -285,9 +351,10 @@ class BackupSeries:
         self._store.history.hold(HOLDER, own[-1].stop)
         return own[-1]
 
-    def run(self) -> Backup:
+    def run(self, *, verifies: bool = False) -> Backup:
         """Back up everything written so far, remove outdated backups, and return the newest.
 
+        verifies: read every byte of the backup that is extended, and replace it if it is damaged.
         Raises OSError, also if the disk is full, and the errors of backup(). Earlier backups remain
         restorable in any case.
         """
@@ -302,9 +369,13 @@ class BackupSeries:
             try:
                 _check_files(env, last)
                 extend(self._store, last.path)
+                if verifies and (problems := verify_directory(env, last.path).problems):
+                    raise Corruption(problems[0])
             except (LogGone, Corruption) as error:
                 _logger.warning("a whole backup follows: %s", error)
                 last = None
+        else:
+            self._warn_of_replacement()
         if last is None or self._is_long(last):
             new = f"{self._root}/{_name_of(env.wall_ms())}"
             if last is None:  # the writes that arrive while it is made are for the next run
@@ -312,11 +383,23 @@ class BackupSeries:
             backup(self._store, new, previous=path or None)
             if last is not None:
                 extend(self._store, last.path)  # so that no gap is left before the new one
+                extend(self._store, new)  # so that a restore of the newest state takes this one
             path = new
         made = describe(env, path)
         self._store.history.hold(HOLDER, made.stop)
         self._prune()
         return made
+
+    def _warn_of_replacement(self) -> None:
+        """Before a store's first backup: it may have started on a disk that was emptied."""
+        found = backups_in(self._env, self._root)
+        if found and found[-1].store_id != self._store.store_id:
+            _logger.warning(
+                "%s is of another store. A restore of %s gives this store from now on: if it has "
+                "lost its data, restore that backup by its path",
+                found[-1],
+                self._root,
+            )
 
     def _is_long(self, last: Backup) -> bool:
         """Return whether `last` is so old, or its log so long, that a new backup should start."""

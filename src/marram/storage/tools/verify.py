@@ -92,10 +92,19 @@ def verify_directory(env: Env, directory: str, progress: Progress | None = None)
         lock.release()
 
 
-def verify_locked(lock: DirectoryLock, directory: str, progress: Progress | None = None) -> Report:
-    """Check the files of a store that is not open, and that the caller has locked."""
+def verify_locked(
+    lock: DirectoryLock,
+    directory: str,
+    progress: Progress | None = None,
+    until: CloseNote | None = None,
+) -> Report:
+    """Check the files of a store that is not open, and that the caller has locked.
+
+    until: check it as if it had been closed at this place in its logs.
+    """
     env, note = readable(lock.env, directory, lock.read_note())
-    verifier = _Verifier(env, directory, progress, {}, note, frozenset())
+    limits = {} if until is None else {until.log_number: until.end}
+    verifier = _Verifier(env, directory, progress, limits, until or note, frozenset())
     verifier.run()
     verifier.tables()
     return verifier.report
@@ -144,7 +153,8 @@ class _Verifier:
             return
         names = self._env.list_dir(self._directory)
         found = layout.numbered(names)
-        logs = [number for number in found["logfile"] if number >= generation]
+        newest = max(self._limits or found["logfile"], default=0)
+        logs = [number for number in found["logfile"] if generation <= number <= newest]
         if generation not in logs:
             path = layout.log_path(self._directory, generation)
             report.problems.append(f"{path}: the file is missing")

@@ -10,24 +10,18 @@ Threading: any thread.
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Callable
 from typing import Final
 
 from marram.errors import Locked
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import DirectoryLock
+from marram.storage.store.backup_end import is_scheduled
 
 _logger = logging.getLogger("marram.backup")
 
-_SCHEDULED: Final = re.compile(r"\d{8}T\d{6}\.\d{3}Z\Z", re.ASCII)
 WAIT_S: Final = 600
 _POLL_S: Final = 0.1
-
-
-def is_scheduled(path: str) -> bool:
-    """Return whether a directory is named like a scheduled backup: after its start time."""
-    return _SCHEDULED.match(path.rpartition("/")[2]) is not None
 
 
 def lock_backup(env: Env, path: str, check: Callable[[], None] = lambda: None) -> DirectoryLock:

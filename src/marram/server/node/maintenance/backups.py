@@ -196,7 +196,7 @@ class Backups:
             series = BackupSeries(self._store, settings.backup_dir, settings.backup_keep_s)
             # After a restart, report the backup on disk while the first run lasts, or if it fails.
             self._newest = self._newest or series.newest()
-            self._newest = series.run()
+            self._newest = series.run(verifies=not self._count)
             self._count += 1
             self._last_error = ""
         except Exception as error:  # nothing above this thread would report it

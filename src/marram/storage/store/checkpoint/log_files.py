@@ -265,25 +265,32 @@ class LogFiles:
             self._env.wait(_WRITING_WAIT_S)
         self.close_ended(self._group_commit.log)
 
-    def finish(self) -> CloseNote:
-        """Write and sync all batches for a clean close; return the end. Raises StoreFailed."""
+    def finish(self, *, marks: bool) -> CloseNote:
+        """Write and sync all batches for a clean close; return the end. Raises StoreFailed.
+
+        marks: end the log with a mark, which has the present time.
+        """
         group_commit, positions = self._group_commit, self._positions
         group_commit.wait(positions.last, None, True)
         log = group_commit.log
         try:
             log.sync()
-            try:
-                log.max_growth = 0  # only the mark is to come
-                log.reserve(0, 0)
-            except OSError as error:
-                if error.errno not in TRANSIENT_ERRORS:  # on a full disk it ends without the mark
-                    raise
-            else:
-                log.mark(positions.last, positions.epoch, self._clock.now_ms())
-                log.sync()
+            if marks:
+                self._mark_end(log)
             with contextlib.suppress(FileBusy):  # the next opening cuts it
                 log.trim()
         except OSError as error:
             group_commit.fail(error)
             group_commit.check_not_failed()
         return CloseNote(log.number, log.end)
+
+    def _mark_end(self, log: LogWriter) -> None:
+        try:
+            log.max_growth = 0  # only the mark is to come
+            log.reserve(0, 0)
+        except OSError as error:
+            if error.errno not in TRANSIENT_ERRORS:  # on a full disk it ends without the mark
+                raise
+        else:
+            log.mark(self._positions.last, self._positions.epoch, self._clock.now_ms())
+            log.sync()

@@ -78,7 +78,7 @@ class Pace:
         is_short: a write has found no room, whatever the free space says; a quota shows only so.
         """
         try:
-            return self._is_checkpoint_due(is_short)
+            return not self._checkpointer.is_resting() and self._is_checkpoint_due(is_short)
         except OSError as error:
             if is_alarm(error):
                 raise
@@ -152,7 +152,7 @@ class Pace:
         is_late = checkpointer.is_started and not checkpointer.last_error
         if is_late and 0 < self._max_log_bytes <= self._logs.live_bytes():
             return 1.0
-        return checkpointer.engine.throttle()
+        return 0.0 if checkpointer.is_resting() else checkpointer.engine.throttle()
 
     def is_behind(self) -> bool:
         """Whether wait() may have something to wait for."""

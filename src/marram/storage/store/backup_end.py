@@ -1,0 +1,263 @@
+"""How far a backup reaches: the file that records its end, and what its log has of that.
+
+A backup is a store, so its log alone cannot say where the original's history ends. A program that
+opens the backup may append to the log, and an interrupted copy may cut it short. So whatever makes
+or extends a backup then records its end in the file `backup.end` (docs/formats/directory.md).
+
+    the log                        the backup reaches
+    ends at the record             to there
+    ends before it                 to the last intact frame; the rest is reported as missing
+    goes on, and was not opened    to the log's end: an extension has not recorded it
+    goes on, and was opened        to the record; later batches are a program's own
+
+Backups from before 0.7 have no record. If one was opened, its end is estimated: a close appends a
+mark with the present time, so only a mark that follows a batch, or begins the log, is trusted.
+
+Not here: making and restoring backups (tools/).
+Threading: any thread. A writer of the record has the directory's lock.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import struct
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from typing import Final, NamedTuple
+
+from marram.errors import Corruption
+from marram.foundation.coding.checksum import crc32
+from marram.foundation.env import layout
+from marram.foundation.env.api import Env
+from marram.foundation.env.lock import CloseNote, read_note
+from marram.storage.log.format import (
+    FILE_HEADER_SIZE,
+    FRAME_HEADER_SIZE,
+    LOG,
+    FrameHeader,
+    LogHeader,
+)
+from marram.storage.log.reader import FrameReader, mark_before
+from marram.storage.store.clock import read_ahead
+from marram.storage.store.recovery import Recovered, generation_headers
+
+_logger = logging.getLogger("marram.backup")
+
+_SCHEDULED: Final = re.compile(r"\d{8}T\d{6}\.\d{3}Z\Z", re.ASCII)
+_RECORD: Final = struct.Struct("<QIQq??")
+
+
+class Record(NamedTuple):
+    """The contents of `backup.end`.
+
+    sequence, chain: the last batch, and the history checksum after it.
+    time_ms: all writes that were acknowledged before it are in the backup; by the store's clock.
+    ahead_ms: how far that clock was ahead of the wall clock. Openings change the file `clock`.
+    is_estimate: a release that recorded no end had opened the backup.
+    is_abandoned: the store has since gone back to an earlier state.
+    """
+
+    sequence: int
+    chain: int
+    time_ms: int
+    ahead_ms: int
+    is_estimate: bool = False
+    is_abandoned: bool = False
+
+
+class Point(NamedTuple):
+    """The place after a frame or a log's header, with the last batch and the time there."""
+
+    log_number: int
+    offset: int
+    sequence: int
+    chain: int
+    time_ms: int
+    epoch: int
+    is_mark: bool
+
+
+class Reach(NamedTuple):
+    """What a backup's logs hold.
+
+    end: where the original's history ends in them. last: where their intact frames end.
+    record: where it should end; for a backup without a record, that is `end`.
+    damage: what is wrong with the frame after `last`; "" if the logs just end there.
+    is_backup: False for an ordinary store, all of whose log counts.
+    """
+
+    headers: list[LogHeader]
+    end: Point
+    last: Point
+    record: Record
+    damage: str
+    is_backup: bool
+
+    @property
+    def is_changed(self) -> bool:
+        """Whether a program has written to the backup."""
+        return self.last.sequence > min(self.end.sequence, self.record.sequence)
+
+    @property
+    def is_overwritten(self) -> bool:
+        """Whether a checkpoint has mixed a program's own writes into the backup's state."""
+        return self.headers[0].number > 0 and self.is_changed
+
+
+def is_scheduled(path: str) -> bool:
+    """Return whether a directory is named like a scheduled backup: after its start time."""
+    return _SCHEDULED.match(path.rpartition("/")[2]) is not None
+
+
+def write_record(env: Env, directory: str, record: Record) -> None:
+    """Replace a backup's record, atomically and durably. Raises OSError."""
+    layout.write_new(env, f"{directory}/{layout.NEW_BACKUP_END}", lambda _: _packed(record))
+    layout.put_in_place(env, directory, layout.NEW_BACKUP_END, layout.BACKUP_END)
+
+
+def read_record(env: Env, directory: str) -> Record | None:
+    """Return a backup's record; None if it has no intact one. Raises OSError."""
+    path = f"{directory}/{layout.BACKUP_END}"
+    if not env.exists(path):
+        return None
+    with closing(env.open(path)) as file:
+        data = file.read(_RECORD.size + 4, 0)
+    record = Record(*_RECORD.unpack_from(data.ljust(_RECORD.size)))
+    if data == _packed(record):
+        return record
+    _logger.warning("%s is damaged, so only the log says where that backup ends", path)
+    return None
+
+
+def _packed(record: Record) -> bytes:
+    fields = _RECORD.pack(*record)
+    return fields + crc32(fields).to_bytes(4, "little")
+
+
+def record_before_opening(env: Env, directory: str) -> None:
+    """Bring a scheduled backup's record up to date, while its log has only the store's writes."""
+    if is_scheduled(directory):
+        with suppress(OSError):  # a full disk must not keep it closed
+            reach = reach_of(env, directory)
+            if not reach.damage and reach.record != read_record(env, directory):
+                write_record(env, directory, reach.record)
+
+
+def has_history(env: Env, directory: str, recovered: Recovered) -> bool:
+    """Whether a store that is being opened is a backup, of which a checkpoint would erase times."""
+    if recovered.logs != [0]:
+        return False
+    record = read_record(env, directory) if recovered.replayed_batches else None
+    is_unchanged = record is not None and record.sequence >= recovered.last_sequence
+    return is_unchanged or is_scheduled(directory)
+
+
+def live_headers(env: Env, directory: str) -> list[LogHeader]:
+    """Return the headers of the logs after a store's checkpoint. Raises Corruption, OSError."""
+    numbers = layout.numbered(env.list_dir(directory))["logfile"]
+    return generation_headers(env, directory, layout.read_version(env, directory), numbers)
+
+
+def reach_of(
+    env: Env, directory: str, *, is_in_series: bool = True, reads_all: bool = False
+) -> Reach:
+    """Find how far a backup reaches, by the table above. Raises Corruption, OSError.
+
+    is_in_series: if not, it may be an ordinary store, or a copy that has become one.
+    reads_all: look for damage too. Otherwise a log that ends as it should is not read.
+    """
+    record = read_record(env, directory)  # first: a server may be extending the backup
+    headers, note = live_headers(env, directory), read_note(env, directory)
+    was_opened, damage = _was_opened(env, directory, headers[-1], note), ""
+    is_backup = is_in_series or not (headers[0].number or (was_opened and record is None))
+    if not is_backup:
+        record, was_opened = None, False
+    end = last = None if reads_all else final_mark(env, directory, headers[-1])
+    if end is None or last is None or (was_opened and not _is_recorded(end, record)):
+        end = last = _start_of(headers[0])
+        # Only of a scheduled backup is it certain that it is no ordinary store.
+        closed_at = note if is_scheduled(directory) else None
+        try:
+            for header, reader, frame, _ in frames_of(env, directory, headers):
+                point = _after(frame, header, reader.end)
+                if not was_opened or _is_of_original(point, last, record, closed_at):
+                    end = point
+                last = point
+        except Corruption as error:
+            damage = str(error)
+    if record is not None and was_opened and _is_recorded(end, record):
+        end = end._replace(time_ms=record.time_ms)
+    elif record is None or (not was_opened and _is_beyond(end, record)):
+        record = Record(
+            end.sequence, end.chain, end.time_ms, read_ahead(env, directory), was_opened
+        )
+    return Reach(headers, end, last, record, damage, is_backup)
+
+
+def _was_opened(env: Env, directory: str, last: LogHeader, note: CloseNote | None) -> bool:
+    """Whether the backup was opened for writing, and not extended since. Only that fills LOCK."""
+    if note is not None:
+        return note >= (last.number, layout.size_of(env, layout.log_path(directory, last.number)))
+    path = f"{directory}/{layout.LOCK}"
+    return env.exists(path) and layout.size_of(env, path) > 0
+
+
+def _is_recorded(point: Point, record: Record | None) -> bool:
+    return record is not None and (point.sequence, point.chain) == (record.sequence, record.chain)
+
+
+def _is_beyond(point: Point, record: Record) -> bool:
+    return (point.sequence, point.time_ms) > (record.sequence, record.time_ms)
+
+
+def _is_of_original(
+    point: Point, before: Point, record: Record | None, closed_at: CloseNote | None
+) -> bool:
+    """Whether a point in the log of a backup that was opened is one of the original's history."""
+    if point.is_mark and before.is_mark:
+        return False
+    if record is None:
+        return point.is_mark and (point.log_number, point.offset) != closed_at
+    is_earlier = point.sequence < record.sequence and point.time_ms <= record.time_ms
+    return is_earlier or _is_recorded(point, record)
+
+
+def final_mark(env: Env, directory: str, header: LogHeader) -> Point | None:
+    """Return the end of a log if that is a mark, without reading the rest."""
+    with closing(env.open(layout.log_path(directory, header.number))) as file:
+        size = file.size()
+        mark = mark_before(file, header, size)
+    return None if mark is None else _after(mark, header, size - FRAME_HEADER_SIZE)
+
+
+def frames_of(
+    env: Env, directory: str, headers: list[LogHeader], end: Point | None = None
+) -> Iterator[tuple[LogHeader, FrameReader, FrameHeader, bytes]]:
+    """Yield the frames of these logs, up to `end`, with their payloads. Raises Corruption."""
+    headers = [each for each in headers if end is None or each.number <= end.log_number]
+    limits = [*(each.previous_end for each in headers[1:]), None if end is None else end.offset]
+    for header, limit in zip(headers, limits, strict=True):
+        with closing(env.open(layout.log_path(directory, header.number))) as file:
+            reader = FrameReader(file, LOG, header, limit or 0, limit)
+            for frame, payload in reader.frames():
+                yield header, reader, frame, payload
+
+
+def _start_of(header: LogHeader) -> Point:
+    """Return the point before a log's first frame. Each log but the first follows a mark."""
+    state = header.base_sequence, header.chain, header.time_ms, header.epoch
+    return Point(header.number, FILE_HEADER_SIZE, *state, is_mark=header.number > 0)
+
+
+def _after(frame: FrameHeader, header: LogHeader, offset: int) -> Point:
+    """Return the point after the frame that begins at `offset`."""
+    return Point(
+        header.number,
+        offset + FRAME_HEADER_SIZE + frame.payload_size,
+        frame.first_sequence + frame.batch_count - 1,
+        frame.payload_checksum,
+        frame.time_ms,
+        frame.epoch,
+        not frame.batch_count,
+    )

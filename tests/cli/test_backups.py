@@ -1,0 +1,272 @@
+"""What backup, restore and verify say of a folder of backups that was read, changed or harmed."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+import marram
+from marram.foundation.env import posix_env
+from marram.foundation.options import Options
+from marram.shared import local_host
+from marram.storage.log.format import FRAME_HEADER_SIZE
+from marram.storage.store import opening
+from marram.storage.tools import backup as backup_module
+from marram.storage.tools.restore import time_text
+from tests.cli.running import Cli
+from tests.server.serving import Running, config_for
+
+
+def now() -> str:
+    """A time after all that has happened, and before all that follows."""
+    env = posix_env()
+    time_ms = env.wall_ms() + 3
+    while env.wall_ms() < time_ms + 3:
+        env.wait(0.001)
+    return time_text(time_ms)
+
+
+def flip(path: Path, offset: int) -> None:
+    data = bytearray(path.read_bytes())
+    data[offset] ^= 1
+    path.write_bytes(data)
+
+
+class Folder:
+    """A store with the keys a and b, and one backup that has their history."""
+
+    def __init__(self, cli: Cli, root: Path, engine: str) -> None:
+        self.cli, self.root, self.engine = cli, root, engine
+        self.data, self.backups = root / "data", root / "backups"
+        self.add("a")
+        self.before_b = now()
+        self.add("b")
+        (self.backup,) = self.backups.iterdir()
+        self.log = self.backup / "logfile.0"
+
+    def write(self, keys: str) -> None:
+        with marram.open(self.data, engine=self.engine) as db:
+            for key in keys:
+                db[key.encode()] = b"value " * 20
+
+    def add(self, keys: str = "") -> str:
+        """Write, and back up; return the warnings."""
+        self.write(keys)
+        now()
+        done = self.cli("backup", "--dir", self.data, "--add", self.backups)
+        assert done.code == 0, done
+        return done.err.decode()
+
+    def restore(self, *options: str, source: Path | None = None) -> tuple[str | None, str]:
+        """The keys that a restore gives, None if it fails; and its warnings or its error."""
+        target = self.root / "restored"
+        shutil.rmtree(target, ignore_errors=True)
+        done = self.cli("restore", source or self.backups, "--dir", target, *options)
+        if done.code:
+            return None, done.err.decode()
+        with marram.open(target, read_only=True) as db:
+            return b"".join(db).decode(), done.err.decode()
+
+    def verify(self) -> dict:
+        return json.loads(self.cli("verify", "--dir", self.backups, "--json").out)
+
+    def needed_bytes(self) -> dict[Path, bytes]:
+        patterns = ("version", "backup.end", "checkpoint.*", "logfile.*", "tables/*")
+        return {path: path.read_bytes() for each in patterns for path in self.backup.glob(each)}
+
+
+@pytest.fixture
+def folder(request, monkeypatch, capfdbinary, tmp_path) -> Folder:
+    return Folder(Cli(monkeypatch, capfdbinary), tmp_path, getattr(request, "param", "memory"))
+
+
+on_both_engines = pytest.mark.parametrize("folder", ["memory", "lsm"], indirect=True)
+on_lsm = pytest.mark.parametrize("folder", ["lsm"], indirect=True)
+EAGER = {"checkpoint_log_bytes": 1, "memtable_bytes": 1000}
+
+
+@contextmanager
+def opened_as_by_0_6(backup: Path):
+    (backup / "backup.end").unlink(missing_ok=True)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(opening, "record_before_opening", lambda *_: None)
+        patch.setattr(opening, "has_history", lambda *_: False)
+        with marram.open(backup) as db:
+            yield db
+
+
+@on_both_engines
+def test_reading_a_backup_changes_nothing_that_a_restore_needs(folder, monkeypatch, caplog):
+    with marram.open(folder.data) as db:
+        db.put(b"brief", bytes(3000), ttl=0.001)
+    folder.add()
+    before = folder.needed_bytes()
+    for shared in (False, True):
+        with marram.open(folder.backup, shared=shared, **EAGER) as db:
+            assert list(db) == [b"a", b"b"] and len(db.hash(b"brief")) == 0
+            db.backup(folder.root / f"copy {shared}")
+    config = replace(config_for(folder.root), dir=str(folder.backup))
+    with Running(config) as running, running.connect() as client:
+        assert client.ask(b"EXISTS", b"a", b"brief") == 1
+        running.tick(1)
+    monkeypatch.setattr(local_host, "_SHORT_LOG_BYTES", 0)
+    with closing(opening.open_store(str(folder.backup), posix_env(), Options())) as store:
+        assert not local_host.needs_checkpoint(store)
+
+    assert folder.needed_bytes() == before and "is being changed" not in caplog.text
+    assert folder.restore("--to", folder.before_b) == ("a", "")
+    assert folder.restore(source=folder.root / "copy False") == ("ab", "")
+    assert folder.add("c") == ""
+
+
+@on_both_engines
+def test_a_write_to_a_backup_warns_and_is_not_restored_as_the_stores(folder, caplog):
+    with marram.open(folder.backup) as db:
+        for key in (b"x", b"y"):
+            db[key] = b""
+            assert caplog.text.count("is a backup, and is being changed") == 1
+    keys, warnings = folder.restore()
+    assert keys == "ab" and "not the store's: a restore leaves them out" in warnings
+
+    with marram.open(folder.backup) as db:
+        db.compact()
+    keys, error = folder.restore()
+    assert keys is None and "have replaced the store's history" in error
+    keys, warnings = folder.restore(source=folder.backup)
+    assert keys == "abxy" and "a restore has them too" in warnings
+    folder.add("c")
+    assert folder.restore()[0] == "abc"
+
+
+def test_a_single_copy_goes_on_as_a_store_but_not_as_its_folders_newest_state(folder):
+    copy = folder.backups / "by hand"
+    folder.cli.ok("backup", "--dir", folder.data, copy)
+    folder.add("c")
+    with marram.open(copy) as db:
+        db[b"x"] = db[b"y"] = b""
+    assert folder.restore()[0] == "abc"
+    assert folder.restore(source=copy)[0] == "abxy"
+
+
+def test_a_backup_that_0_6_has_opened_restores_what_its_bytes_allow(folder):
+    folder.write("c")
+    after_c = now()
+    with opened_as_by_0_6(folder.backup):
+        pass
+    assert folder.restore("--to", after_c)[0] is None, "its last mark claims that time"
+    folder.add()
+    assert folder.restore("--to", after_c) == ("abc", "")
+
+    with opened_as_by_0_6(folder.backup) as db:
+        db[b"x"] = b""
+    keys, warnings = folder.restore()
+    assert keys == "abc" and "leaves them out" in warnings
+
+
+def test_an_old_backup_that_0_6_has_checkpointed_is_not_taken_for_the_newest(folder):
+    folder.write("c")
+    folder.cli.ok("checkpoint", "--dir", folder.data)
+    folder.add("d")
+    with opened_as_by_0_6(folder.backup) as db:
+        db.checkpoint()
+    assert folder.restore()[0] == "abcd"
+    assert "has erased its earlier times" in folder.verify()["warnings"][-1]
+
+
+@pytest.mark.parametrize("later", ["c", "cdef"])
+def test_after_the_store_went_back_a_restore_gives_the_history_written_last(folder, later):
+    shutil.copytree(folder.data, folder.root / "snapshot")
+    folder.add("xyz")
+    folder.data = folder.root / "snapshot"
+    assert "was put back to an earlier state" in folder.add(later)
+    keys, warnings = folder.restore()
+    assert keys == "ab" + later and f"passes over {folder.backup} (up to position 5" in warnings
+    assert folder.restore(source=folder.backup) == ("abxyz", "")
+
+
+def test_after_a_start_on_an_empty_disk_a_restore_names_both_stores(folder):
+    shutil.rmtree(folder.data)
+    assert "is of another store" in folder.add()
+    keys, warnings = folder.restore()
+    assert keys == "" and "restore its path" in warnings
+    assert all(str(each) in warnings for each in folder.backups.iterdir())
+
+
+def test_restore_and_verify_say_how_far_they_reach(folder):
+    (folder.root / "bucket").mkdir()
+    url = (folder.root / "bucket").as_uri()
+    folder.cli.ok("backup", "--dir", folder.data, url)
+    for number, source in enumerate([folder.backups, url]):
+        (listed,) = json.loads(folder.cli.ok("backup", "--list", source, "--json"))
+        reach = f"position 1-2, {listed['to']}"
+        assert reach in folder.cli.ok("verify", "--dir", source)
+        assert reach in folder.cli.ok("restore", source, "--dir", folder.root / str(number))
+
+
+@pytest.mark.parametrize("beyond_a_mark", [0, 30])
+def test_a_backup_that_was_cut_short_is_restored_and_says_what_it_lacks(folder, beyond_a_mark):
+    size = folder.log.stat().st_size
+    folder.add("cd")
+    folder.log.write_bytes(folder.log.read_bytes()[: size + beyond_a_mark])
+    keys, warnings = folder.restore()
+    assert keys == "ab" and "lacks its end: positions 3 to 4" in warnings
+    assert "lacks its end" in folder.verify()["problems"][0]
+
+
+def test_a_backup_of_0_6_without_its_end_mark_warns(folder):
+    (folder.backup / "backup.end").unlink()
+    folder.log.write_bytes(folder.log.read_bytes()[:-FRAME_HEADER_SIZE])
+    keys, warnings = folder.restore()
+    assert keys == "ab" and "has no end mark" in warnings
+    assert "has no end mark" in folder.verify()["warnings"][0]
+
+
+def test_damage_does_not_block_a_restore_to_an_earlier_time(folder):
+    folder.add("c")
+    flip(folder.log, -FRAME_HEADER_SIZE - 5)
+    keys, error = folder.restore()
+    assert keys is None and "--to restores up to position 1-2" in error
+    for to, wanted in [(folder.before_b, "a"), ("1-2", "ab")]:
+        keys, warnings = folder.restore("--to", to)
+        assert keys == wanted and "is damaged after position 1-2" in warnings
+
+
+@on_both_engines
+def test_a_damaged_backup_is_followed_by_a_whole_one(folder):
+    flip(next(folder.backup.glob("tables/*"), folder.backup / "checkpoint.0"), 90)
+    assert "a whole backup follows" in folder.add("c")
+    assert folder.restore() == ("abc", "")
+
+
+def test_a_backup_without_its_version_file_is_named(folder):
+    folder.write("c")
+    folder.cli.ok("checkpoint", "--dir", folder.data)
+    folder.add()
+    newest = max(folder.backups.iterdir())
+    (newest / "version").unlink()
+    keys, warnings = folder.restore()
+    assert keys == "ab" and f"{newest} is passed over" in warnings
+    assert f"{newest} is passed over" in folder.verify()["warnings"][0]
+
+
+@on_lsm
+def test_a_copy_has_its_own_bytes_and_checks_them(folder):
+    folder.cli.ok("backup", "--dir", folder.data, folder.root / "copy")
+    for table in folder.data.glob("tables/*"):
+        flip(table, 90)
+    assert folder.restore(source=folder.root / "copy") == folder.restore() == ("ab", "")
+    done = folder.cli("backup", "--dir", folder.data, folder.root / "second")
+    assert done.code and b".sst" in done.err and not (folder.root / "second").exists()
+
+
+@on_lsm
+def test_without_room_a_copy_links_and_says_so(folder, monkeypatch):
+    monkeypatch.setattr(backup_module, "_RESERVE_BYTES", 1 << 60)
+    done = folder.cli("backup", "--dir", folder.data, folder.root / "copy")
+    assert done.code == 0 and "shares its tables with the store" in done.error
+    assert folder.restore(source=folder.root / "copy") == ("ab", "")

@@ -1,0 +1,319 @@
+"""An operator's life with backups, drawn from a seed, on a simulated disk.
+
+The model is the list of the store's states, each with its time. Every restore must give exactly the
+state of the time that it says it has reached. It may fall short, or be refused, only for a reason
+that the model knows, and then it must say so. Reading a backup is no such reason.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import closing, nullcontext, suppress
+from dataclasses import dataclass
+from itertools import count
+from random import Random
+
+import pytest
+
+import marram
+from marram.errors import Corruption, InvalidArgument, NotAStore
+from marram.foundation.options import Options
+from marram.server.assembly import Node
+from marram.server.control.context import Context
+from marram.server.control.table import TABLE
+from marram.server.node.settings import Settings
+from marram.storage.bucket.archive import Archive
+from marram.storage.bucket.bucket import Bucket
+from marram.storage.bucket.objects import DirectoryObjects
+from marram.storage.bucket.restore import restore as restore_archive
+from marram.storage.bucket.uploader import Replaced, upload_once
+from marram.storage.store.directory import make_directory
+from marram.storage.store.opening import open_store
+from marram.storage.tools.restore import RestorePoint, restore
+from marram.storage.tools.series import BackupSeries, choose
+from tests.depth import SEED, deep
+from tests.server.node.harness import FakeLoop
+from tests.simulated.disk import MemoryEnv
+
+DAY_MS = 24 * 3600 * 1000
+KEEP_MS = 2 * DAY_MS
+ROOT = "/backups"
+STEPS = 50
+ONCE_FAILED: list[int] = []
+
+State = dict[bytes, bytes]
+Timeline = list[tuple[int, State]]
+
+
+@dataclass
+class Run:
+    """One run of a backup, which may have been killed.
+
+    since_ms: from this time up to its own it has promised a restore; None once that is void.
+    sizes: of all the backups' files after it.
+    """
+
+    time_ms: int
+    timeline: Timeline
+    is_finished: bool
+    since_ms: int | None
+    sizes: dict[str, int]
+
+    def state_at(self, time_ms: int) -> State:
+        return [state for at_ms, state in self.timeline if at_ms <= time_ms][-1]
+
+
+def files_in(env: MemoryEnv, path: str) -> Iterator[str]:
+    try:
+        for name in env.list_dir(path):
+            yield from files_in(env, f"{path}/{name}")
+    except NotADirectoryError:
+        yield path
+
+
+class Life:
+    """A store, its backups, and the model. Each public method but live() is one step."""
+
+    def __init__(self, seed: int, caplog: pytest.LogCaptureFixture) -> None:
+        self.random, self.caplog = Random(seed), caplog
+        self.is_bucket, self.engine = bool(seed & 1), "lsm" if seed & 2 else "memory"
+        self.env = MemoryEnv(seed=seed)
+        self.numbers = count()
+        self.runs: list[Run] = []
+        self.copies: list[tuple[str, Timeline]] = []
+        self.is_harmed = False  # a backup was damaged, or written to
+        self.went_back = self.was_emptied = False
+        self.data, self.timeline = "/data", [(0, {})]
+        self.logged_since_ms: int | None = None  # the last run, if the store's log continues it
+        make_directory(self.env, ROOT)
+
+    def live(self) -> None:
+        usual = [self.write] * 4 + [self.back_up, self.restore] * 3
+        rare = [self.read_backup, self.serve_backup, self.change_backup, self.kill_backup]
+        rare += [self.put_back, self.empty, self.wait_a_day, self.checkpoint, self.harm]
+        steps = [*usual, self.copy_store, *self.random.sample(rare, 4)]
+        for step in [self.write, self.back_up, *self.random.choices(steps, k=STEPS), self.restore]:
+            self.env.advance(self.random.randint(2, 500))
+            print(self.env.wall_ms(), step.__name__)
+            step()
+
+    # -- the store ---------------------------------------------------------------------------------
+
+    def write(self) -> None:
+        with marram.open(self.data, env=self.env, engine=self.engine) as db:
+            db.put(b"brief", b"a server that finds it expired deletes it", ttl=0.001)
+            for _ in range(self.random.randint(1, 4)):
+                self.env.advance(self.random.randint(2, 50))
+                state, key = dict(self.timeline[-1][1]), b"key %d" % self.random.randrange(8)
+                if key in state and self.random.random() < 0.3:
+                    del db[key], state[key]
+                else:
+                    db[key] = state[key] = b"%d " % next(self.numbers) * 30
+                self.timeline = [*self.timeline, (self.env.wall_ms(), state)]
+
+    def checkpoint(self) -> None:
+        with marram.open(self.data, env=self.env, engine=self.engine) as db:
+            db.checkpoint()
+        self.logged_since_ms = None
+
+    def copy_store(self) -> None:
+        copy = f"/data{next(self.numbers)}"
+        for path in files_in(self.env, self.data):
+            make_directory(self.env, copy + path.removeprefix(self.data).rpartition("/")[0])
+            self.env.put_file(copy + path.removeprefix(self.data), self.env.contents(path))
+        self.copies.append((copy, self.timeline))
+
+    def put_back(self) -> None:
+        if self.copies:
+            self.data, self.timeline = self.copies.pop(self.random.randrange(len(self.copies)))
+            self.logged_since_ms, self.went_back = None, True
+
+    def empty(self) -> None:
+        self.data, self.timeline = f"/data{next(self.numbers)}", [(0, {})]
+        self.logged_since_ms, self.was_emptied = None, True
+        marram.open(self.data, env=self.env, engine=self.engine).close()
+
+    def wait_a_day(self) -> None:
+        """Then a run makes a full copy, and prunes."""
+        self.env.advance(DAY_MS)
+        self.back_up()
+
+    # -- the backups -------------------------------------------------------------------------------
+
+    def back_up(self) -> None:
+        if self._run():
+            since_ms = self.logged_since_ms or self.env.wall_ms()
+            self._note_run(None if self.is_harmed else since_ms, is_finished=True)
+            self.logged_since_ms = self.env.wall_ms()
+
+    def kill_backup(self) -> None:
+        """Go on with the disk as a kill or a power cut leaves it, at a random call of a run."""
+        env, calls, clones = self.env, count(1), [self.env]
+
+        def maybe_crash(operation: str, path: str) -> None:
+            if path.startswith(ROOT) and not self.random.randrange(next(calls)):
+                clones.append(env.crash_clone(self.random.choice([0.5, 1]), next(self.numbers)))
+
+        env.on_call = maybe_crash
+        self._run()
+        env.on_call, self.env, self.logged_since_ms = None, clones[-1], None
+        self._note_run(None, is_finished=False)
+
+    def read_backup(self) -> None:
+        def read(path: str) -> None:
+            with marram.open(path, env=self.env, checkpoint_log_bytes=1, memtable_bytes=1000) as db:
+                dict(db)
+
+        self._use_backup(read)
+
+    def serve_backup(self) -> None:
+        def serve(path: str) -> None:
+            options = Options(checkpoint_log_bytes=1, memtable_bytes=1000)
+            with closing(open_store(path, self.env, options)) as store:
+                node = Node(
+                    store, Settings(), self.env, FakeLoop(self.env), TABLE.values(), Context
+                )
+                node.tick()
+                self.env.run_background()
+                node.close()
+
+        self._use_backup(serve)
+
+    def change_backup(self) -> None:
+        def change(path: str) -> None:
+            with marram.open(path, env=self.env) as db:
+                db[b"not the store's"] = b""
+                if self.random.random() < 0.3:
+                    db.checkpoint()
+                    self._void(lambda sizes: f"{path}/version" in sizes)
+            self.logged_since_ms = None
+
+        self._use_backup(change)
+
+    def harm(self) -> None:
+        """Delete, cut or damage one file."""
+        env, sizes = self.env, self._sizes()
+        paths = [path for path in sizes if sizes[path] and not path.endswith("/LOCK")]
+        if not paths:
+            return
+        path = self.random.choice(paths + [each for each in paths if "/log" in each] * 3)
+        data, at = env.contents(path), self.random.randrange(sizes[path])
+        how = self.random.choice(["delete", "cut", "damage"])
+        print(how, path, at, "of", len(data))
+        if how == "delete":
+            env.remove(path)
+        elif how == "cut":
+            env.put_file(path, data[:at])
+        else:
+            env.mutate(path, at, bytes([data[at] ^ 0x40]))
+        intact = at if "/logfile." in path and how != "delete" else 0
+        name = path[path.index("/tables/") :] if "/tables/" in path else path  # backups share those
+        self._void(lambda had: any(each.endswith(name) and had[each] > intact for each in had))
+
+    def restore(self) -> None:
+        self._check_newest()
+        run = self.random.choice(self.runs)
+        self._check_time(run.time_ms - self.random.choice([0, 1, self.random.randrange(1000)]))
+
+    # -- the checks --------------------------------------------------------------------------------
+
+    def _check_newest(self) -> None:
+        try:
+            state, reached = self._restored(None)
+        except (Corruption, InvalidArgument, NotAStore) as error:
+            assert self.is_harmed or self._is_ambiguous(error), error
+            return
+        last = [run for run in self.runs if run.is_finished][-1]
+        if state != last.state_at(last.time_ms) and last is self.runs[-1]:
+            assert self.is_harmed, "the newest state was not restored"
+            # Nothing in a bucket shows that its newest objects are lost, but for the time reached.
+            assert self.caplog.records or self.is_bucket, "writes are missing without a warning"
+        assert state in self._states_at(reached.time_ms)
+        assert self.is_harmed or reached.time_ms >= last.time_ms
+
+    def _check_time(self, time_ms: int) -> None:
+        try:
+            state, reached = self._restored(RestorePoint(time_ms))
+        except (Corruption, InvalidArgument, NotAStore) as error:
+            assert not self._is_promised(time_ms) or self._is_ambiguous(error), error
+            return
+        assert state in self._states_at(time_ms), "another state than that of the time"
+        assert reached.time_ms == time_ms
+
+    def _states_at(self, time_ms: int) -> Iterator[State]:
+        """The state at a time, as the next run saw it; or a later one, if that may be lost."""
+        for run in self.runs:
+            if run.time_ms >= time_ms:
+                yield run.state_at(time_ms)
+                if run.since_ms is not None and run.since_ms <= time_ms:
+                    return
+
+    def _is_promised(self, time_ms: int) -> bool:
+        # A damaged segment may have writes of the millisecond with which the one before it ends.
+        slack_ms = self.is_bucket and self.is_harmed
+        return time_ms >= self.env.wall_ms() - KEEP_MS and any(
+            run.since_ms is not None and run.since_ms <= time_ms <= run.time_ms - slack_ms
+            for run in self.runs
+        )
+
+    def _is_ambiguous(self, error: Exception) -> bool:
+        return self.went_back and self.was_emptied and "two stores: restore" in str(error)
+
+    # -- the steps' parts --------------------------------------------------------------------------
+
+    def _archive(self) -> Archive:
+        return Archive(Bucket(self.env, DirectoryObjects(self.env, ROOT)))
+
+    def _run(self) -> bool:
+        with closing(open_store(self.data, self.env, Options())) as store:
+            if not self.is_bucket:
+                BackupSeries(store, ROOT, KEEP_MS // 1000).run()
+                return True
+            try:
+                upload_once(store, self._archive(), KEEP_MS // 1000)
+            except Replaced:
+                assert self.went_back or self.was_emptied
+                return False
+            except Corruption:
+                assert self.is_harmed
+                self._note_run(None, is_finished=False)
+                return False
+        return True
+
+    def _restored(self, to: RestorePoint | None):
+        target = f"/restored{next(self.numbers)}"
+        self.caplog.clear()
+        if self.is_bucket:
+            reached = restore_archive(self._archive(), target, to=to)
+        else:
+            reached = restore(self.env, choose(self.env, ROOT, to).path, target, to=to)
+        with marram.open(target, env=self.env, read_only=True) as db:
+            assert db.position.sequence == reached.position.sequence
+            return dict(db), reached
+
+    def _use_backup(self, use: Callable[[str], None]) -> None:
+        paths = [each for each in self._sizes() if each.endswith("/version")]
+        if paths:
+            with suppress(Corruption) if self.is_harmed else nullcontext():
+                use(self.random.choice([*paths, paths[-1]]).removesuffix("/version"))
+
+    def _sizes(self) -> dict[str, int]:
+        return {path: len(self.env.contents(path)) for path in files_in(self.env, ROOT)}
+
+    def _note_run(self, since_ms: int | None, *, is_finished: bool) -> None:
+        self.runs.append(
+            Run(self.env.wall_ms(), self.timeline, is_finished, since_ms, self._sizes())
+        )
+
+    def _void(self, had_it: Callable[[dict[str, int]], bool]) -> None:
+        """End the promises of the runs that had written what is now harmed."""
+        self.is_harmed = True
+        for run in self.runs:
+            if had_it(run.sizes):
+                run.since_ms = None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [*ONCE_FAILED, *range(SEED * 10_000, SEED * 10_000 + deep(20))])
+def test_each_restore_gives_the_state_that_it_says_or_what_it_lacks(seed, caplog):
+    Life(seed, caplog).live()
