@@ -746,7 +746,16 @@ def test_the_commit_delay_waits_for_the_writers_of_the_last_group() -> None:
     assert not wait_queue.begin_delay(turn(9), figures, clock), "it took long before"
 
 
-def test_threads_that_write_again_and_again_share_each_group() -> None:
+def test_the_commit_delay_is_short_after_a_sync_that_hung() -> None:
+    wait_queue, figures, waiter = WaitQueue(), Figures(), Waiter(1, True)
+    figures.recent_sync_ns, waiter.thread = 30 * 10**9, 1
+    wait_queue.note_served(lambda: 1)
+    assert wait_queue.begin_delay(waiter, figures, lambda: 1)
+    assert waiter.delay_until_ns == 1 + 20 * 10**6
+
+
+def test_threads_that_write_again_and_again_share_each_group(monkeypatch) -> None:
+    monkeypatch.setattr("marram.storage.store.commit.wait_queue._MAX_DELAY_NS", 10**9)
     env = MemoryEnv()
     writer = make_writer(env)
 

@@ -10,8 +10,8 @@ if it is still free.
 
 Commit delay: if every group is synced, a thread that could write the next group first waits until
 as many threads are back as shared the last one. It does so only if they came back quickly before,
-and for two sync times at most. So 16 threads share one sync, instead of forming two groups that
-take turns. A single writer never waits.
+and for two sync times or _MAX_DELAY_NS at most. So 16 threads share one sync, instead of forming
+two groups that take turns. A single writer never waits.
 
 A listener waits for news, and not for a certain batch. It is notified after every commit, when the
 store has taken over another server's history, and when the store closes or fails.
@@ -33,6 +33,8 @@ from marram.errors import Forked, OutcomeUnknown
 from marram.foundation.native.gate import Gate, open_all
 from marram.storage.log.figures import Figures
 from marram.storage.store.clock import ask
+
+_MAX_DELAY_NS = 20_000_000  # one sync that hung raises the average for a long time
 
 
 class CommitListener(Protocol):
@@ -253,7 +255,7 @@ class WaitQueue:
         # The main thread would hold the log while it runs signal handlers.
         if waiter.has_delayed or waiter.deadline_ns or waiter.thread == self._main:
             return False
-        most_ns = 2 * figures.recent_sync_ns
+        most_ns = min(2 * figures.recent_sync_ns, _MAX_DELAY_NS)
         until_ns = self._served_ns + most_ns
         if self._return_ns > most_ns or ask(monotonic_ns) >= until_ns:
             return False
