@@ -16,7 +16,7 @@ from random import Random
 import pytest
 
 import marram
-from marram.errors import Corruption, InvalidArgument, NotAStore
+from marram.errors import Corruption, InvalidArgument, NotAStore, UnsupportedFormat
 from marram.foundation.options import Options
 from marram.server.assembly import Node
 from marram.server.control.context import Context
@@ -39,7 +39,8 @@ DAY_MS = 24 * 3600 * 1000
 KEEP_MS = 2 * DAY_MS
 ROOT = "/backups"
 STEPS = 50
-ONCE_FAILED: list[int] = []
+ONCE_FAILED = [10139, 10235]
+DAMAGE = Corruption, UnsupportedFormat
 
 State = dict[bytes, bytes]
 Timeline = list[tuple[int, State]]
@@ -220,7 +221,7 @@ class Life:
     def _check_newest(self) -> None:
         try:
             state, reached = self._restored(None)
-        except (Corruption, InvalidArgument, NotAStore) as error:
+        except (*DAMAGE, InvalidArgument, NotAStore) as error:
             assert self.is_harmed or self._is_ambiguous(error), error
             return
         last = [run for run in self.runs if run.is_finished][-1]
@@ -234,7 +235,7 @@ class Life:
     def _check_time(self, time_ms: int) -> None:
         try:
             state, reached = self._restored(RestorePoint(time_ms))
-        except (Corruption, InvalidArgument, NotAStore) as error:
+        except (*DAMAGE, InvalidArgument, NotAStore) as error:
             assert not self._is_promised(time_ms) or self._is_ambiguous(error), error
             return
         assert state in self._states_at(time_ms), "another state than that of the time"
@@ -274,7 +275,7 @@ class Life:
             except Replaced:
                 assert self.went_back or self.was_emptied
                 return False
-            except Corruption:
+            except DAMAGE:
                 assert self.is_harmed
                 self._note_run(None, is_finished=False)
                 return False
@@ -294,7 +295,7 @@ class Life:
     def _use_backup(self, use: Callable[[str], None]) -> None:
         paths = [each for each in self._sizes() if each.endswith("/version")]
         if paths:
-            with suppress(Corruption) if self.is_harmed else nullcontext():
+            with suppress(*DAMAGE) if self.is_harmed else nullcontext():
                 use(self.random.choice([*paths, paths[-1]]).removesuffix("/version"))
 
     def _sizes(self) -> dict[str, int]:

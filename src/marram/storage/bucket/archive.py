@@ -24,7 +24,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from marram.errors import Corruption
+from marram.errors import Corruption, UnsupportedFormat
 from marram.foundation.env.api import Env
 from marram.foundation.env.paths import absolute, expand_home, is_url
 from marram.storage.bucket.bucket import Body, Bucket, read_key
@@ -271,7 +271,7 @@ class Archive:
         """Return how a segment ends; None if it is damaged, and that is to be skipped."""
         try:
             return self._needed(number, listing)[-1].end
-        except Corruption as error:
+        except (Corruption, UnsupportedFormat) as error:  # the damage may be in its version
             if not skips_damage:
                 raise
             _logger.warning("a damaged segment is passed over: %s", error)
