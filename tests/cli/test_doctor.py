@@ -109,7 +109,7 @@ def set_clock(world: World) -> None:
         (hold_log, "log is held"),
         (lambda world: setattr(world.node.upkeep.backups, "every_s", 0), "no backup"),
         (fail_backup, "backup fails"),
-        (lose_backups, "old backup"),
+        (lose_backups, "backup fails"),
         (save_diverged, "writes rolled back"),
         (put("/proc/meminfo", "8000000", "5000"), "machine's memory"),
         (put("/proc/self/limits", "65536  65536", "1024  1024"), "file descriptors"),

@@ -354,7 +354,8 @@ def test_the_commands_take_a_url(tmp_path: Path, monkeypatch: Any, capfdbinary: 
         assert done.code == 1 and b"the segment is missing" in done.out + done.err
     done = cli("backup", "--list", *key, url)
     assert done.code == 1 and b"positions 0 to 0" in done.out and b"is missing" in done.err
-    cli.ok("backup", "--dir", data, *key, url)
+    repaired = cli("backup", "--dir", data, *key, url)
+    assert repaired.code == 0 and "a new series begins" in repaired.error
     cli.ok("restore", "--dir", tmp_path / "whole", *key, url)
     assert cli.ok("get", "--dir", tmp_path / "whole", "a").strip() == "2"
 
@@ -381,3 +382,31 @@ def test_a_restart_keeps_the_log_that_no_backup_has_yet(
     else:
         (series,), _ = Archive.open(posix_env(), URL).series()
         assert (series.copies[0].sequence, series.end.mark.sequence) == (0, 3)
+
+
+@pytest.mark.parametrize("place", ["bucket", "folder"])
+def test_a_late_backup_is_one_of_the_servers_problems(
+    tmp_path: Path, objects: Unreliable, monkeypatch: Any, capfdbinary: Any, place: str
+) -> None:
+    cli, goes_on = Cli(monkeypatch, capfdbinary), threading.Event()
+
+    def hang(*_: object, **__: object) -> None:
+        assert goes_on.wait(DEADLINE_S)
+
+    monkeypatch.setattr(continuous, "_LATE_S", 0.05)
+    monkeypatch.setattr("marram.server.node.maintenance.backups._LATE_S", -3601)
+    monkeypatch.setattr("marram.storage.tools.series.BackupSeries._prune", hang)
+    folder = {"backup_dir": str(tmp_path / "backups"), "backup_every": "1h"}
+    with serving(tmp_path, **({"backup_to": URL} if place == "bucket" else folder)) as running:
+
+        def problems() -> list[str]:
+            found = running.call(lambda server: server.node.replication.problems.present())
+            return [each.reason for each in found]
+
+        objects.fault = hang
+        ask(running, b"INCR", b"n")
+        until(lambda: problems() == ["backup_fails"])
+        report = cli("doctor", "--connect", "{}:{}".format(*running.address())).text
+        assert report.count("it is late") == 1
+        goes_on.set()
+        until(lambda: not problems())

@@ -8,7 +8,8 @@ import os
 import threading
 from collections.abc import Iterator
 from email.message import Message
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from select import select
 
 import pytest
 
@@ -17,19 +18,25 @@ from marram.foundation.env import posix_env
 from marram.storage.bucket.cloud import CloudObjects
 
 
-class Endpoint(HTTPServer):
+class Endpoint(ThreadingHTTPServer):
     """Takes every PUT, and answers every GET with 404. headers: of the last request."""
 
     missing = "NoSuchKey"
     headers: Message
+
+    def delay_s(self, size_bytes: int) -> float:
+        """How long the answer to a PUT takes."""
+        return 0
 
 
 class _Handler(BaseHTTPRequestHandler):
     server: Endpoint
 
     def do_PUT(self) -> None:
-        self.rfile.read(int(self.headers["Content-Length"]))
-        self._answer(200, "")
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        has_hung_up, _, _ = select([self.connection], [], [], self.server.delay_s(len(body)))
+        if not has_hung_up:
+            self._answer(200, "")
 
     def do_GET(self) -> None:
         self._answer(404, f"<Error><Code>{self.server.missing}</Code><Message>no</Message></Error>")
@@ -136,3 +143,23 @@ def test_a_forked_child_is_refused_if_its_parent_has_made_a_request(
     for use in (lambda: inherited.read("a"), lambda: CloudObjects(env, "s3://bucket/other")):
         with pytest.raises(Forked, match="spawn"):
             use()
+
+
+@pytest.mark.slow
+def test_an_upload_waits_longer_only_while_the_bucket_answers(
+    endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("marram.storage.bucket.cloud._WAITS_S", (1, 60))
+    monkeypatch.setattr("marram.storage.bucket.cloud._RETRIES", {"max_retries": 0})
+    monkeypatch.setattr("marram.storage.bucket.cloud._LARGE_BYTES", 10)
+    objects, sizes = CloudObjects(posix_env(), "s3://bucket/app"), []
+
+    endpoint.delay_s = lambda size: sizes.append(size) or 100  # it is silent
+    with pytest.raises(OSError, match="TimedOut"):
+        objects.create("a", bytes(100))
+    assert sizes == [100, 2]
+
+    sizes.clear()
+    endpoint.delay_s = lambda size: sizes.append(size) or size * 0.015  # the link is slow
+    assert objects.create("a", bytes(100)) and objects.create("b", bytes(101))
+    assert sizes == [100, 2, 100, 101]

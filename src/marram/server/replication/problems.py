@@ -47,6 +47,10 @@ def of_server(
         yield Problem(
             "replaced", f"this server was replaced: {replication.replaced}", advice, node_id
         )
+    backup = replication.node.upkeep.backups.figures()
+    if (why := backup["last_error"]) and not backup.get("replaced"):
+        advice = "Repair the backups' disk, the keys or the network: it then catches up by itself"
+        yield Problem("backup_fails", f"the backup of {name} fails: {why}", advice, node_id)
 
 
 def of_replica(

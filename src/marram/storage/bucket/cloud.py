@@ -3,7 +3,10 @@
 The endpoint and the keys come from the environment, under each cloud's usual names. Without keys
 obstore asks the machine's metadata service for some, unless AWS_EC2_METADATA_DISABLED forbids it.
 
-Every request ends: one that gets no answer fails after _WAIT_S, and is retried a few times.
+Every request ends: one that gets no answer fails after the first of _WAITS_S. But the wait for an
+upload's answer includes the time of sending it, so a slow link looks like a silent bucket. After a
+timeout a tiny upload tells them apart. Only if that is answered, the upload is repeated with the
+next longer wait. Later uploads begin with the wait that the link's last speed calls for.
 
 obstore has one set of threads for the process. A forked child lacks them, but shares their
 descriptors with its parent: a request there would hang, and could crash the parent. So a child
@@ -15,6 +18,7 @@ Threading: any thread, and several at once. Requests release the GIL.
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 from collections.abc import Iterator, Sequence
@@ -25,10 +29,12 @@ from typing import Any, ClassVar, Final
 from marram.errors import Forked, InvalidArgument
 from marram.foundation.env.api import Env
 from marram.storage.bucket.objects import missing_package
+from marram.storage.tools.series import PROBE
 
-_WAIT_S: Final = 20
-_LARGE_BYTES: Final = 1 << 20
-_LARGE_WAIT_S: Final = 600  # the wait for an answer includes the time that an upload takes
+_logger = logging.getLogger("marram.backup")
+
+_WAITS_S: Final = (15, 45, 150, 600)
+_LARGE_BYTES: Final = 1 << 20  # the time of a smaller upload says little about the link's speed
 _RETRIES: Final = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
 _ENDPOINTS: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _KEY_SOURCES: Final = (
@@ -79,20 +85,26 @@ class CloudObjects:
             if os.environ.get("AWS_EC2_METADATA_DISABLED", "").lower() == "true":
                 raise InvalidArgument(f"there are no keys for {url}{self._hint}")
         try:
-            self._store, self._patient_store = self._client(_WAIT_S), self._client(_LARGE_WAIT_S)
+            self._stores = {wait_s: self._client(wait_s) for wait_s in _WAITS_S}
         except BaseException as error:
             if not self._is_failure(error):
                 raise
             raise InvalidArgument(f"{url} cannot be used: {_reason(error)}") from None
+        self._store = self._stores[_WAITS_S[0]]
+        self._byte_s = 0.0  # how long a byte of the last large upload took
 
     def create(self, name: str, data: bytes) -> bool:
         """See Objects."""
-        store = self._patient_store if len(data) > _LARGE_BYTES else self._store
-        taken = self._errors.AlreadyExistsError, self._errors.PreconditionError
-        with self._asking(), suppress(*taken):
-            store.put(name, data, mode="create", use_multipart=False)
-            return True
-        return False
+        for wait_s in (each for each in _WAITS_S[:-1] if each > 1.5 * len(data) * self._byte_s):
+            timeout_ns = self._env.monotonic_ns() + wait_s * 10**9
+            try:
+                return self._put(name, data, wait_s)
+            except OSError:
+                if self._env.monotonic_ns() < timeout_ns:
+                    raise
+            self._put(PROBE, b"1\n", _WAITS_S[0])
+            _logger.warning("an upload to %s took over %g s, and is repeated", self.url, wait_s)
+        return self._put(name, data, _WAITS_S[-1])
 
     def read(self, name: str) -> bytes | None:
         """See Objects."""
@@ -120,6 +132,16 @@ class CloudObjects:
                 for name in names:
                     with suppress(FileNotFoundError):
                         self._store.delete(name)
+
+    def _put(self, name: str, data: bytes, wait_s: int) -> bool:
+        began_ns = self._env.monotonic_ns()
+        taken = self._errors.AlreadyExistsError, self._errors.PreconditionError
+        with self._asking(), suppress(*taken):
+            self._stores[wait_s].put(name, data, mode="create", use_multipart=False)
+            if len(data) > _LARGE_BYTES:
+                self._byte_s = (self._env.monotonic_ns() - began_ns) / 1e9 / len(data)
+            return True
+        return False
 
     def _client(self, wait_s: int) -> Any:
         from obstore.store import from_url

@@ -2,7 +2,7 @@
 
 One thread uploads the segments. A second one runs now and then, for a copy or for upkeep, so that
 neither delays the next segment. Writers never wait for either: while the bucket fails or hangs, the
-log waits on disk, and the failure is logged and shown in figures().
+log waits on disk, and the failure is logged and shown in figures(). So is an upload that is late.
 
 A store that does not lead, such as a follower in a cluster, uploads nothing. It only watches where
 the archive ends, to keep the log from there on. But when it stops, it uploads the committed writes
@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import atexit
 import logging
+import math
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -45,6 +46,7 @@ START_WAIT_S: Final = 5.0
 _EXIT_WAIT_S: Final = 30.0
 _UPLOAD_WAIT_S: Final = 30.0
 _TOO_SLOW: Final = "the upload did not finish in time"
+_LATE_S: Final = 30.0  # for one round
 _POLL_S: Final = 0.1  # how soon a change of role is noticed
 _WATCH_S: Final = 30.0
 _RETRY_S: Final = 10.0
@@ -101,6 +103,7 @@ class ContinuousBackup:
         self._requests: deque[threading.Event] = deque()  # of upload_now(); set after a round
         self._failures = 0
         self._upload_s = 0.0
+        self._round_began_s = math.inf  # of the round that is running
 
     def start(self, *, has_moved: bool = False) -> None:
         """Start uploading, and wait up to START_WAIT_S for the first attempt.
@@ -185,6 +188,8 @@ class ContinuousBackup:
     def figures(self) -> BackupStats:
         """Return the statistics; see server/node/maintenance/backups.py."""
         uploader, job, end = self._uploader, self._job, self._uploader.end
+        took_s = self._now_s() - self._round_began_s
+        late = f"it is late: {self._url} has not taken the newest writes for {took_s:.0f} s"
         return {
             "every_s": self._every_s,
             "running": job is not None and not job.join(0),
@@ -192,7 +197,7 @@ class ContinuousBackup:
             "failures": self._failures,
             "last_ms": uploader.complete_ms,
             "last_sequence": 0 if end is None else end.mark.sequence,
-            "last_error": self._last_error(),
+            "last_error": self._last_error() or (late if took_s > _LATE_S else ""),
             "url": self._url,
             "replaced": bool(self.replaced),
             "uploaded_bytes": uploader.uploaded_bytes,
@@ -231,7 +236,9 @@ class ContinuousBackup:
                     due_s = self._now_s()
                     self._uploader.check_soon()
                 if self._now_s() >= due_s:
+                    self._round_began_s = self._now_s()
                     due_s = max(due_s + self._round(bool(role)), self._now_s())
+                    self._round_began_s = math.inf
                     self._has_tried.set()
                 for request in requests:
                     request.set()

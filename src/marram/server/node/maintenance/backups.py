@@ -1,7 +1,7 @@
 """Scheduled backups: when the next one is due, and how the last one went.
 
-A failed backup does not affect clients. It is reported in the log, in INFO and in the metrics, and
-is tried again after RETRY_S, or when the next one is due if that is sooner.
+A backup that fails or is late does not affect clients, but is one of the server's problems. After a
+failure it is tried again after RETRY_S, or when the next one is due if that is sooner.
 
 With --backup-to, a ContinuousBackup does all this instead, and is only started and watched here. If
 --restore-from is the same URL, the bucket is the store's home: the next server starts from what is
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.backup")
 
 RETRY_S: Final = 300
+_LATE_S: Final = 600  # a run is late so long after the next one was due
 
 
 class Leadership(Protocol):
@@ -83,6 +84,7 @@ class Backups:
         self._env = env
         self._settings = settings
         self._due_ns = env.monotonic_ns()  # at once: writes since the last backup have no copy yet
+        self._began_ns = self._due_ns  # of the last run
         self._is_running = False
         self._newest: Backup | None = None
         self._count = 0
@@ -138,7 +140,7 @@ class Backups:
             return
         is_due = self.every_s and self._env.monotonic_ns() >= self._due_ns
         if is_due and not self._is_running and self._store.failure is None:
-            self._is_running = True
+            self._began_ns, self._is_running = self._env.monotonic_ns(), True
             try:
                 self._env.start("marram-backup", self._run)
             except RuntimeError as error:  # no more threads
@@ -150,7 +152,7 @@ class Backups:
 
         every_s: the interval; 0 if there are no scheduled backups.
         last_ms: the wall-clock time up to which the newest backup has all writes; 0 for none.
-        last_error: "" if the last backup succeeded.
+        last_error: "" if the last backup succeeded, and none is late.
 
         With --backup-to only:
         url: where they go. replaced: whether another server has taken that over.
@@ -158,7 +160,9 @@ class Backups:
         """
         if self.continuous is not None:
             return dict(self.continuous.figures())
-        newest = self._newest
+        newest, took_s = self._newest, (self._env.monotonic_ns() - self._began_ns) // 10**9
+        is_late = self._is_running and took_s > self.every_s + _LATE_S
+        late = f"it is late: it has been running for {took_s} s" if is_late else ""
         return {
             "every_s": self.every_s if self.plan is None else self.plan.every_s,
             "running": self._is_running,
@@ -166,7 +170,7 @@ class Backups:
             "failures": self._failures,
             "last_ms": 0 if newest is None else newest.stop_ms,
             "last_sequence": 0 if newest is None else newest.stop,
-            "last_error": self._last_error,
+            "last_error": self._last_error or late,
         }
 
     def _standing(self, replication: Leadership) -> Standing:
@@ -190,7 +194,6 @@ class Backups:
 
     def _run(self) -> None:
         pause_s = self.every_s
-        started_ns = self._env.monotonic_ns()
         try:
             settings = self._settings
             series = BackupSeries(self._store, settings.backup_dir, settings.backup_keep_s)
@@ -203,5 +206,5 @@ class Backups:
             if self._store.closed is None:
                 pause_s = self._failed(error)
         finally:
-            self._due_ns = started_ns + pause_s * 10**9
+            self._due_ns = self._began_ns + pause_s * 10**9
             self._is_running = False

@@ -40,6 +40,7 @@ REASONS: Final = {
     "certificate_expired": ALL,
     "replaced": WRITES,
     "thread_failed": WRITES,
+    "backup_fails": "",
     # A primary and its replicas:
     "too_few_replicas": WRITES,
     "deposed": WRITES,
