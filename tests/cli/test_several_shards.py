@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import marram
+from marram.cli.cluster import each_shard
 from tests.cli.running import Cli
 from tests.server.serving import serving
 from tests.server.two_shards import two_shards
@@ -55,3 +56,58 @@ def test_a_surviving_and_a_restored_shard_merge_into_one_store(cli: Cli, tmp_pat
         cli.ok("load", "--dir", tmp_path / "merged", stdin=dump.encode())
     with marram.open(tmp_path / "merged") as db:
         assert dict(db.items()) == data
+
+
+def test_stats_verify_and_doctor_visit_each_shard(cli: Cli, tmp_path: Path) -> None:
+    with two_shards(tmp_path) as (first, second):
+        at, other = ("{}:{}".format(*node.address()) for node in (first, second))
+        with marram.connect(f"marram://{at}") as db:
+            db.put_many({b"%d" % number: b"" for number in range(50)})
+        shards = json.loads(cli.ok("stats", "--connect", at, "--json"))["shards"]
+        assert sum(shard["num_keys"] for shard in shards) == 50
+        assert cli.ok("stats", "--connect", at).count("Statistics of shard") == 2
+        assert cli.ok("verify", "--connect", at).count("OK (") == 2
+
+        next(tmp_path.glob("b/data/checkpoint.*")).write_bytes(b"damaged")
+        done = cli("verify", "--connect", at, "--json")
+        assert done.code == 1
+        assert sorted(shard["ok"] for shard in json.loads(done.out)["shards"]) == [False, True]
+
+        second.call(lambda server: server.node.upkeep.backups._failed(OSError("no disk")))
+        assert "no disk" in cli("cluster", "status", "--connect", at).text
+        report = cli("doctor", "--connect", at).text
+        assert report.count("no disk") == 1 and f"no backup: at {other}, of shard" in report
+
+
+def test_a_backup_of_all_shards_has_every_key_or_fails(
+    cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with two_shards(tmp_path, backup_dir=str(tmp_path / "backups")) as (first, _):
+        at, data = "{}:{}".format(*first.address()), {b"%d" % n: b"" for n in range(50)}
+        with marram.connect(f"marram://{at}") as db:
+            db.put_many(data)
+        found = {}
+        for shard in json.loads(cli.ok("backup", "--connect", at, "all", "--json"))["shards"]:
+            with marram.open(tmp_path / "backups" / shard["target"], read_only=True) as db:
+                found |= dict(db)
+        assert found == data
+
+        run, ask_status, weights = each_shard._run, each_shard.ask_status, iter([2, 1])
+
+        def move_first(leader, call):
+            weight = f"{shard['target'][-8:]}={next(weights)}"
+            assert (
+                cli("cluster", "rebalance", "--connect", at, "--weight", weight, "--yes").code == 0
+            )
+            return run(leader, call)
+
+        monkeypatch.setattr(each_shard, "_run", move_first)
+        assert "slots have moved meanwhile" in cli("backup", "--connect", at, "moved").error
+
+        def with_a_move(server, compares):
+            status = ask_status(server, compares=compares)
+            status["groups"][1]["arriving"] = "7"
+            return status
+
+        monkeypatch.setattr(each_shard, "ask_status", with_a_move)
+        assert "no backup was made" in cli("backup", "--connect", at, "moving").error

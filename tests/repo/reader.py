@@ -130,8 +130,9 @@ class Reader:
                 self._type(as_a_person_runs(line[2:]))
             elif server := re.fullmatch(r"(host\d)\$ (.*)", line):
                 machine, command = server.groups()
+                files = "secret users.acl" if "--users-file" in command else "secret"
                 self._type(
-                    f"(mkdir {machine}; cp secret {machine}; cd {machine}; exec {command}) &"
+                    f"(mkdir {machine}; cp {files} {machine}; cd {machine}; exec {command}) &"
                 )
                 assert self._line().startswith("marram ready"), command
             elif line == "...":

@@ -16,10 +16,10 @@ from tests.server.serving import Running, serving
 
 @contextmanager
 def two_shards(
-    directory: Path, second_http_port: int | str = 0
+    directory: Path, second_http_port: int | str = 0, **options: Any
 ) -> Iterator[tuple[Running, Running]]:
     """Both nodes. The first always has HTTP."""
-    options: dict[str, Any] = {"http_port": 0, "frame_port": 0, "durability": "sync"}
+    options |= {"http_port": 0, "frame_port": 0, "durability": "sync"}
     with serving(directory / "a", cluster="new", **options) as first:
         contact = first.server.addresses["frame"]
         options["http_port"] = second_http_port

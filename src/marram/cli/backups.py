@@ -28,7 +28,7 @@ from marram.cli.options import (
 )
 from marram.cli.render import size_text
 from marram.cli.sharing import needing_the_store
-from marram.errors import InvalidArgument
+from marram.errors import CrossSlot, InvalidArgument
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import SLOTS
 from marram.foundation.env.paths import absolute
@@ -138,7 +138,8 @@ def backup(
     """Copy a store into the new directory TARGET, or to a URL.
 
     The copy is a consistent snapshot, and is itself a store. With --connect the server makes it
-    while it keeps serving, and TARGET is a name inside the server's --backup-dir.
+    while it keeps serving, and TARGET is a name inside the server's --backup-dir. Of several
+    shards, each leader makes one, named TARGET-SHARD; that is refused while slots move.
 
     A URL such as s3://bucket/app gets only what it lacks, as from `marram serve --backup-to`.
     """
@@ -156,8 +157,12 @@ def backup(
             raise click.UsageError("--add is for a directory; a server has --backup-every")
         if not is_name:
             raise click.UsageError("a URL is for a directory; a server has --backup-to")
-        with location.connect() as server:
-            position = server.backup(target)
+        try:
+            with location.connect() as server:
+                position = server.backup(target)
+        except CrossSlot:
+            _back_up_shards(location, target, as_json)
+            return
     elif archive is not None:
         target, position = archive.url, _upload(location, archive, keep_days if add else 0)
     elif add:
@@ -171,6 +176,17 @@ def backup(
         )
     else:
         click.echo(f"OK ({target} holds position {position})")
+
+
+def _back_up_shards(location: Location, name: str, as_json: bool) -> None:
+    from marram.cli.cluster.each_shard import back_up_shards
+
+    made = back_up_shards(location.target(), name)
+    if as_json:
+        shards = [{"node": at, "target": each, "position": end._asdict()} for at, each, end in made]
+        print_json({"ok": True, "shards": shards})
+    else:
+        click.echo("\n".join(f"OK ({each} at {at} holds position {end})" for at, each, end in made))
 
 
 def _copy(location: Location, target: str) -> Position:

@@ -31,6 +31,7 @@ from marram.cli.backups import archive_at, key_option, verify_archive
 from marram.cli.options import Location, json_option, print_json, store_options
 from marram.cli.render import size_text
 from marram.cli.sharing import connect_to_owner, directly_or_shared
+from marram.errors import ConnectionLost
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.paths import absolute
@@ -497,7 +498,11 @@ def examine(figures: Figures) -> list[Finding]:
     reported = {finding.name for finding in found}
     reported |= {"disk nearly full"} if "disk full" in reported else set()
     found += [each for check in CHECKS if (each := check(whole)) and each.name not in reported]
-    return sorted(found, key=lambda each: (-each.level, not each.since_ms, each.since_ms))
+    return sorted(found, key=_urgency)
+
+
+def _urgency(finding: Finding) -> tuple[int, bool, int]:
+    return -finding.level, not finding.since_ms, finding.since_ms
 
 
 def _problems_in(section: dict[str, Any]) -> list[dict[str, Any]]:
@@ -520,9 +525,9 @@ def doctor(location: Location, as_json: bool, key_file: str) -> int:
     """Check a server or a directory, and suggest fixes.
 
     The worst and oldest finding is first; the exit code is 1 if one needs attention. A server
-    (--connect) gets the most checks: disk, backups, replicas, memory. In a directory that is shared
-    or not in use, every byte is verified; so it is if --dir is the URL of backups. Nothing is
-    changed.
+    (--connect) gets the most checks: disk, backups, replicas, memory; so does every other shard. In
+    a directory that is shared or not in use, every byte is verified; so it is if --dir is the URL
+    of backups. Nothing is changed.
     """
     if location.directory is None:
         figures = _of_server(location.target())
@@ -532,6 +537,9 @@ def doctor(location: Location, as_json: bool, key_file: str) -> int:
         directory = absolute(location.directory)
         figures = directly_or_shared(directory, lambda: _of_directory(directory), _of_owner)
     found = examine(figures)
+    for shard in figures.get("cluster", {}).get("groups", [])[1:] if location.address else []:
+        found += _examine_shard(location.target(), shard, found)
+    found.sort(key=_urgency)
     if as_json:
         print_json([each._asdict() | {"level": each.level.name.lower()} for each in found])
     else:
@@ -553,6 +561,27 @@ def _of_server(target: Target) -> Figures:
     if figures["cluster"]["cluster_enabled"]:
         figures["cluster"] |= ask_status(target)
     return figures
+
+
+def _examine_shard(server: Target, shard: dict[str, Any], known: list[Finding]) -> list[Finding]:
+    """Return what is not `known` yet of another shard's leader, and of its nodes with backups."""
+    from marram.api.client.figures import info_sections
+    from marram.cli.cluster.status import addresses, ask, leaders, target_at
+
+    nodes: dict[str, Figures] = {}
+    for address in addresses(node for node in shard["members"] if node["connected"]):
+        with suppress(ConnectionLost):  # the cluster's status reports nodes that are down
+            nodes[address] = info_sections(ask(target_at(server, address), b"INFO", b"everything"))
+    backed_up = [at for at in nodes if nodes[at]["marram"].get("backup_interval")]
+    reported = {(each.name, each.since_ms) for each in known if each.since_ms}
+    reported |= {("no backup", 0)} if backed_up else set()
+    return [
+        each._replace(problem=f"at {at}, of shard {shard['id'][:8]}: {each.problem}")
+        for at, figures in nodes.items()
+        if at in backed_up + leaders(shard)
+        for each in examine(figures)
+        if (each.name, each.since_ms) not in reported
+    ]
 
 
 def _of_owner(target: Target) -> Figures:

@@ -46,13 +46,20 @@ EXIT_DAMAGED = 1
 @store_options
 @json_option
 def stats(location: Location, as_json: bool) -> None:
-    """Print a store's statistics."""
-    with location.open(read_only=True) as db:
-        figures = db.stats()
+    """Print a store's statistics, or each shard's."""
+    try:
+        with location.open(read_only=True) as db:
+            found = {"": db.stats()}
+    except CrossSlot:
+        from marram.api.client import calls
+        from marram.cli.cluster.each_shard import at_each_shard
+
+        found = at_each_shard(location.target(), calls.stats())
     if as_json:
-        print_json(figures)
-    else:
-        click.echo("Statistics:")
+        print_json(found.get("") or {"shards": [{"shard": at, **found[at]} for at in found]})
+        return
+    for shard, figures in found.items():
+        click.echo(f"Statistics of shard {shard}:" if shard else "Statistics:")
         _echo_lines(stats_lines(figures))
 
 
@@ -107,12 +114,16 @@ def verify(location: Location, as_json: bool, key_file: str) -> int:
     --connect: the server then checks it while it keeps serving. Given a directory of backups, it
     checks each of them. Given a URL as --dir, it checks every object, and restores the newest state
     into a temporary directory (TMPDIR) to check that too. Of backups it prints how far they reach.
+    Of several shards, each leader checks its store.
     """
     directory, reached = location.directory, None
     with printed_warnings() as warnings:
         if directory is None:
-            with location.connect() as server:
-                report = server.verify()
+            try:
+                with location.connect() as server:
+                    report = server.verify()
+            except CrossSlot:
+                return _verify_shards(location, as_json)
         elif (archive := archive_at(directory, key_file)) is not None:
             from marram.storage.bucket.restore import reached_by
 
@@ -126,6 +137,22 @@ def verify(location: Location, as_json: bool, key_file: str) -> int:
     else:
         _print_report(report, reached)
     return 0 if report.ok else EXIT_DAMAGED
+
+
+def _verify_shards(location: Location, as_json: bool) -> int:
+    from marram.api.client import calls
+    from marram.cli.cluster.each_shard import at_each_shard
+
+    reports = at_each_shard(location.target(), calls.verify())
+    ok = all(report.ok for report in reports.values())
+    if as_json:
+        shards = [{"shard": shard, **_report_fields(each)} for shard, each in reports.items()]
+        print_json({"ok": ok, "shards": shards})
+    else:
+        for shard, report in reports.items():
+            click.echo(f"shard {shard}:")
+            _print_report(report, None)
+    return 0 if ok else EXIT_DAMAGED
 
 
 def _report_fields(report: Report) -> dict[str, object]:

@@ -3,6 +3,7 @@
 A shard is one Raft group. The JSON of CLUSTER STATUS calls it a group, and its nodes members.
 
     command.py         marram cluster: try, status, handover, replace, remove, rebalance, recover
+    each_shard.py      sends a maintenance call to each shard, and backs up all of them
     status.py          asks the nodes for the cluster's status
     rebalance.py       moves slots between shards
     lost_shards.py     checks that a shard is really lost before it is replaced or removed

@@ -1,0 +1,85 @@
+"""Runs a maintenance call at the leader of each shard, and backs up a whole cluster.
+
+The shards are backed up one after the other. A key whose slot moved in between could be in none of
+the backups. So no slot may be moving at the start, and each must have the same owner and version at
+the end (rule only-owner-gives-slot).
+
+Not here: the commands, and what they print (cli/upkeep.py, cli/backups.py).
+Threading: the main thread.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import TypeVar
+
+from marram.api.client import calls
+from marram.api.client.connection import Connection
+from marram.api.client.url import Target
+from marram.cli.cluster.status import ask_status, is_led, leaders, map_in, status_of, target_at
+from marram.cluster.sharding.slot_map import Claim
+from marram.commands.call import Call
+from marram.errors import InvalidArgument
+from marram.foundation.coding.position import Position
+from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.resp_client import encode_command
+
+T = TypeVar("T")
+
+_REPLY_S = 10.0
+_AGAIN = "repeat it when `marram cluster status` shows no moves"
+
+
+def at_each_shard(server: Target, call: Call[T]) -> dict[str, T]:
+    """Return each shard's answer, by its short id. Raises InvalidArgument, ConnectionLost."""
+    return {shard: _run(leader, call) for shard, leader in _leaders(server).items()}
+
+
+def back_up_shards(server: Target, name: str) -> list[tuple[str, str, Position]]:
+    """Have each leader make a backup; return its address, and the backup's name and position.
+
+    The names end with the shards' ids, because the nodes may share one --backup-dir.
+    Raises InvalidArgument if slots move; ConnectionLost.
+    """
+    nodes = _leaders(server)
+    before = [_own_claims(leader) for leader in nodes.values()]
+    status = ask_status(server, compares=False)
+    is_unsettled = any(each["reason"].startswith("slots_") for each in status["details"])
+    if is_unsettled or any("arriving" in shard for shard in status["groups"]):
+        raise InvalidArgument(f"no backup was made, because slots are moving: {_AGAIN}")
+    made = [
+        (leader.address, f"{name}-{shard}", _run(leader, calls.backup(f"{name}-{shard}")))
+        for shard, leader in nodes.items()
+    ]
+    if before != [_own_claims(leader) for leader in nodes.values()]:
+        raise InvalidArgument(
+            f"slots have moved meanwhile, so the backups {name}-* may lack keys: remove them, and "
+            f"{_AGAIN}"
+        )
+    return made
+
+
+def _leaders(server: Target) -> dict[str, Target]:
+    shards = {each["id"][:8]: each for each in ask_status(server, compares=False)["groups"]}
+    if silent := [name for name, shard in shards.items() if not is_led(shard)]:
+        raise InvalidArgument(
+            f"shard {silent[0]} has no leader that answers; see `marram cluster status`"
+        )
+    return {name: target_at(server, *leaders(shards[name])) for name in sorted(shards)}
+
+
+def _own_claims(leader: Target) -> tuple[list[list[int]], list[Claim]]:
+    """Return a shard's slots and their versions. What it knows of other slots may be stale."""
+    report = status_of(leader)
+    shard, known = report["groups"][0], map_in(report)
+    ids = known.ids_of(bytes.fromhex(shard["id"]))
+    return shard["slots"], [claim for claim in known.claims if claim.group in ids]
+
+
+def _run(leader: Target, call: Call[T]) -> T:
+    with closing(Connection(leader, _REPLY_S)) as connection:
+        request = b"".join(map(encode_command, call.commands))
+        replies = connection.exchange(request, len(call.commands), call.patient)
+    if refusals := [reply.text for reply in replies if isinstance(reply, ErrorReply)]:
+        raise InvalidArgument(f"{leader.address}: {refusals[0].removeprefix('ERR ')}")
+    return call.read(replies)
