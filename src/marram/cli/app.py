@@ -65,7 +65,7 @@ class _Commands(click.Group):
 )
 @click.version_option(__version__, message="%(version)s")
 def marram() -> None:
-    """A durable key/value store: a library, a server and these tools."""
+    """A durable key/value store, as a library, a server or a cluster."""
 
 
 @click.command(add_help_option=False, context_settings={"ignore_unknown_options": True})

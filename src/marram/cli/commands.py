@@ -92,7 +92,7 @@ _EXTRAS: Final = {
 
 _ABOUT: Final = """Usage: marram COMMAND [OPTIONS]
 
-A durable key/value store: a library, a server and these tools.
+A durable key/value store, as a library, a server or a cluster.
 `marram COMMAND --help` describes a command.
 
 Options:

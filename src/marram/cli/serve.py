@@ -30,6 +30,13 @@ if TYPE_CHECKING:
     from marram.api.client.tls import Tls
 
 _ALIASES: Final = {"replica_of": ("--backup-of",), "group": ("--shard",)}
+_WITH_ONE_DASH: Final = {
+    "-dir": "--dir",
+    "-data": "--dir",
+    "-create": "--create",
+    "-replica-of": "--replica-of",
+    "-backup-of": "--replica-of",
+}
 
 _GROUPS: Final = {
     "Store": (
@@ -102,7 +109,8 @@ It speaks RESP (Redis's protocol), HTTP + JSON, gRPC, and the framed protocol.
 
 Options come from, in ascending order of precedence: defaults, the file, the environment
 (MARRAM_RESP_PORT=...), flags. A port of 0 picks a free one, "off" disables the listener.
-Defaults are in [brackets]. Sizes may be written as 64mb.
+Defaults are in [brackets]. Sizes may be written as 64mb. These flags also work with one dash:
+-dir (or -data), -create, -replica-of and -backup-of.
 
 If programs share the directory (shared=True), the server takes it over and serves them too. Where
 it can't serve them, as with a password, it waits until they have closed the directory.
@@ -116,14 +124,19 @@ def serve(arguments: Sequence[str]) -> int:
     """Run a server with these arguments until it is asked to stop, and return the exit code."""
     parser = _parser()
     try:
-        flags, unknown = parser.parse_known_args(arguments)
+        flags, unknown = parser.parse_known_args([*map(_with_two_dashes, arguments)])
         if flags.help or flags.help_all:
             print(_parser(shows_all=flags.help_all).format_help(), end="")
             return 0
         values = {option.name: getattr(flags, option.name) for option in OPTIONS}
         if unknown:
             values |= _unknown_flag(unknown[0], arguments)
+        host, _, port = flags.addr.rpartition(":")
+        if values["http_port"] is None and flags.addr:
+            values["http_port"] = port
         config = load(values, os.environ, flags.config)
+        if host.strip("[]") not in ("", config.host, config.host.replace("127.0.0.1", "localhost")):
+            raise InvalidArgument(f"-addr sets only the HTTP port: also give --host {host}")
         if flags.probe:
             return _probe(config, flags.probe, flags.processes)
     except InvalidArgument as error:
@@ -228,6 +241,16 @@ class _Parser(ArgumentParser):
         raise InvalidArgument(message)
 
 
+def _with_two_dashes(word: str) -> str:
+    """Return the usual form of a flag. Raises InvalidArgument if it lacks a dash that it needs."""
+    flag, equals, value = word.partition("=")
+    if flag in _WITH_ONE_DASH:
+        return _WITH_ONE_DASH[flag] + equals + value
+    if any(f"-{flag}" in flags_of(option) for option in OPTIONS):
+        raise InvalidArgument(f"{flag} needs two dashes: -{flag}")
+    return word
+
+
 def _unknown_flag(word: str, arguments: Sequence[str]) -> dict[str, str]:
     """Return an unknown flag as a value for load(), whose error suggests the closest name."""
     if not word.startswith("--"):
@@ -249,6 +272,7 @@ def _parser(*, shows_all: bool = True) -> ArgumentParser:
     parser.add_argument("-h", "--help", action="store_true", help="Show this message and exit.")
     parser.add_argument("--help-all", action="store_true", help="Show every option and exit.")
     parser.add_argument("--config", metavar="FILE", help="Options, as TOML [marram.toml].")
+    parser.add_argument("-addr", metavar=":PORT", default="", help="The same as --http-port PORT.")
     parser.add_argument(
         "--processes",
         metavar="N",

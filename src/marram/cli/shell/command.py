@@ -11,6 +11,7 @@ Threading: the main thread.
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -77,7 +78,13 @@ class PlainPrinter:
         return self._as_json
 
 
-@click.command()
+class _Shell(click.Command):
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Take -dir and -data for --dir, as `serve` does."""
+        return super().parse_args(ctx, [re.sub(r"^-(dir|data)(?==|$)", "--dir", a) for a in args])
+
+
+@click.command(cls=_Shell)
 @location_options
 @json_option
 @click.option("--no-create", is_flag=True, help="Fail if the directory has no store.")
@@ -91,7 +98,7 @@ def shell(
     PUT GET DELETE SCAN STATS CHECKPOINT HELP QUIT, and every Redis command that marram supports.
 
     Words are separated by spaces and taken literally; quotes matter at the start of a word only:
-    "a b\\n\\xff" or 'a b'.
+    "a b\\n\\xff" or 'a b'. The value of PUT or SET may be JSON with spaces.
     """
     from marram.cli.shell.backends import Embedded, Remote
 

@@ -6,6 +6,7 @@ Owns the line's grammar. Not here: what the words mean (vocabulary.py, the comma
     word    anything without blanks, taken literally: {"a":1} is one word of eight characters
     "..."   at the start of a word only; \\n \\r \\t \\b \\a \\xHH \\" and \\\\ inside
     '...'   at the start of a word only; \\' and \\\\ inside, all else literally
+    JSON    an object or array, with its blanks, as the value of PUT or SET only
 
 quote() and split() round-trip: any bytes that were quoted are read back unchanged, as one argument.
 A malformed line is refused with the column of the error; nothing is guessed.
@@ -15,6 +16,8 @@ Threading: pure functions.
 
 from __future__ import annotations
 
+import json
+from contextlib import suppress
 from typing import NamedTuple
 
 from marram.errors import InvalidArgument
@@ -67,6 +70,8 @@ def split(line: str) -> list[Word]:
     [b'PUT', b'user:1', b'{"name":"Alice"}']
     >>> [word.value for word in split(r'''SET "a b\\n" 'c"d' ''')]
     [b'SET', b'a b\\n', b'c"d']
+    >>> [len(split(line)) for line in ("SET k [1, 2] EX 5", "RPUSH k [1, 2]", "SET k [1 EX 5")]
+    [5, 4, 5]
     """
     words: list[Word] = []
     at = 0
@@ -81,6 +86,8 @@ def split(line: str) -> list[Word]:
             word = _double_quoted(line, at)
         elif line[at] == "'":
             word = _single_quoted(line, at)
+        elif line[at] in "{[" and len(words) == 2 and words[0].value.upper() in (b"PUT", b"SET"):
+            word = _json_or_plain(line, at)  # other commands may take its parts as arguments
         else:
             word = _plain(line, at)
         words.append(word)
@@ -107,6 +114,14 @@ def _plain(line: str, start: int) -> Word:
     while at < len(line) and line[at] not in _BLANKS:
         at += 1
     return Word(text_to_wire(line[start:at]), start, at)
+
+
+def _json_or_plain(line: str, start: int) -> Word:
+    with suppress(ValueError, RecursionError):
+        _, stop = json.JSONDecoder().raw_decode(line, start)
+        if line[stop : stop + 1] in _BLANKS:
+            return Word(text_to_wire(line[start:stop]), start, stop)
+    return _plain(line, start)
 
 
 def _single_quoted(line: str, start: int) -> Word:
@@ -152,7 +167,8 @@ def _double_quoted(line: str, start: int) -> Word:
 
 def _closed(line: str, start: int, stop: int, value: bytes) -> Word:
     if stop < len(line) and line[stop] not in _BLANKS:
-        raise BadLine("a closing quote must be followed by a space", stop)
+        advice = "; put JSON in single quotes" if line[stop] in ":,]}" else ""
+        raise BadLine(f"a closing quote must be followed by a space{advice}", stop)
     return Word(value, start, stop)
 
 

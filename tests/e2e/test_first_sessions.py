@@ -1,0 +1,89 @@
+"""What a newcomer types first, with the flags of Go programs, and only the README's extras."""
+
+import os
+
+import pytest
+
+from marram.cli.serve import serve
+from tests.repo.reader import reading
+
+OTHER_EXTRAS = "grpc lupa redis psycopg isal obstore cronsim matplotlib numpy pydantic msgspec"
+
+CURL = """\
+$ marram serve -dir ./data -create -addr :8000 &
+marram ready dir=.../data engine=memory resp=127.0.0.1:7379 http=127.0.0.1:8000 ...
+$ curl http://localhost:8000/v1/health
+{"ok": true}
+$ curl -X PUT http://localhost:8000/v1/kv/hello -H 'Content-Type: application/json' \
+-d '{"value":"d29ybGQ=","encoding":"base64"}'
+{"ok": true}
+$ curl http://localhost:8000/v1/kv/hello
+{"key": "hello", "value": "d29ybGQ=", "encoding": "base64"}
+$ curl -X POST http://localhost:8000/v1/checkpoint
+{"ok": true}
+$ cp -r data backup
+$ curl -X DELETE http://localhost:8000/v1/kv/hello
+{"ok": true}
+$ marram put later yes --connect 127.0.0.1:7379
+OK
+"""
+FOLLOWER = """\
+$ marram serve {} localhost:7381 -addr localhost:{port} --resp-port 0 --frame-port 0 &
+marram ready ...
+$ until curl -f http://localhost:{port}/v1/kv/later > /dev/null; do sleep 0.1; done
+$ curl -o /dev/null -w '%{{http_code}}\\n' http://localhost:{port}/v1/kv/hello
+404
+"""
+TYPED = """\
+PUT user:1 {"name":"Alice","age":30}
+GET user:1
+PUT user:2 {"name": "Bob", "age": 25}
+DELETE user:1
+GET user:1
+QUIT
+"""
+PROMPT = """\
+$ marram shell -data ./my-data < typed
+OK
+{"name":"Alice","age":30}
+OK
+OK
+Error: key not found
+Shutting down...
+$ printf 'GET user:2\\nSTATS\\n' | marram shell -data=my-data
+{"name": "Bob", "age": 25}
+Statistics:
+  num_keys: 1
+...
+"""
+
+
+@pytest.fixture
+def reader(tmp_path, monkeypatch):
+    (absent := tmp_path / "absent").mkdir()
+    for name in OTHER_EXTRAS.split():
+        (absent / f"{name}.py").write_text(f"raise ModuleNotFoundError(name={name!r})")
+    monkeypatch.setenv("PYTHONPATH", str(absent), prepend=os.pathsep)
+    with reading(tmp_path) as found:
+        found.enter("$ export MARRAM_GRPC_PORT=off")
+        yield found
+
+
+def test_a_server_answers_curl_and_is_followed(reader):
+    reader.enter(CURL)
+    reader.enter(FOLLOWER.format("-dir backup -backup-of", port=7390))
+    reader.enter(FOLLOWER.format("-data=replica -replica-of", port=7400))
+
+
+def test_the_prompt_keeps_json_as_it_was_typed(reader, tmp_path):
+    (tmp_path / "typed").write_text(TYPED)
+    reader.enter(PROMPT)
+
+
+@pytest.mark.parametrize(
+    ("flags", "advice"),
+    [("-addr 0.0.0.0:8080", "also give --host 0.0.0.0"), ("-host 127.0.0.1", "dashes: --host")],
+)
+def test_a_flag_that_is_refused_names_the_one_that_works(flags, advice, capsys):
+    assert serve(flags.split()) == 2
+    assert advice in capsys.readouterr().err
