@@ -60,6 +60,7 @@ demo: export PYTHONDONTWRITEBYTECODE =
 demo: export MARRAM_REQUIRE_COMPILED =
 demo:
 	@$(PYTHON) -c 'import sys; sys.exit("marram needs Python 3.11 or newer" if sys.version_info < (3, 11) else None)'
+	@MARRAM_PURE=1 PYTHONPATH=src $(PYTHON) -u examples/demo_cluster.py
 	@MARRAM_PURE=1 PYTHONPATH=src $(PYTHON) -u examples/demo.py
 
 # Runs compiled if that was built, and since then nothing of it changed.

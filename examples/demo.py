@@ -1,10 +1,11 @@
-"""What marram is for: processes share a dict, a cache and tasks, and one of them is killed.
+"""As a library: processes share a dict, a cache and tasks, and one of them is killed.
 
 `make demo` runs this. It checks each step, in a temporary folder that it deletes at the end.
 """
 
 import multiprocessing
 import os
+import signal
 import sys
 import tempfile
 import time
@@ -14,11 +15,12 @@ from multiprocessing.context import SpawnProcess
 import marram
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGINT, lambda *_: sys.exit(130))  # Ctrl-C, without a traceback
     folder = tempfile.TemporaryDirectory()
     os.chdir(folder.name)  # the other processes inherit this
 
 # Every process runs these lines, as it would in your application.
-db = marram.open("data", shared=True)
+db = marram.open("data", shared=True, linger=0)
 counts = db.dict("counts", int)
 jobs = db.queue("jobs", lease=2)  # a dead worker loses its job after two seconds
 
@@ -54,7 +56,9 @@ def work() -> None:
 
 def start(name: str, function: Callable[[], None]) -> SpawnProcess:
     process = multiprocessing.get_context("spawn").Process(target=function, name=name, daemon=True)
+    handler = signal.signal(signal.SIGINT, signal.SIG_IGN)  # so the new process ignores Ctrl-C
     process.start()
+    signal.signal(signal.SIGINT, handler)
     return process
 
 
@@ -65,6 +69,7 @@ def check(what: str, found: object, expected: object) -> None:
 
 
 def main() -> None:
+    print("A library (examples/demo.py)")
     print("1. Three processes open one directory. Each asks for a price, and sells 100 times.")
     for seller in [start("seller", sell) for _ in range(3)]:
         seller.join()
@@ -87,9 +92,14 @@ def main() -> None:
     check("the task was completed by", report.get(timeout=60), "the second worker")
     worker.join()
 
-    print("All checks have passed. The program is examples/demo.py.")
+    print("All checks have passed.")
 
 
 if __name__ == "__main__":
     with folder, db:
-        main()
+        try:
+            main()
+        finally:
+            for child in multiprocessing.active_children():
+                child.kill()
+                child.join()

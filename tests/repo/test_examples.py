@@ -2,22 +2,32 @@
 
 from __future__ import annotations
 
+import os
 import pathlib
 import re
 import shutil
+import signal
 import subprocess
 import sys
+from contextlib import suppress
 
 import pytest
 
+from tests.e2e.cluster import until
 from tests.foreign.etcd_server import etcd
 from tests.foreign.postgres_server import postgres
 from tests.repo.reader import ROOT, blocks_of, reading
 from tests.repo.test_documents import manual
 
-EXAMPLES = sorted((ROOT / "examples").glob("*.py"))
+EXAMPLES = sorted({*ROOT.glob("examples/*.py")} - {ROOT / "examples/demo_cluster.py"})
+MAKE_DEMO = ["make", "--no-print-directory", f"-C{ROOT}", "demo", f"PYTHON={sys.executable}"]
 LINKS = "{'/': ['/a', '/b'], '/a': ['/b', '/c'], '/b': ['/'], '/c': ['/a']}\n"
 DEMO = """\
+A cluster (examples/demo_cluster.py)
+1. Three nodes start, and elect a leader by Raft. A client writes 500 keys.
+2. The leader is killed. The same client writes 500 more.
+   writes that the new leader has: 1000 of 1000
+A library (examples/demo.py)
 1. Three processes open one directory. Each asks for a price, and sells 100 times.
    sales in the shared dict: 300
    times that the cached price was computed: 1
@@ -26,7 +36,7 @@ DEMO = """\
 3. That worker is killed in the middle of its next task, and another one starts.
    the task before the kill: RUNNING
    the task was completed by: the second worker
-All checks have passed. The program is examples/demo.py.
+All checks have passed.
 """
 EXPECTED = {
     "crawler.py": LINKS,
@@ -52,12 +62,31 @@ EXPECTED = {
 def test_the_example_runs(path: pathlib.Path, tmp_path: pathlib.Path) -> None:
     if "diskcache" in path.name:
         pytest.importorskip("diskcache")
-    command = [sys.executable, str(path)]
-    if path.name == "demo.py":
-        command = ["make", "--no-print-directory", f"-C{ROOT}", "demo", f"PYTHON={sys.executable}"]
+    command = MAKE_DEMO if path.name == "demo.py" else [sys.executable, str(path)]
     out = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert out.returncode == 0, out.stderr
     assert out.stdout == EXPECTED[path.name]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["The leader is killed", "the task before the kill"])
+def test_ctrl_c_ends_the_demo_quietly_and_leaves_nothing(step: str, tmp_path: pathlib.Path) -> None:
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    variables = os.environ | {"TMPDIR": str(tmp_path)}
+    with subprocess.Popen(MAKE_DEMO, env=variables, start_new_session=True, **pipes) as demo:
+        assert any(step in line for line in demo.stdout)
+        os.killpg(demo.pid, signal.SIGINT)
+        printed, errors = demo.communicate()
+
+    def is_of_the_demo(environment: pathlib.Path) -> bool:
+        with suppress(OSError):
+            return f"TMPDIR={tmp_path}\0".encode() in environment.read_bytes()
+        return False
+
+    assert "All checks" not in printed
+    assert [line for line in errors.splitlines() if not line.startswith("make")] == []
+    until(lambda: not any(map(is_of_the_demo, pathlib.Path("/proc").glob("*/environ"))), "its end")
+    assert not list(tmp_path.glob("tmp*"))
 
 
 SERVER = "$ marram serve --durability none &\nmarram ready ..."
