@@ -123,7 +123,8 @@ def headline_table(headlines: Sequence[Headline], results: Mapping[str, Result])
     """The README's rows, and a sentence with their commits and machines."""
     lines = []
     commits: dict[str, list[str]] = {}  # by machine
-    for title, part, name in headlines:
+    for headline in headlines:
+        title, part, name = headline
         if (result := results.get(part.name)) is None or name not in result.figures:
             lines.append([title, "", NOT_MEASURED, ""])
             continue
@@ -131,6 +132,8 @@ def headline_table(headlines: Sequence[Headline], results: Mapping[str, Result])
         figures = result.figures[name]
         best = _best(row, table.peers, figures)
         slowdown = _slowdown(row, table.variant, figures) if table.variant else ""
+        if table.unit.startswith("seconds"):  # a reader wants to know how long it takes
+            title += f", in {_amount(figures[row.ours])} s"
         lines.append([title, _BINDINGS.get(best, best), _ratio(row, best, figures), slowdown])
         if result.commit not in commits.setdefault(result.machine, []):
             commits[result.machine].append(result.commit)

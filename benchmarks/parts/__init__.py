@@ -40,18 +40,12 @@ PARTS = (
 )
 
 HEADLINES = (
-    Headline("dict: random reads of bytes, 1 process", embedded.PART, "get"),
-    Headline(
-        "dict: JSON, 90 % reads, synced, 4 processes",
-        everyday.PART,
-        "a JSON view, 90 % reads-synced-4",
-    ),
-    Headline("dict: unsynced writes of bytes, 4 processes", processes.PART, "unsynced-4-writes"),
-    Headline(
-        "cache: a hit of `memoize()`, 4 processes", everyday.PART, "a hit of `memoize()`-unsynced-4"
-    ),
-    Headline("cache: a short program's first `set()`", cache.PART, "first set"),
-    Headline("queue: a job, synced, 4 processes", everyday.PART, "a job-synced-4"),
-    Headline("queue: a job, unsynced, 4 processes", everyday.PART, "a job-unsynced-4"),
-    Headline("tasks with results: a backlog, synced, 4 workers", tasks.PART, "drain-4"),
+    Headline("server: synced `SET`, 50 clients", server.PART, "set-50"),
+    Headline("cluster: `SET`, 3 nodes, 50 clients", cluster.PART, "writes-50"),
+    Headline("cluster: failover from a silent leader", network.PART, "silent"),
+    Headline("`db.get()`, 1 process", embedded.PART, "get"),
+    Headline("`db.put()`, unsynced, 4 processes", processes.PART, "unsynced-4-writes"),
+    Headline("a hit of `memoize()`, 4 processes", everyday.PART, "a hit of `memoize()`-unsynced-4"),
+    Headline("a short program's first `Cache.set()`", cache.PART, "first set"),
+    Headline("`Worker.run()`: synced tasks, 4 workers", tasks.PART, "drain-4"),
 )

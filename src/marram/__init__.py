@@ -1,4 +1,4 @@
-"""marram: a durable dict, cache and job queue that all processes of a program share.
+"""marram: a durable key/value store, as a library, a server or a cluster.
 
     import marram
 

@@ -40,6 +40,7 @@ ABOUT_ALL_PARTS = (  # so these pages have no status of their own
     "errors.md",
     "glossary.md",
     "handles.md",
+    "how-it-works.md",
     "install.md",
     "limits.md",
     "memory-and-disk.md",
