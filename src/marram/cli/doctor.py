@@ -32,6 +32,7 @@ from marram.cli.options import Location, json_option, print_json, store_options
 from marram.cli.render import size_text
 from marram.cli.sharing import connect_to_owner, directly_or_shared
 from marram.errors import ConnectionLost
+from marram.foundation.arguments import LOCK_WAIT_S
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.paths import absolute
@@ -160,6 +161,20 @@ def held_log(figures: Figures) -> Finding | None:
         "log is held",
         f"{size_text(kept)} of old log are kept for {own['history_held_by']}",
         "find out why they lag: on a full disk the old log is deleted, and they must start over",
+    )
+
+
+def held_write_lock(figures: Figures) -> Finding | None:
+    """An exclusive transaction has lasted for longer than other writers wait."""
+    own = figures["marram"]
+    if own.get("write_lock_s", 0) < LOCK_WAIT_S:
+        return None
+    return Finding(
+        Level.NOW,
+        "writes are locked",
+        f"the client at {own['write_lock_client_addr']} has been in an exclusive transaction for "
+        f"{own['write_lock_s']} seconds",
+        f"let it finish, or roll it back with `CLIENT KILL ID {own['write_lock_client_id']}`",
     )
 
 
@@ -454,6 +469,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     unreclaimed_log,
     backlog,
     held_log,
+    held_write_lock,
     weak_durability,
     old_backup,
     bad_archive,

@@ -26,14 +26,14 @@ class Call(NamedTuple, Generic[T]):
     read: takes one reply per command; returns the value, or raises the error that they report.
     writes: sending it twice may differ from sending it once, so after a broken connection its
     outcome is unknown.
-    patient: it may take long, so no timeout applies.
+    extra_s: how much longer than the handle's timeout the server may take; inf for no limit.
     key: in a cluster, the shard that owns this key must answer. None: any shard.
     """
 
     commands: Sequence[Sequence[bytes]]
     read: Callable[[list[Reply]], T]
     writes: bool = False
-    patient: bool = False
+    extra_s: float = 0
     key: bytes | None = None
 
 

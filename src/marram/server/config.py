@@ -235,6 +235,7 @@ class ServerConfig:
     max_value_bytes: int = _DECLARED_ELSEWHERE
     max_open_tables: int = _DECLARED_ELSEWHERE
     maxclients: int = _DECLARED_ELSEWHERE
+    tcp_keepalive_s: int = _DECLARED_ELSEWHERE
     max_request_bytes: int = _DECLARED_ELSEWHERE
     users_file: str = _DECLARED_ELSEWHERE
     backup_dir: str = _DECLARED_ELSEWHERE

@@ -11,6 +11,7 @@ Threading: any thread.
 from __future__ import annotations
 
 import json
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from marram.commands.call import Call
@@ -52,7 +53,7 @@ def upload_here(plan: BackupPlan, store: Store) -> str:
 
 def upload_at_owner(plan: BackupPlan) -> Call[str]:
     """Return the request that does what upload_here() does."""
-    return Call([(b"BACKUP", ASK_UPLOAD)], lambda got: _answer(plan, got[0])[0], patient=True)
+    return Call([(b"BACKUP", ASK_UPLOAD)], lambda got: _answer(plan, got[0])[0], extra_s=inf)
 
 
 def _answer(plan: BackupPlan, reply: Reply) -> tuple[str, BackupStats | None]:

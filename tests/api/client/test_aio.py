@@ -96,7 +96,7 @@ def test_close_does_not_raise_the_error_of_a_connect_that_has_just_failed(
     async def main(running: Running) -> None:
         failed = asyncio.Event()
 
-        async def connect(*_):
+        async def connect(*_, **__: object):
             failed.set()  # its waiter runs before the callbacks of this task
             raise error("refused")
 

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import multiprocessing
 import signal
+import socket
+import subprocess
+import sys
 from contextlib import contextmanager
 
 import pytest
 
 import marram
+from marram.api.recipes.coroutines import done
 from tests.api.client.faces import LINGER_S, url_of, visit, wait_ended
 from tests.api.embedded.test_aio import run
 from tests.server.serving import DEADLINE_S, Running, config_for
@@ -88,3 +93,44 @@ def test_a_child_can_close_an_asynchronous_handle_whose_thread_it_lacks(tmp_path
         assert runner.run(db.get(b"key")) == b"after"
         runner.run(db.close())
     assert code == 0
+
+
+def test_a_copy_that_a_child_has_kept_does_not_keep_the_lock(place):
+    """After a fork in C, the child has its copies until it first calls marram."""
+
+    async def main():
+        async with marram.open_async(**place) as other:
+            for opening in (marram.open, marram.open_async):
+                db = await done(opening(**place))
+                t = await done(db.transaction(exclusive=True))
+                with subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=sockets()):
+                    del t
+                    await other.put(b"key", b"value")
+                await done(db.close())
+
+    def sockets():
+        return [
+            each.fileno()
+            for each in gc.get_objects()
+            if type(each) is socket.socket and each.fileno() >= 0
+        ]
+
+    run(main)
+
+
+@pytest.mark.slow
+def test_a_connection_of_asyncio_does_not_get_the_number_of_a_closed_stream(tmp_path):
+    program = """if True:
+        import asyncio, contextlib, os, sys, marram
+
+        async def main(connect):
+            os.close(1)
+            async with connect(sys.argv[1]) as db:
+                with contextlib.suppress(OSError):
+                    os.write(1, b"PING printed\\r\\n")
+                assert await db.get(b"missing") is None
+
+        asyncio.run(main(marram.connect_async))
+    """
+    with Running(config_for(tmp_path)) as server:
+        subprocess.run([sys.executable, "-c", program, url_of(server)], check=True)

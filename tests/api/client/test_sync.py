@@ -7,7 +7,6 @@ import gc
 import math
 import os
 import pickle
-import select
 import socket
 import subprocess
 import sys
@@ -15,6 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -329,7 +329,8 @@ def test_opening_a_snapshot_is_retried_if_the_connection_has_just_broken(running
     with marram.connect(url_of(running)) as db:
         db.put(b"k", b"v")
         running.call(lambda server: [c.abort("test") for c in list(server.clients.connections)])
-        db._home._idle[0]._poll = select.poll()  # it seems as quiet as it was a moment ago
+        poll = db._home._idle[0]._poll.poll  # it is to seem as quiet as it was a moment ago
+        db._home._idle[0]._poll = SimpleNamespace(poll=lambda ms: poll(ms) if ms else [])
         with db.snapshot() as snapshot:
             assert snapshot.get(b"k") == b"v"
 

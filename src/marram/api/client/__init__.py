@@ -58,6 +58,7 @@ Routing and connections:
     connection.py        a blocking socket, and the handshake
     aio_transport.py     the transport for an event loop
     aio_connection.py    an asyncio socket with pipelining
+    patience.py          how long a call waits on a silent connection
     tcp.py               opens a connection
     tls.py               marrams://
     run_sync.py          runs the client's coroutines on a plain thread

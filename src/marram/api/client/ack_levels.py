@@ -38,7 +38,7 @@ def acked(call: Call[T], acks: int | Acks | None) -> Call[T]:
         check_modifier(replies, call.writes)
         return call.read(replies[1:])
 
-    return Call([command, *call.commands], read, call.writes, call.patient, call.key)
+    return Call([command, *call.commands], read, call.writes, call.extra_s, call.key)
 
 
 def reached(call: Call[T], position: Position, wait_ms: int) -> Call[T]:
@@ -54,7 +54,7 @@ def reached(call: Call[T], position: Position, wait_ms: int) -> Call[T]:
             raise Behind(f"the server is behind position {at}, and stayed so")
         return call.read(replies[1:])
 
-    return Call([wait, *call.commands], read, call.writes, call.patient, call.key)
+    return Call([wait, *call.commands], read, call.writes, call.extra_s, call.key)
 
 
 def wait_ms_of(timeout_s: float | None) -> int:

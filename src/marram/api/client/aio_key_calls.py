@@ -155,8 +155,9 @@ class AsyncKeyCalls(AsyncRemoteDB):
         home = self._home
         if not may_ask(home.shards):
             return None
+        wait_ms = wait_ms and min(wait_ms, home.shards.park_ms(home.timeout_s))
         try:
-            return await self._send(step_call(step, root, args, now_ms, wait_ms, home.timeout_s))
+            return await self._send(step_call(step, root, args, now_ms, wait_ms))
         except Error as error:
             if is_declined(error, step, home.shards):
                 return None

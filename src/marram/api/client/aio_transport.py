@@ -19,7 +19,8 @@ Threading: on the loop that created it; shut() from any thread.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Sequence
+import weakref
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -29,7 +30,7 @@ from marram.api.client import calls
 from marram.api.client.aio_connection import Held, Stream
 from marram.api.client.calls import Call, LockWait, Opened
 from marram.api.client.connection import Unsent, answer_of, in_doubt, request_of
-from marram.api.client.leader import LOST, Route
+from marram.api.client.leader import LOST, Route, part_of
 from marram.api.client.near_cache import NearCache
 from marram.api.client.shards import Part, Shards, with_slots
 from marram.api.client.target import Target
@@ -59,10 +60,12 @@ class SharedConnection:
     """
 
     __slots__ = (
+        "__weakref__",
         "_connecting",
         "_connects",
         "_locking",
         "_more",
+        "_on_loss",
         "_parking",
         "_reading",
         "_retired",
@@ -91,6 +94,7 @@ class SharedConnection:
         self._parking: list[Stream] = []  # those that no parked call uses at present
         self._reading: SharedConnection | None = None  # see _for_reads()
         self._retired: list[Stream] = []
+        self._on_loss = partial(_note_loss, weakref.ref(self))
         self._connecting: asyncio.Task[Stream] | None = None  # of the shared stream
         # All that shut() ends. It may run on another thread, so these are replaced, not changed.
         self._connects: frozenset[asyncio.Task[Stream]] = frozenset()
@@ -118,7 +122,7 @@ class SharedConnection:
             self._retired.append(stream)
             self._close_retired()
         if self._connecting is None:
-            self._connecting = self._begin_connect(Stream.connect(self.target, self.timeout_s))
+            self._connecting = self._begin_connect()
             self._connecting.add_done_callback(self._connected)
         # wait(), because neither may cancel the other: a caller the connect that others wait for,
         # or close(), which cancels the connect, its callers.
@@ -132,6 +136,7 @@ class SharedConnection:
         """Return the connection without writes."""
         if self._reading is None:
             self._reading = SharedConnection(self.shards, self.route, self.keyspace, self.timeout_s)
+            self._reading._on_loss = self._on_loss
         self.check()  # shut() may have come before it could see that one
         return self._reading
 
@@ -142,21 +147,20 @@ class SharedConnection:
             if stream.snapshots < _SNAPSHOTS and not stream.closed:
                 stream.snapshots += 1
                 return stream
-        stream = await self._connect(self.target, self.timeout_s)
+        stream = await self._connect()
         stream.snapshots = 1
         self._more.append(stream)
         return stream
 
-    async def _stream_for_lock(self, lock: LockWait) -> Stream:
+    async def _stream_for_lock(self) -> Stream:
         """Return an unused stream for a snapshot with the write lock. Raises as stream()."""
         address = (await self.stream()).address
-        timeout_s = None if lock.is_long else self.timeout_s
         self._locking = [stream for stream in self._locking if not stream.closed]
         for stream in self._locking:
-            if not stream.snapshots and (stream.address, stream.timeout_s) == (address, timeout_s):
+            if not stream.snapshots and stream.address == address:
                 break
         else:
-            stream = await self._connect(self.target, timeout_s)
+            stream = await self._connect()
             self._locking.append(stream)
         stream.snapshots = 1
         return stream
@@ -170,7 +174,7 @@ class SharedConnection:
 
     async def run(self, call: Call[T]) -> T:
         """See Transport."""
-        if call.patient or isinstance(call, Urgent):
+        if call.extra_s or isinstance(call, Urgent):
             return await self.run_alone(call)
         if isinstance(call, Parking):
             return await self._park(call)
@@ -192,7 +196,7 @@ class SharedConnection:
 
     async def run_alone(self, call: Call[T]) -> T:
         """See Transport."""
-        stream = await self._connect(self.target, None if call.patient else self.timeout_s)
+        stream = await self._connect()
         try:
             return await run_on(stream, call)
         finally:
@@ -207,7 +211,7 @@ class SharedConnection:
             await self.run(calls.ping())  # so that it has them, unless they are held
         while True:
             if lock:
-                stream = await self._stream_for_lock(lock)
+                stream = await self._stream_for_lock()
             else:
                 stream = await (self if commits else self._for_reads())._stream_for_snapshot()
             was_used = stream.was_used
@@ -245,7 +249,7 @@ class SharedConnection:
 
     async def discover(self, target: Target) -> None:
         """See Transport."""
-        stream = await self._connect(target, self.timeout_s, leads=False)
+        stream = await self._connect(target)
         stream.close()
         await stream.wait_closed()
         self.shards.learn(stream.topology)
@@ -301,17 +305,15 @@ class SharedConnection:
         return await self._dedicated_stream()
 
     async def _dedicated_stream(self) -> Stream:
-        stream = await self._connect(self.target, self.timeout_s)
+        stream = await self._connect()
         self.shards.learn(stream.topology, self.route)
         return stream
 
-    async def _connect(
-        self, target: Target, timeout_s: float | None, *, leads: bool = True
-    ) -> Stream:
+    async def _connect(self, any_node: Target | None = None) -> Stream:
         """Open a stream for one caller. Raises as Stream.connect() does, and Closed."""
         check_stack()
         self.check()
-        connecting = self._begin_connect(Stream.connect(target, timeout_s, leads=leads))
+        connecting = self._begin_connect(any_node)
         try:
             await asyncio.wait([connecting])
         except asyncio.CancelledError:
@@ -321,16 +323,21 @@ class SharedConnection:
         self.check()
         return connecting.result()
 
-    def _begin_connect(self, connect: Coroutine[None, None, Stream]) -> asyncio.Task[Stream]:
-        """Run a connect, so that shut() ends it, or later its stream."""
+    def _begin_connect(self, any_node: Target | None = None) -> asyncio.Task[Stream]:
+        """Run a connect, so that shut() ends it, or later its stream. By default, to the leader."""
 
         def register(task: asyncio.Task[Stream]) -> None:
             if _has_succeeded(task):
+                task.result().on_loss = self._on_loss
                 self._streams = [task.result(), *(s for s in self._streams if not s.closed)]
                 if self.closed:
                     task.result().shut()
             self._connects -= {task}
 
+        if any_node is None:
+            connect = Stream.connect(self.target, self.timeout_s, route=self.route)
+        else:
+            connect = Stream.connect(any_node, part_of(self.timeout_s), leads=False)
         task = asyncio.create_task(connect)
         task.add_done_callback(register)
         self._connects |= {task}
@@ -350,6 +357,16 @@ class SharedConnection:
             self.shards.learn(stream.topology, self.route)
             connector = self.route.target.connector
             self.near = None if connector is None else connector.near(self.near, self.keyspace)
+
+
+def _note_loss(reference: weakref.ref[SharedConnection]) -> None:
+    """Close the idle streams, because another has broken. Each might fail one more call."""
+    shared = reference()
+    while shared is not None and shared.route.target.connector is None:
+        for stream in (shared._stream, *shared._more, *shared._locking, *shared._parking):
+            if stream is not None and stream.was_used and stream.is_idle:
+                stream.close()
+        shared = shared._reading
 
 
 def _has_succeeded(done: asyncio.Future[T]) -> bool:
@@ -492,7 +509,11 @@ async def run_on(stream: Stream, call: Call[T], *, may_pass: bool = False) -> T:
         return call.read([])
     try:
         replies = await stream.exchange(
-            request_of(call), len(call.commands), writes=call.writes, may_pass=may_pass
+            request_of(call),
+            len(call.commands),
+            writes=call.writes,
+            may_pass=may_pass,
+            extra_s=call.extra_s,
         )
     except ConnectionLost as error:
         if call.writes and not isinstance(error, Unsent):

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from math import inf
 from typing import Any, Final, NamedTuple, TypeVar
 
 from marram.api.client.figures import STATS_COMMAND, info_sections, store_figures
@@ -151,13 +152,13 @@ def put_many(items: Mapping[bytes, bytes] | Iterable[Pair]) -> Call[None]:
 
 
 class LockWait(NamedTuple):
-    """A wait for the write lock: a command's option, and whether the handle's timeout is lifted."""
+    """A wait for the write lock: a command's option, and the extra_s of its Call."""
 
     words: tuple[bytes, ...]
-    is_long: bool
+    extra_s: float
 
 
-_USUAL_WAIT: Final = LockWait((), False)
+_USUAL_WAIT: Final = LockWait((), 0)
 
 
 def lock_wait(timeout: Duration | None, handle_timeout_s: float | None) -> LockWait:
@@ -166,7 +167,7 @@ def lock_wait(timeout: Duration | None, handle_timeout_s: float | None) -> LockW
         return _USUAL_WAIT
     wait_ms = lock_wait_ms(timeout)
     is_long = handle_timeout_s is not None and wait_ms > handle_timeout_s * 500
-    return LockWait((b"TIMEOUT", b"%d" % wait_ms), is_long)
+    return LockWait((b"TIMEOUT", b"%d" % wait_ms), wait_ms / 1000 if is_long else 0)
 
 
 def count() -> Call[int]:
@@ -210,7 +211,7 @@ def ping() -> Call[None]:
 
 def promote() -> Call[None]:
     """REPLICAOF NO ONE."""
-    return Call([(b"REPLICAOF", b"NO", b"ONE")], read_ok, patient=True)
+    return Call([(b"REPLICAOF", b"NO", b"ONE")], read_ok, extra_s=inf)
 
 
 def end_of_log() -> Call[Position]:
@@ -225,12 +226,12 @@ def end_of_log() -> Call[Position]:
 
 def follow(host: str, port: int) -> Call[None]:
     """REPLICAOF."""
-    return Call([(b"REPLICAOF", host.encode(), b"%d" % port)], read_ok, patient=True)
+    return Call([(b"REPLICAOF", host.encode(), b"%d" % port)], read_ok, extra_s=inf)
 
 
 def checkpoint() -> Call[None]:
     """CHECKPOINT."""
-    return Call([(b"CHECKPOINT",)], read_ok, patient=True)
+    return Call([(b"CHECKPOINT",)], read_ok, extra_s=inf)
 
 
 def compact(start: bytes | None, stop: bytes | None) -> Call[None]:
@@ -244,7 +245,7 @@ def compact(start: bytes | None, stop: bytes | None) -> Call[None]:
         if stop is not None and low >= high:
             return Call([], lambda replies: None)
         command = [b"COMPACT", b"RANGE", low, high]
-    return Call([command], read_ok, patient=True)
+    return Call([command], read_ok, extra_s=inf)
 
 
 def compaction_status() -> Call[dict[str, Any]]:
@@ -270,7 +271,7 @@ def backup(name: str) -> Call[Position]:
     def read(replies: list[Reply]) -> Position:
         return _position(replies[0])
 
-    return Call([(b"BACKUP", os.fsencode(name))], read, patient=True)
+    return Call([(b"BACKUP", os.fsencode(name))], read, extra_s=inf)
 
 
 def verify() -> Call[Report]:
@@ -296,7 +297,7 @@ def verify() -> Call[Report]:
             ],
         )
 
-    return Call([(b"VERIFY",)], read, patient=True)
+    return Call([(b"VERIFY",)], read, extra_s=inf)
 
 
 def sync() -> Call[None]:
@@ -306,7 +307,7 @@ def sync() -> Call[None]:
         if _list(replies[0])[:1] != [1]:
             raise ProtocolError(f"WAITAOF was answered with {replies[0]!r}")
 
-    return Call([(b"WAITAOF", b"1", b"0", b"0")], read, patient=True)
+    return Call([(b"WAITAOF", b"1", b"0", b"0")], read, extra_s=inf)
 
 
 def is_clustered() -> Call[bool]:
@@ -420,7 +421,7 @@ def open_snapshot(lock: LockWait | None = None) -> Call[Opened]:
 
     if lock is None:
         return Call([(b"SNAPSHOT", b"OPEN")], read)
-    return Call([(b"SNAPSHOT", b"LOCK", *lock.words)], read, patient=lock.is_long)
+    return Call([(b"SNAPSHOT", b"LOCK", *lock.words)], read, extra_s=lock.extra_s)
 
 
 def close_snapshot(snapshot: Opened) -> Call[None]:

@@ -9,7 +9,7 @@ cpdef commit_if_call(expected, writes, add, wait, NearCache near, until_ms=*)
 cpdef batch_call(
     dict expected, dict writes, dict steps, wait, NearCache near, cached, long long until_ms
 )
-cpdef call_of(commands, read, writes, patient, key)
+cpdef call_of(commands, read, writes, extra_s, key)
 
 @cython.final
 cdef class _Batch:

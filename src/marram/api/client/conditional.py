@@ -58,18 +58,18 @@ def batch_call(
     if len(command) > MAX_ARGUMENTS:
         raise InvalidArgument(f"one batch has at most {MAX_ARGUMENTS} arguments; split it")
     key = next(iter(expected or writes or steps), None)
-    return call_of([command], batch.read, True, wait.is_long, key)
+    return call_of([command], batch.read, True, wait.extra_s, key)
 
 
 def call_of(
     commands: list[list[bytes]],
     read: Callable[[list[Reply]], T],
     writes: bool,
-    patient: bool,
+    extra_s: float,
     key: bytes | None,
 ) -> Call[T]:
     """Return a Call. HOT: a named tuple's own constructor is interpreted."""
-    return tuple.__new__(Call, (commands, read, writes, patient, key))
+    return tuple.__new__(Call, (commands, read, writes, extra_s, key))
 
 
 class _Batch:

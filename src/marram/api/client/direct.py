@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from math import inf
 from typing import Any, Final, TypeVar
 
 from marram.api.client import calls
@@ -87,7 +88,7 @@ class DirectCalls(OwnerCalls):
         near = self._pool.near
         count = 0 if near is None else near.versions.count_of(key)
         try:
-            _only_reply(self._pool.exchange(encode_command([b"SET", key, value]), 1, True, False))
+            _only_reply(self._pool.exchange(encode_command([b"SET", key, value]), 1, True, 0))
         except LOST:  # no write has reached the owner (rule write-sent-once)
             pass
         else:
@@ -110,8 +111,9 @@ class DirectCalls(OwnerCalls):
         pool = self._pool
         if not may_ask(pool.shards):
             return None
+        wait_ms = wait_ms and min(wait_ms, pool.shards.park_ms(pool.timeout_s))
         try:
-            return self._run(step_call(step, root, args, now_ms, wait_ms, pool.timeout_s))
+            return self._run(step_call(step, root, args, now_ms, wait_ms))
         except Error as error:
             if is_declined(error, step, pool.shards):
                 return None
@@ -157,7 +159,7 @@ class DirectCalls(OwnerCalls):
         command = [b"INCRAT", key, decimal(b"", at, b""), decimal(b"", by, b"")]
         command += [decimal(b"", expected_at, b""), expected, decimal(b"", new_at, b""), new]
         command += wait.words
-        return self._run(call_of([command], _only_reply, True, wait.is_long, key))
+        return self._run(call_of([command], _only_reply, True, wait.extra_s, key))
 
     def page(
         self, start: bytes, stop: bytes | None, reverse: bool, limit: int
@@ -169,7 +171,7 @@ class DirectCalls(OwnerCalls):
         command = [b"SCANRANGE", start, stop or b"", b"LIMIT", b"%d" % limit]
         if reverse:
             command.append(b"REV")
-        flat = self._run(call_of([command], _only_reply, False, False, None))
+        flat = self._run(call_of([command], _only_reply, False, 0, None))
         if len(flat) < 2 * limit and sum(map(len, flat)) >= MAX_ANSWER_BYTES:
             return None
         return list(zip(flat[::2], flat[1::2], strict=True))
@@ -185,7 +187,7 @@ class DirectCalls(OwnerCalls):
             connection, was_used = self._pool.lend()
             lock = OwnerLock(self._pool, connection)
             try:
-                reply = _only_reply(connection.exchange(encode_command(command), 1, True))
+                reply = _only_reply(connection.exchange(encode_command(command), 1, inf))
             except LOST as error:
                 connection.close()
                 self._pool.check()

@@ -36,7 +36,6 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from marram.api.client import calls
-from marram.api.client.ack_levels import wait_ms_of
 from marram.api.client.calls import Call
 from marram.api.client.leader import LOST, Member, Route
 from marram.api.client.refusals import Redirected, refusal
@@ -166,7 +165,6 @@ class Feeds:
         self._prefix = prefix
         self._copies = copies
         self._timeout_s = timeout_s
-        self._wait_ms = wait_ms_of(timeout_s)
         self._restless_ns = int(min(_RESTLESS_S, (timeout_s or 10) / 3) * 1e9)
         self._after = after
         self._feeds: dict[str, Feed] = {}
@@ -211,7 +209,8 @@ class Feeds:
         A second request to a shard replaces the first. wait_ms: how much longer the reader will
         wait; None for no limit.
         """
-        wait_ms = self._wait_ms if wait_ms is None else min(wait_ms, self._wait_ms)
+        most_ms = self._shards.park_ms(self._timeout_s)
+        wait_ms = most_ms if wait_ms is None else min(wait_ms, most_ms)
         found = [
             Question(route, self._ask_status(route), None, route.target.address)
             for route in self._wanted
@@ -471,7 +470,8 @@ class Feeds:
     def _begin_copy(self, route: Route) -> Call[tuple[calls.Changes, ShardStatus]]:
         """Return the call for the first part of a copy, and for the shard's status after it."""
         mark = None if route in self._without_marks else ""
-        changes = calls.changes(b"", mark, self._prefix, self._wait_ms, copies=True)
+        wait_ms = self._shards.park_ms(self._timeout_s)
+        changes = calls.changes(b"", mark, self._prefix, wait_ms, copies=True)
         status = self._status_call()
         commands = [*changes.commands, *status.commands]
         return Call(commands, lambda r: (changes.read(r[:1]), status.read(r[1:])))

@@ -167,7 +167,7 @@ class NearCache:
                 self.learn(key, value, counts[key] + 1)
             return result
 
-        return Call(call.commands, read, True, call.patient, call.key)
+        return Call(call.commands, read, True, call.extra_s, call.key)
 
     def counts_of(self, keys: Iterable[bytes]) -> dict[bytes, int]:
         """Return the version of each key, before a request about them is sent."""

@@ -15,7 +15,7 @@ cdef class Connections:
     cdef bint _is_local
 
     @cython.locals(connection=Connection, was_used=bint)
-    cpdef tuple take(self, bint writes, bint fresh, bint patient=*)
+    cpdef tuple take(self, bint writes, bint fresh, double extra_s=*)
     cpdef give(self, Connection connection)
     cpdef free(self, permit)
     cpdef tuple lend(self)
@@ -25,7 +25,7 @@ cdef class Connections:
     cpdef run_blocking(self, call)
     @cython.locals(connection=Connection, replies=list)
     cpdef list exchange(
-        self, bytes request, Py_ssize_t count, bint writes, bint patient, bint fresh=*
+        self, bytes request, Py_ssize_t count, bint writes, double extra_s, bint fresh=*
     )
     cdef _versions(self)
     @cython.locals(connection=Connection, is_there=bint)

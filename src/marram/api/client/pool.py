@@ -94,6 +94,10 @@ class Connections:
         """The server that a new connection goes to."""
         return replace(self.route.target, keyspace=self.keyspace)
 
+    def connect(self) -> Connection:
+        """Open a connection to that server, in one try. Raises as Connection() does."""
+        return Connection(self.target, self.timeout_s, self.forks, route=self.route)
+
     def _set_up(self) -> None:
         """Start with `size` free permits, and without connections."""
         self._made: weakref.WeakValueDictionary[int, Connection] = weakref.WeakValueDictionary()
@@ -103,12 +107,11 @@ class Connections:
         for _ in range(self.size):
             self.permits.put(_Permit(self._weak, self.forks))
 
-    def take(self, writes: bool, fresh: bool, patient: bool = False) -> tuple[Connection, bool]:
+    def take(self, writes: bool, fresh: bool, extra_s: float = 0) -> tuple[Connection, bool]:
         """Return a connection for one call, and whether it was used before.
 
         Then give() or drop() it.
-        writes: the call can't be retried, so check first that an idle connection is still alive.
-        fresh: open a new connection. patient: as in a Call.
+        fresh: open a new connection. writes, extra_s: as in a Call.
         Raises Closed, or ConnectionLost if no server answers or no permit is free within the
         timeout.
         """
@@ -122,11 +125,11 @@ class Connections:
             if self.closed:  # shut() wakes waiting threads with an extra permit
                 self.check()
             # A dead Unix socket fails on the write itself (Unsent), so it needs no check before.
-            connection = None if fresh else self._pop(writes and not self._is_local)
+            connection = None if fresh else self._pop(not self._is_local)
             was_used = connection is not None
             if connection is None:
-                connection = self._met(Connection(self.target, self.timeout_s, self.forks))
-            connection.may_finish = writes and not patient
+                connection = self._met(self.connect())
+            connection.may_finish = writes and not extra_s
             connection.permit = permit
             if self.closed:  # shut() may have hung it up just before it had the permit
                 self.drop(connection)
@@ -152,6 +155,11 @@ class Connections:
         """Close a broken connection, and release its permit."""
         connection.close()
         connection.permit = None
+
+    def note_loss(self) -> None:
+        """Close the idle connections, because another has broken. Each might fail one more call."""
+        if not self._is_local:
+            self._close_idle()
 
     def lend(self) -> tuple[Connection, bool]:
         """Return a connection for long use, and whether it was used before.
@@ -219,20 +227,21 @@ class Connections:
         elif isinstance(call, Urgent):
             replies = self._exchange_apart(request_of(call), len(call.commands))
         else:
-            replies = self.exchange(request_of(call), len(call.commands), call.writes, call.patient)
+            replies = self.exchange(request_of(call), len(call.commands), call.writes, call.extra_s)
         return answer_of(call, replies)
 
     def exchange(
-        self, request: bytes, count: int, writes: bool, patient: bool, fresh: bool = False
+        self, request: bytes, count: int, writes: bool, extra_s: float, fresh: bool = False
     ) -> list[Reply]:
         """Send `count` encoded commands, and return their replies. Raises as Transport.run().
 
-        writes, patient: as in a Call. fresh: use a new connection.
+        writes, extra_s: as in a Call. fresh: use a new connection.
         """
-        connection, was_used = self.take(writes, fresh, patient)
+        connection, was_used = self.take(writes, fresh, extra_s)
         try:
-            replies = connection.exchange(request, count, patient)
+            replies = connection.exchange(request, count, extra_s)
         except ConnectionLost as error:
+            self.note_loss()
             self.drop(connection)
             if writes and not isinstance(error, Unsent):
                 self.route.leave(connection.address, error)
@@ -246,7 +255,7 @@ class Connections:
         else:
             self.give(connection)
             return replies
-        return self.exchange(request, count, writes, patient, True)
+        return self.exchange(request, count, writes, extra_s, True)
 
     # -- private -----------------------------------------------------------------------------------
 
@@ -258,11 +267,12 @@ class Connections:
         del permit
         try:
             self.check()  # shut() has not hung it up if it had the permit then
-            replies = connection.exchange(request, 1, False)
+            replies = connection.exchange(request, 1)
         except BaseException as error:
             connection.close()
             self.check()
             if isinstance(error, ConnectionLost) and not isinstance(error, Unsent):
+                self.note_loss()
                 self.route.leave(connection.address, error)
                 raise in_doubt(error) from error
             raise
@@ -272,8 +282,8 @@ class Connections:
     def _exchange_apart(self, request: bytes, count: int) -> list[Reply]:
         """exchange() for an Urgent. It takes no permit, since stuck calls may have all of them."""
         self.check()
-        connection = self._met(Connection(self.target, self.timeout_s, self.forks))
-        replies = connection.exchange(request, count, False)
+        connection = self._met(self.connect())
+        replies = connection.exchange(request, count)
         self.adopt(connection)
         return replies
 

@@ -18,6 +18,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
 
+from marram.api.client.tcp import USUAL_TIMEOUT_S
 from marram.api.recipes.coroutines import finished
 from marram.errors import Error, UnsupportedSystem
 from marram.foundation.env import posix_env
@@ -173,14 +174,13 @@ async def outcomes(
 
 PAUSE_S: Final = 0.05
 """The pause between two attempts after an error."""
-_DEFAULT_TIMEOUT_S: Final = 10.0  # for a handle without a timeout
 
 
 class Timeouts:
     """Deadlines for waits, and the limit on how long a server may stay unreachable."""
 
     def __init__(self, timeout_s: float | None) -> None:
-        self._timeout_ns = int((timeout_s or _DEFAULT_TIMEOUT_S) * 1e9)
+        self._timeout_ns = int((timeout_s or USUAL_TIMEOUT_S) * 1e9)
         self.now_ns: Callable[[], int] = posix_env().monotonic_ns
         self._lost_ns = 0
 

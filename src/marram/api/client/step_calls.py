@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from marram.api.client.ack_levels import wait_ms_of
 from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.shards import Shards
 from marram.commands.call import Call, Parking
@@ -37,15 +36,13 @@ def step_call(
     args: Sequence[Argument],
     now_ms: int,
     wait_ms: int,
-    timeout_s: float | None,
 ) -> Call[Result | None]:
-    """Return the call. It waits for less than `timeout_s`, so that a silent server is noticed."""
-    wait_ms = wait_ms and min(wait_ms, wait_ms_of(timeout_s))
+    """Return the call. wait_ms: at most Shards.park_ms(), so that silence is noticed."""
     command = [b"STEP", root, step.name, b"%d" % now_ms, b"%d" % wait_ms]
     command += [arg if isinstance(arg, bytes) else b"%d" % arg for arg in args]
     # A parked read counts as a write. Its broken connection then ends only this wait.
     writes = step.writes or wait_ms > 0
-    return tuple.__new__(Parking if wait_ms else Call, ([command], _read, writes, False, root))
+    return tuple.__new__(Parking if wait_ms else Call, ([command], _read, writes, 0, root))
 
 
 def may_ask(shards: Shards) -> bool:

@@ -117,13 +117,13 @@ class Target:
         """The whole URL, password included: for a new connection, not for a message."""
         return self._url(_quoted(self.password))
 
-    def connected(self, timeout_s: float | None) -> socket.socket:
+    def connected(self, timeout_s: float | None, dial_s: float | None = None) -> socket.socket:
         """Open a blocking connection. Raises ConnectionLost, InvalidArgument, or as `connector`."""
         if self.connector is not None:
             return keep_from_children(self.connector.connect())
         connect = tcp.connected if self.tls is None else self.tls.connected
         try:
-            return keep_from_children(connect(self.host, self.port, timeout_s))
+            return connect(self.host, self.port, timeout_s, dial_s)
         except OSError as error:
             why = self.reason(error)
             raise ConnectionLost(f"cannot connect to {self.address}: {why}") from error

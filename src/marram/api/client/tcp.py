@@ -1,29 +1,100 @@
 """Opens TCP connections, and words their errors.
 
+A name may have several addresses, of which some are silent. Each gets its share of the timeout, and
+the one that has answered last is tried first.
+
 Not here: TLS (tls.py).
-Threading: pure functions.
+Threading: any thread.
 """
 
 from __future__ import annotations
 
 import socket
-from typing import Final
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import Any, Final
 
+from marram.api.recipes.coroutines import countdown
 from marram.foundation.env.descriptors import socket_above_standard
+from marram.foundation.env.forks import keep_from_children
 from marram.foundation.env.tcp import set_options
 
-_PROBE_S: Final = 15
+USUAL_TIMEOUT_S: Final = 10.0
+"""What a handle without a timeout shares out among nodes and retries."""
+_VANISHED_S: Final = 30.0
+_PROBE_MAX_S: Final = 120  # firewalls forget a connection after as little as four idle minutes
+_LEAST_SHARE_S: Final = 1.0
+
+Address = tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]
+"""An item of socket.getaddrinfo()."""
+
+_answered: Final[dict[str, str]] = {}  # for each name with several IP addresses
 
 
-def connected(host: str, port: int, timeout_s: float | None) -> socket.socket:
-    """Open a blocking connection. Raises OSError."""
-    sock = socket_above_standard(socket.create_connection((host, port), timeout_s))
-    try:
-        set_options(sock, probe_s=_PROBE_S)
-    except BaseException:
-        sock.close()
-        raise
-    return sock
+class Dialing:
+    """The attempts to connect to one name, for a thread or an event loop.
+
+    error: of the last attempt that has failed.
+    """
+
+    def __init__(self, host: str, addresses: Sequence[Address], timeout_s: float | None) -> None:
+        self.error = OSError(f"{host} has no address")
+        self._host = host
+        self._addresses = sorted(addresses, key=lambda each: each[4][0] != _answered.get(host))
+        self._timeout_s = timeout_s
+
+    def __iter__(self) -> Iterator[tuple[Address, float]]:
+        """Yield each address, and how long to wait for it. A quick refusal leaves more time."""
+        whole_s = self._timeout_s or _VANISHED_S
+        time_left = countdown(whole_s)
+        for at, address in enumerate(self._addresses):
+            share_s = time_left() / (len(self._addresses) - at)
+            yield address, max(share_s, min(whole_s, _LEAST_SHARE_S))
+
+    @contextmanager
+    def attempt(self, address: Address) -> Iterator[ExitStack]:
+        """Note how a block that connects ends. A failure runs the stack; an OSError is kept."""
+        try:
+            with ExitStack() as on_failure:
+                yield on_failure
+                on_failure.pop_all()
+        except OSError as error:
+            self.error = error
+        else:
+            if len(self._addresses) > 1:
+                _answered[self._host] = address[4][0]
+
+
+def new_socket(address: Address) -> socket.socket:
+    """Return a socket that can connect to an address. Raises OSError."""
+    return keep_from_children(socket_above_standard(socket.socket(*address[:3])))
+
+
+def connected(
+    host: str, port: int, timeout_s: float | None, dial_s: float | None = None
+) -> socket.socket:
+    """Open a blocking connection. dial_s: a shorter wait for the host. Raises OSError."""
+    addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    dialing = Dialing(host, addresses, dial_s or timeout_s)
+    for address, share_s in dialing:
+        with dialing.attempt(address) as on_failure:
+            sock = on_failure.enter_context(new_socket(address))
+            sock.settimeout(share_s)
+            sock.connect(address[4])
+            sock.settimeout(timeout_s)
+            start_probes(sock, timeout_s)
+            return sock
+    raise dialing.error
+
+
+def vanished_after_s(timeout_s: float | None) -> float:
+    """Return after how long without any packet a server's host counts as gone."""
+    return max(_VANISHED_S, timeout_s or 0)
+
+
+def start_probes(sock: socket.socket, timeout_s: float | None) -> None:
+    """Have the kernel end an idle connection once its server's host is gone."""
+    set_options(sock, probe_s=int(min(_PROBE_MAX_S, vanished_after_s(timeout_s) / 2)))
 
 
 def reason(error: BaseException) -> str:

@@ -20,12 +20,15 @@ from typing import Any, TypeVar
 from marram.api.client import calls
 from marram.api.client.calls import Call, LockWait, Opened
 from marram.api.client.connection import Connection, Unsent, answer_of, in_doubt, request_of
-from marram.api.client.leader import LOST, Route, Topology
+from marram.api.client.leader import LOST, Route, Topology, part_of
+from marram.api.client.patience import CHECK_S
 from marram.api.client.pool import Connections
 from marram.api.client.shards import Shards, with_slots
 from marram.api.client.target import Target
 from marram.errors import Closed, Conflict, ConnectionLost, InvalidArgument
 from marram.foundation.coding.slots import Slots
+from marram.foundation.env import posix_env
+from marram.foundation.env.alarms import is_alarm
 from marram.foundation.env.forks import fork_count, in_child
 from marram.foundation.env.polling import READABLE, new_poll
 
@@ -73,7 +76,7 @@ class Pool(Connections):
     async def dedicated(self) -> DedicatedSocket:
         """See Transport."""
         self.check()
-        made = Connection(self.target, self.timeout_s, self.forks)
+        made = self.connect()
         self.shards.learn(made.topology, self.route)
         dedicated = DedicatedSocket(self, Guard(made))
         self.check()  # close() may have come before it could see this one
@@ -82,7 +85,7 @@ class Pool(Connections):
     async def wait_for_replies(
         self, connections: Sequence[DedicatedSocket]
     ) -> Sequence[DedicatedSocket]:
-        """See Transport. After the timeout it returns one connection, whose read then times out."""
+        """See Transport. It also returns those that it has given up, whose reads then fail."""
         poll, found = new_poll(), {}
         with ExitStack() as used:
             for each in connections:
@@ -92,12 +95,15 @@ class Pool(Connections):
                     return [each]  # whose receive() raises it again
                 found[fileno] = each
                 poll.register(fileno, READABLE)
-            ready = poll.poll(None if self.timeout_s is None else self.timeout_s * 1000)
-        return [found[fileno] for fileno, _ in ready] or connections[:1]
+            while True:
+                ready = [found[fileno] for fileno, _ in poll.poll(CHECK_S * 1000)]
+                ready += [each for each in connections if each not in ready and each.gives_up()]
+                if ready:
+                    return ready
 
     async def discover(self, target: Target) -> None:
         """See Transport."""
-        connection = Connection(target, self.timeout_s, leads=False)
+        connection = Connection(target, part_of(self.timeout_s), leads=False)
         connection.close()
         self.shards.learn(connection.topology)
 
@@ -149,20 +155,34 @@ class Guard:
 class DedicatedSocket:
     """The DedicatedConnection of a pool."""
 
-    __slots__ = ("_call", "_pool", "guard")
+    __slots__ = ("_call", "_pool", "_sent_ns", "guard")
 
     def __init__(self, pool: Pool, guard: Guard) -> None:
         self._pool = pool
         self.guard: Guard = guard
         self._call: Call[Any] = calls.ping()
+        self._sent_ns = 0
         pool.dedicated_connections.add(guard)
 
     def send(self, call: Call[Any]) -> None:
         """See DedicatedConnection. Also raises Forked if it belongs to the parent process."""
         self._pool.check_owner(self.guard.connection)
-        self._call = call
+        self._call, self._sent_ns = call, posix_env().monotonic_ns()
         with self.guard.in_use() as connection:
             connection.send(request_of(call))
+
+    def gives_up(self) -> bool:
+        """Hang up if the reply is overdue; return whether it is."""
+        timeout_s = self._pool.timeout_s
+        silent_s = (posix_env().monotonic_ns() - self._sent_ns) / 1e9
+        try:  # for twice the timeout, because a watch ends if it cannot connect again
+            self.guard.connection.patience.check(silent_s, timeout_s, timeout_s or 0)
+        except TimeoutError as error:
+            if is_alarm(error):
+                raise
+            self.hang_up()
+            return True
+        return False
 
     async def receive(self) -> Any:
         """See DedicatedConnection."""
@@ -213,9 +233,10 @@ class LeasedConnection:
         self._pool.check_owner(connection)
         try:
             replies = connection.exchange(
-                request_of(call), len(call.commands), patient=call.patient
+                request_of(call), len(call.commands), extra_s=call.extra_s
             )
         except ConnectionLost as error:
+            self._pool.note_loss()
             self._connection = None
             if call.writes and not isinstance(error, Unsent):
                 raise in_doubt(error) from error

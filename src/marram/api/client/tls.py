@@ -21,6 +21,7 @@ from urllib.parse import quote
 
 from marram.api.client import tcp
 from marram.errors import InvalidArgument
+from marram.foundation.env.forks import keep_from_children
 from marram.foundation.env.paths import expand_home
 
 FILES: Final = ("ca", "cert", "key")
@@ -52,12 +53,15 @@ class Tls:
         given += ["insecure=true"] if self.insecure else []
         return f"?{'&'.join(given)}" if given else ""
 
-    def connected(self, host: str, port: int, timeout_s: float | None) -> socket.socket:
-        """Open a blocking connection. Raises InvalidArgument, or OSError."""
+    def connected(
+        self, host: str, port: int, timeout_s: float | None, dial_s: float | None = None
+    ) -> socket.socket:
+        """Open a blocking connection, as tcp.connected() does. Also raises InvalidArgument."""
         context = context_of(self)
-        sock = tcp.connected(host, port, timeout_s)
+        sock = tcp.connected(host, port, timeout_s, dial_s)
         try:
-            return context.wrap_socket(sock, server_hostname=host)
+            sock.settimeout(handshake_s(timeout_s, dial_s))
+            return keep_from_children(context.wrap_socket(sock, server_hostname=host))
         except BaseException:
             sock.close()
             raise
@@ -65,6 +69,11 @@ class Tls:
     def reason(self, error: BaseException) -> str:
         """Describe an error of such a connection in a few words."""
         return reason(error)
+
+
+def handshake_s(timeout_s: float | None, dial_s: float | None) -> float | None:
+    """Return how long TLS's handshake may take. Unlike TCP's, it needs the server's process."""
+    return timeout_s if dial_s is None else 2 * dial_s
 
 
 def context_of(tls: Tls) -> ssl.SSLContext:

@@ -79,7 +79,7 @@ def _own_claims(leader: Target) -> tuple[list[list[int]], list[Claim]]:
 def _run(leader: Target, call: Call[T]) -> T:
     with closing(Connection(leader, _REPLY_S)) as connection:
         request = b"".join(map(encode_command, call.commands))
-        replies = connection.exchange(request, len(call.commands), call.patient)
+        replies = connection.exchange(request, len(call.commands), call.extra_s)
     if refusals := [reply.text for reply in replies if isinstance(reply, ErrorReply)]:
         raise InvalidArgument(f"{leader.address}: {refusals[0].removeprefix('ERR ')}")
     return call.read(replies)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from marram.api.client.calls import Call
@@ -79,7 +80,7 @@ def _call(args: Sequence[bytes]) -> Call[Reply]:
             raise error
         return reply
 
-    return Call([args], read, patient=True)
+    return Call([args], read, extra_s=inf)
 
 
 def _sorted(args: Sequence[bytes], replies: list[Any]) -> Reply:

@@ -20,6 +20,7 @@ import signal
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from heapq import heappop, heappush
+from math import inf
 from queue import Empty, SimpleQueue
 from typing import Any, Protocol
 
@@ -304,7 +305,7 @@ class Remote:
     def _ask(self, args: Sequence[bytes]) -> Reply:
         connection = self._connect()
         try:
-            (reply,) = connection.exchange(encode_command(args), 1, patient=True)
+            (reply,) = connection.exchange(encode_command(args), 1, extra_s=inf)
         except BaseException:
             self._drop()
             raise

@@ -1,4 +1,4 @@
-"""The options of all of marram's TCP sockets.
+"""The options of all of marram's TCP sockets, and what the kernel knows of their peers.
 
 A host that loses power, or that a firewall cuts off, closes no connection. By default the kernel
 then waits for a quarter of an hour if it has bytes to deliver, and for ever if it has none.
@@ -10,7 +10,28 @@ Threading: any thread.
 from __future__ import annotations
 
 import socket
+import struct
+import sys
 from contextlib import suppress
+from typing import Final, NamedTuple
+
+from marram.foundation.env.alarms import ignoring
+
+_LINGER_0: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
+# Of Linux's struct tcp_info: retransmits, probes, last_data_sent, last_ack_recv and notsent_bytes.
+_INFO: Final = struct.Struct("=2xBB40xI8xI84xI")
+_LATELY_MS: Final = 1000
+
+
+class Delivery(NamedTuple):
+    """How a connection's bytes fare. Only Linux tells; elsewhere these are the defaults.
+
+    is_flowing: more is written than the link has carried yet, and the peer is taking it.
+    unanswered_s: for how long the peer's host has ignored data or probes; 0 if it answers.
+    """
+
+    is_flowing: bool = False
+    unanswered_s: float = 0
 
 
 def set_options(sock: socket.socket | None, *, probe_s: int = 0, give_up_s: float = 0) -> None:
@@ -25,9 +46,9 @@ def set_options(sock: socket.socket | None, *, probe_s: int = 0, give_up_s: floa
     if sock is None or sock.family not in (socket.AF_INET, socket.AF_INET6):
         return
     options = {"TCP_NODELAY": 1, "TCP_USER_TIMEOUT": min(round(1000 * give_up_s), 2**31 - 1)}
+    options["SO_KEEPALIVE"] = int(probe_s > 0)
     if probe_s:
         options |= {
-            "SO_KEEPALIVE": 1,
             "TCP_KEEPIDLE": probe_s,
             "TCP_KEEPALIVE": probe_s,  # macOS's name for it
             "TCP_KEEPINTVL": max(1, probe_s // 3),
@@ -38,3 +59,22 @@ def set_options(sock: socket.socket | None, *, probe_s: int = 0, give_up_s: floa
         # The system may lack the option. macOS refuses all for a connection that was reset.
         with suppress(AttributeError, OSError):
             sock.setsockopt(level, getattr(socket, name), value)
+
+
+def abandon(sock: socket.socket) -> None:
+    """Make close() reset the connection. Otherwise the kernel goes on sending what was written."""
+    set_options(sock, give_up_s=0.001)  # for the case that a forked child has a copy
+    with suppress(OSError):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_0)
+
+
+def delivery(sock: socket.socket) -> Delivery:
+    """Ask the kernel. Unlike give_up_s, this tells a vanished peer from one that does not read."""
+    if sys.platform == "linux":
+        with ignoring(OSError, struct.error):
+            info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)
+            retransmits, probes, sent_ms, acked_ms, unsent = _INFO.unpack(info)
+            is_ignored = max(retransmits, probes) > 1  # the answer to one may be on its way
+            is_flowing = unsent > 0 and max(sent_ms, acked_ms) < _LATELY_MS
+            return Delivery(is_flowing, acked_ms / 1000 if is_ignored else 0)
+    return Delivery()

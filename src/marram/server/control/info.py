@@ -207,7 +207,7 @@ def _marram(node: Node) -> Fields:
     store = node.store
     stats = store.stats()
     log, sync, checkpoint = stats["log"], stats["sync"], stats["checkpoint"]
-    history = stats["history"]
+    history, holder = stats["history"], node.clients.lock_holder
     stalls, backup = node.upkeep.stalls, node.upkeep.backups.figures()
     return {
         "engine": stats["engine"],
@@ -217,6 +217,9 @@ def _marram(node: Node) -> Fields:
         "last_sequence": store.last,
         "committed_sequence": store.committed,
         "unsettled_batches": stats["unsettled_batches"],
+        "write_lock_s": int(node.clients.lock_held_s()),
+        "write_lock_client_id": holder.id if holder else 0,
+        "write_lock_client_addr": holder.address if holder else "",
         "generation": stats["generation"],
         "log_number": log["number"],
         "log_bytes": log["bytes"],

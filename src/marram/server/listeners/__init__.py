@@ -10,6 +10,7 @@ RESP and the framed protocol have clients that stay connected:
     wrong_port.py      names the frame port to a server that has dialled another one
     local.py           RESP on a Unix socket, for the owner of a shared directory
     loopback.py        the same on a loopback port, where there are no Unix sockets
+    lock_holder.py     ends the write lock of a client whose host has vanished
     while_busy.py      answers other clients while a script blocks the event loop
 
 HTTP and gRPC have independent requests:

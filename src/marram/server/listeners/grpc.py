@@ -51,6 +51,8 @@ from marram.server.tls import Tls
 from marram.storage.store.store import Store
 
 SERVICE: Final = messages.DESCRIPTOR.services_by_name["KV"].full_name
+_PING_S: Final = 30
+_NEVER_MS: Final = 2**31 - 1
 _CHUNK: Final = knob("listeners.grpc.chunk", 1000)  # entries of a scan that are read at once
 
 _STATUS: Final = {
@@ -314,6 +316,7 @@ class GrpcListener:
         self._health = health.aio.HealthServicer()
         self._health_status: int | None = None  # what the health service says
         self._health_update: asyncio.Task[None] | None = None
+        probe_s = config.tcp_keepalive_s
         options: Sequence[tuple[str, int]] = (
             ("grpc.so_reuseport", 0),  # else two servers could share a port unnoticed
             ("grpc.max_receive_message_length", config.http_max_body_bytes),
@@ -322,6 +325,11 @@ class GrpcListener:
             # By default gRPC disconnects a client whose keepalives are less than 5 minutes apart.
             ("grpc.http2.min_ping_interval_without_data_ms", 500),
             ("grpc.keepalive_permit_without_calls", 1),
+            # A quiet Watch must outlast a firewall's timeout, and end if its client has vanished.
+            ("grpc.keepalive_time_ms", 1000 * min(probe_s, _PING_S) or _NEVER_MS),
+            ("grpc.keepalive_timeout_ms", 1000 * probe_s or _NEVER_MS),
+            ("grpc.http2.ping_timeout_ms", 1000 * probe_s or _NEVER_MS),
+            ("grpc.http2.max_pings_without_data", 0),
         )
         counter = _Counter()
         self.requests: dict[str, int] = counter.counts

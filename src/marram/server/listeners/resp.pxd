@@ -10,6 +10,7 @@ from marram.server.node.session cimport Session
 from marram.storage.store.clock cimport ask
 from marram.storage.store.commit.positions cimport LogPositions
 
+cdef bytes _OWN_CLIENT
 cdef object Deferred
 cdef int _READ
 cdef int _WRITE
@@ -38,6 +39,7 @@ cdef class RespConnection(Connection):
     cdef RequestParser _parser
     cdef bint _authenticated
     cdef bint _is_new
+    cdef object _has_ended
     cdef EpollTransport _epoll_transport
 
     @cython.locals(parser=RequestParser, committer=Committer)
@@ -49,6 +51,7 @@ cdef class RespConnection(Connection):
     )
     cpdef _run(self, list requests)
 
+    cpdef bint _is_abandoned(self) except -1
     cdef _end_sure_replies(self)
     cdef answer(self)
 

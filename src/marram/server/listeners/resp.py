@@ -14,6 +14,8 @@ Without epoll, and under TLS, a RespConnection has one of asyncio's transports i
 turns then, and replies are sent as soon as they may be.
 
 * A client's requests run in order, and none runs after its connection was closed.
+* Nor does one run that a handle of marram's has given up (rule abandoned-means-reset). It may have
+  waited in a buffer while the server was paused. Other clients may write and close without reading.
 * Replies are sent in order, at the end of the turn. Once they exceed OUT_HIGH_BYTES they are sent
   earlier, so that a slow reader is noticed before all of its requests have run.
 * connection_lost() is called exactly once, and never during a turn.
@@ -72,7 +74,9 @@ from marram.server.listeners.connection import (
 from marram.server.listeners.wrong_port import refusal_of_link
 from marram.server.logs import event
 from marram.server.node.deferred import Deferred
+from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.settings import OutputLimit
+from marram.server.sockets.socket_info import end_check
 from marram.server.sockets.transport import Transport
 from marram.storage.store.clock import ask
 
@@ -105,7 +109,7 @@ _NO_ROOM: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 # Copies that are C variables when compiled (resp.pxd), so that using them needs no lookup by name.
 _CLOSING, _GATHER_BYTES, _OUT_HIGH_BYTES = CLOSING, GATHER_BYTES, OUT_HIGH_BYTES
-_TURN_REQUESTS = TURN_REQUESTS
+_OWN_CLIENT, _TURN_REQUESTS = OWN_CLIENT, TURN_REQUESTS
 _SEND_BYTES, _SLOT_BYTES = SEND_BYTES, SLOT_BYTES
 _NO_REPLY, _OK, _OK_WIRE = NO_REPLY, OK, OK.wire
 
@@ -113,7 +117,7 @@ _NO_REPLY, _OK, _OK_WIRE = NO_REPLY, OK, OK.wire
 class RespConnection(Connection):
     """One client that speaks RESP."""
 
-    __slots__ = ("_authenticated", "_epoll_transport", "_is_new", "_parser")
+    __slots__ = ("_authenticated", "_epoll_transport", "_has_ended", "_is_new", "_parser")
 
     def __init__(self, registry: ConnectionRegistry, limits: RespLimits) -> None:
         super().__init__(registry)
@@ -121,6 +125,7 @@ class RespConnection(Connection):
         self._is_new = True  # no bytes have arrived
         self._authenticated = False  # what the parser was last set to
         self._epoll_transport: EpollTransport | None = None  # `transport`, if it is of this type
+        self._has_ended: Callable[[], object] | None = None
 
     def connection_made(self, transport: Transport) -> None:
         """See Connection."""
@@ -133,6 +138,7 @@ class RespConnection(Connection):
         """See Connection."""
         self._committer.socket_batch.send_all()  # what the new transport sends must come after it
         self._epoll_transport = transport if type(transport) is EpollTransport else None
+        self._has_ended = None
         super().use_transport(transport)
 
     def handle_input(self, data: bytes) -> None:
@@ -156,6 +162,8 @@ class RespConnection(Connection):
 
     def _run(self, requests: list[list[bytes]]) -> None:
         node, session, positions, out = self._node, self.session, self._positions, self._out
+        if requests and session.lib_name == _OWN_CLIENT and self._is_abandoned():
+            self.abort_silently()
         if not out or self._out_since < positions.last:
             self._out_since = positions.last
         node.begin_turn()
@@ -198,6 +206,11 @@ class RespConnection(Connection):
         self.answer()
         if positions.last != positions.committed:
             self._committer.wake()
+
+    def _is_abandoned(self) -> bool:
+        if self._has_ended is None:
+            self._has_ended = end_check(self.transport)
+        return bool(self._has_ended())
 
     def _end_sure_replies(self) -> None:
         """Set apart the replies so far: they need no commit, and must not fail with one."""

@@ -46,7 +46,7 @@ _STEP_WAIT_MS: Final = 100  # its client then uses a transaction, which can read
 
 _CHANGE_USERS: Final = ("acl|setuser", "acl|deluser")  # they write, though Redis's flags deny it
 
-_NOT_RUN: Final = "UNBLOCKED the command had to wait, and was not run"
+NOT_RUN: Final = "UNBLOCKED the command had to wait, and was not run"
 
 Settle = Callable[[Deferred, Reply], None]
 """settle(deferred, reply): resolve a deferred."""
@@ -74,6 +74,7 @@ class Clients:
         """
         self._refuse = refuse
         self.lock_holder: Session | None = None
+        self._locked_ns = 0
         self.undone_claims: OrderedDict[bytes | int, None] = OrderedDict()
         """The claims of jobs that clients have lately undone (control/steps.py), oldest first."""
         self._may_write = may_write
@@ -145,7 +146,7 @@ class Clients:
         """
         waiting = session.blocked
         if waiting is not None and self._held.pop(waiting, None) is not None:
-            self._settle(waiting, ErrorReply(_NOT_RUN))
+            self._settle(waiting, ErrorReply(NOT_RUN))
         return waiting is not None and waiting.on_cancel is not None
 
     # -- pausing -----------------------------------------------------------------------------------
@@ -207,7 +208,7 @@ class Clients:
 
     def lock_writes(self, holder: Session | None) -> None:
         """Hold back the writes of all sessions but this one; None ends that."""
-        self.lock_holder = holder
+        self.lock_holder, self._locked_ns = holder, self._env.monotonic_ns()
         if holder is None and self._held:
             self._is_passing_lock = True
             if not self._releasing:  # as release(), without the system calls that wake a loop
@@ -215,6 +216,10 @@ class Clients:
                 self._loop.call_later(0, self._release)
         else:
             self._on_change()
+
+    def lock_held_s(self) -> float:
+        """Return for how long its holder has had the write lock; 0 if it is free."""
+        return (self._env.monotonic_ns() - self._locked_ns) / 1e9 if self.lock_holder else 0
 
     def holds(self, session: Session, row: Row, args: list[bytes]) -> bool:
         """Whether a command has to wait."""

@@ -24,13 +24,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from marram.commands.spec import CommandError
 from marram.foundation.coding.batch import Batch
 from marram.foundation.native.elements import free_some, unfreed
 from marram.foundation.protocol.replies import ErrorReply, Reply
-from marram.server.node.clients import Resume
+from marram.server.node.clients import NOT_RUN, Resume
 from marram.server.node.deferred import Answer, Deferred
 from marram.server.node.features.tracking import Tracking
 from marram.server.node.features.watches import KeyId
+from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.node.state import NodeState
@@ -188,6 +190,8 @@ class LargeValues:
         node, session = self._node, command.session
         if node.clients.get(session.id) is not session:
             return
+        if session.lib_name == OWN_CLIENT and not session.is_connected():
+            outcome = CommandError(NOT_RUN)  # rule abandoned-means-reset
         if isinstance(outcome, Exception):
             node.settle(command.deferred, ErrorReply(node.refusal(outcome)))
             return

@@ -11,7 +11,9 @@ from __future__ import annotations
 
 import select
 import socket
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from marram.server.sockets.transport import SocketInfo
@@ -32,6 +34,16 @@ def is_connected(transport: SocketInfo) -> bool:
     poll = select.poll()
     poll.register(sock, select.POLLIN | _HALF_CLOSED)
     return not any(events & ~select.POLLIN for _, events in poll.poll(0))
+
+
+def end_check(transport: SocketInfo) -> Callable[[], object]:
+    """Return a function whose result is true once is_connected() is not, and that costs less."""
+    sock = transport.get_extra_info("socket")
+    if sock is None or not _HALF_CLOSED:
+        return lambda: not is_connected(transport)
+    poll = select.poll()
+    poll.register(sock, _HALF_CLOSED)
+    return partial(poll.poll, 0)
 
 
 def _shows_no_end(sock: socket.socket) -> bool:

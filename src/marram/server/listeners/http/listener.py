@@ -34,6 +34,7 @@ from uvicorn.protocols.http.httptools_impl import (
     RequestResponseCycle,
 )
 
+from marram.foundation.env.tcp import set_options
 from marram.server.config import ServerConfig
 from marram.server.listeners.wrong_port import refusal_of_link
 from marram.server.logs import event
@@ -110,12 +111,15 @@ class _Connection(HttpToolsProtocol):
     max_connections = 1000
     max_url_bytes = 256 << 10
     request_timeout_s = 30
+    probe_s = 0
     tls: Tls | None = None
     addresses = ""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Accept a client, or refuse it if there are too many."""
         super().connection_made(transport)
+        sock = transport.get_extra_info("socket")
+        set_options(sock, probe_s=self.probe_s, give_up_s=2 * self.probe_s)  # a watch is never idle
         self.parser = _Parser(self)
         self._refusal = (400, "bad_request", "this is not an HTTP request")
         self._eof = asyncio.Event()  # the client has left, or has only closed its sending side
@@ -350,5 +354,6 @@ def _protocol_class(config: ServerConfig, tls: Tls | None, addresses: str) -> ty
         # An escaped byte of a key takes three in a URL; the rest is for path and query.
         "max_url_bytes": 3 * config.max_key_bytes + (64 << 10),
         "request_timeout_s": config.http_request_timeout_s,
+        "probe_s": config.tcp_keepalive_s,
     }
     return type("HttpConnection", (_Connection,), {**limits, "tls": tls, "addresses": addresses})

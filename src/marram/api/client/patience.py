@@ -1,0 +1,114 @@
+"""Patience: how long a call waits on a connection that is silent.
+
+A call that waits checks its connection every CHECK_S, and gives it up for one of three reasons:
+
+* Nothing has arrived for the whole timeout. The time in which a long request is still flowing to
+  the server does not count.
+* The server's host has ignored all packets for half a minute. That also ends a call without limit.
+* Another node leads the shard. After _ASK_AFTER_S of silence, a thread greets the other nodes. A
+  leader answers a greeting only while a majority confirms it, so a slow call at a living leader is
+  never given up early. A cluster is asked to park a call for at most PARK_MS, which is shorter.
+
+Not here: whether the call is then sent again (router.py).
+Threading: as its connection. The thread that asks changes only single references of the Route.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import Final
+
+from marram.api.client.leader import Route, Successor, Topology
+from marram.api.client.refusals import Redirected
+from marram.api.client.target import Target
+from marram.api.client.tcp import vanished_after_s
+from marram.errors import Error
+from marram.foundation.env import posix_env
+from marram.foundation.env.tcp import delivery
+
+CHECK_S: Final = 0.25
+PARK_MS: Final = 2000
+_ASK_AFTER_S: Final = 2.5
+_ASK_AGAIN_NS: Final = 500_000_000
+_ASKING_MAX_NS: Final = 10 * 10**9  # a forked child lacks the thread, and a lookup may hang
+
+Greet = Callable[[Target], Topology | None]
+"""Does a handshake, and returns the server's topology. Raises Redirected if it does not lead."""
+
+
+class Patience:
+    """Judges the silences of one connection.
+
+    route: the shard whose leader the server is taken for; None to ask no other node.
+    """
+
+    def __init__(
+        self, sock: socket.socket, address: str, route: Route | None, greet: Greet
+    ) -> None:
+        self._socket = sock
+        self._address = address
+        self._route = route
+        self._greet = greet
+        self._member = b""  # the server's node id. During the handshake any other server will do
+        self._flowed_ns = -inf
+
+    def meet(self, topology: Topology | None) -> None:
+        """End the handshake. From now on, only the next leader can take this server's place."""
+        self._member = b"" if topology is None else topology.member
+        if not self._member:
+            self._route = None
+
+    def note_flow(self) -> None:
+        """Record that the server has taken more of a request."""
+        self._flowed_ns = posix_env().monotonic_ns()
+
+    def check(self, silent_s: float, timeout_s: float | None, extra_s: float = 0) -> float:
+        """Return the seconds until the next check, or raise TimeoutError. extra_s: as in a Call."""
+        is_flowing, unanswered_s = delivery(self._socket)
+        if is_flowing:
+            self.note_flow()
+        now_ns = posix_env().monotonic_ns()
+        silent_s = min(silent_s, (now_ns - self._flowed_ns) / 1e9)
+        left_s = inf if timeout_s is None else timeout_s + extra_s - silent_s
+        # A backup or a compaction goes on at a node that has ceased to lead.
+        is_replaced = extra_s < inf and self._is_replaced(now_ns, silent_s)
+        if left_s <= 0 or is_replaced or unanswered_s > vanished_after_s(timeout_s):
+            raise TimeoutError(errno.ETIMEDOUT, "no answer in time")
+        return min(left_s, CHECK_S)
+
+    def _is_replaced(self, now_ns: int, silent_s: float) -> bool:
+        route = self._route
+        if route is None:
+            return False
+        found = route.successor
+        if found and found.of == self._address and now_ns - found.at_ns < silent_s * 1e9:
+            return True
+        if silent_s >= _ASK_AFTER_S and now_ns >= route.next_ask_ns and route.has_several:
+            route.next_ask_ns = now_ns + _ASKING_MAX_NS
+            with suppress(RuntimeError):  # without room for a thread, the timeout decides
+                posix_env().start("marram-find-leader", partial(self._ask, route))
+        return False
+
+    def _ask(self, route: Route) -> None:
+        """Greet the other nodes, until one leads or names this connection's server."""
+        for target in route.others(self._address):
+            try:
+                topology = self._greet(target)
+            except Redirected as error:
+                if error.address == self._address:
+                    break
+                if error.address is not None:
+                    route.learn([route.at(error.address)])
+            except Error:
+                pass
+            else:
+                if not self._member or (topology and topology.has_peer(self._member)):
+                    route.successor = Successor(target, self._address, posix_env().monotonic_ns())
+                    route.target = target
+                    break
+        route.next_ask_ns = posix_env().monotonic_ns() + _ASK_AGAIN_NS

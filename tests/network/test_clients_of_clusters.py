@@ -1,0 +1,96 @@
+"""Default handles find a shard's leader, although some of its hosts are silent."""
+
+from __future__ import annotations
+
+import signal
+import threading
+import time
+
+import pytest
+
+import marram
+from tests.network.handles import Cast, fill_pool, taking
+from tests.network.hosts import within
+from tests.network.servers import Server, Shard, url
+
+
+def takes_writes(node, key="probe"):
+    return isinstance(node.ask("INCR", key, timeout=0.5), int)
+
+
+@pytest.mark.parametrize(("fault", "tls"), [("off", False), ("off", True), ("paused", False)])
+def test_handles_follow_within_five_seconds_of_the_election(net, fault, tls):
+    def reader(db, name):
+        fill_pool(db)
+        cast.together(fail)
+        db.get(b"key")
+        followed[name] = time.monotonic()
+
+    def writer(db, name):
+        cast.together(fail)
+        with pytest.raises(marram.OutcomeUnknown):
+            db.increment(name.encode())
+        assert db.increment(name.encode()) == 1  # the first one was not sent again
+        followed[name] = time.monotonic()
+
+    def scanner(db, name):
+        fill_pool(db)
+        cast.together(fail)
+        list(db.scan())
+        followed[name] = time.monotonic()
+
+    def watcher(db, name):
+        events = db.watch(b"elected")
+        cast.together(fail)
+        next(events)
+        followed[name] = time.monotonic()
+
+    def fail():
+        if fault == "off":
+            net.power_off(leader.host)
+        else:
+            leader.process.send_signal(signal.SIGSTOP)
+        election.start()
+
+    def await_election():
+        within(30, lambda: any(takes_writes(node, "elected") for node in others))
+        elected.append(time.monotonic())
+
+    leader, *others = Shard(net, tls=tls).by_role()
+    followed, elected, election = {}, [], threading.Thread(target=await_election)
+    (cast := Cast(url(leader, *others))).play(reader, writer, scanner, watcher)
+    election.join()
+    delays = {name: round(at - elected[0], 1) for name, at in followed.items()}
+    print(delays)
+    assert max(delays.values()) < 5, delays
+
+
+def test_connecting_succeeds_while_followers_still_name_a_dead_leader(net):
+    leader, *others = Shard(net, "--election-timeout-ms", "2000").by_role()
+    net.power_off(leader.host)
+    Cast(url(*others, leader), timeout=20).play(lambda db, _: db.put(b"key", b"value"))
+
+
+def test_connecting_passes_silent_hosts_and_a_leader_that_was_just_cut_off(net):
+    def story(db, _):
+        db.put(b"key", b"value")
+
+    leader, *others = Shard(net).by_role()
+    silent = [Server(net), Server(net)]
+    for node in silent:
+        net.power_off(node.host)
+    with taking(0, 8):
+        Cast(url(*silent, leader)).play(story)
+    net.cut([leader.host], [node.host for node in others])
+    Cast(url(leader, *others)).play(story)
+
+
+def test_a_slow_write_at_a_living_leader_is_not_given_up(net):
+    def story(db, name):
+        cast.together(leader.ask, "CLIENT", "PAUSE", "7000", "WRITE")
+        with taking(5, 10):
+            assert db.increment(name.encode()) == 1
+
+    leader, *_ = Shard(net).by_role()
+    by_another_name = url(leader).replace(leader.name, leader.host.name)
+    (cast := Cast(by_another_name)).play(story)
