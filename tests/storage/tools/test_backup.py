@@ -559,3 +559,17 @@ def test_the_record_of_a_backups_end_keeps_its_format() -> None:
     golden = "0700000000000000080000000068e5cf8b010000f7ffffffffffffff00011ee8c471"
     env.put_file("/copy/backup.end", bytes.fromhex(golden))
     assert read_record(env, "/copy") == Record(7, 8, 1_700_000_000_000, -9, is_abandoned=True)
+
+
+def test_a_copy_notices_damage_anywhere_in_a_table_or_a_blob() -> None:
+    env = MemoryEnv()
+    with marram.open("/data", env=env, engine="lsm") as db:
+        db.put_many({b"small": b"value", b"large": bytes(10_000)})
+        db.checkpoint()
+        table, blob = (f"/data/tables/{name}" for name in env.list_dir("/data/tables"))
+        for path, data in [(each, env.contents(each)) for each in (table, blob)]:
+            for at in range(0, len(data), len(data) // 40):
+                env.mutate(path, at, bytes([data[at] ^ 1]))
+                with pytest.raises(Corruption, match=path):
+                    backup(db._store, "/copy")
+                env.mutate(path, at, data[at : at + 1])

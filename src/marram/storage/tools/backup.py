@@ -35,6 +35,7 @@ from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin, Progress
+from marram.storage.engines.sstable.reader import Table
 from marram.storage.log.format import LOG, LogHeader
 from marram.storage.log.reader import FrameReader, mark_before
 from marram.storage.log.writer import GROW_MAX, LogWriter
@@ -282,13 +283,19 @@ def _place_tables(
 
 def _checks(store: Store, version: Version) -> list[Callable[[File], object]]:
     """Return the check of each of table_files()."""
-    from marram.storage.engines.lsm.verify import check_blob, check_listed
+    from marram.storage.engines.lsm.verify import check_blob
 
     tables = [table for level in version.levels for table in level.tables]
     return [
-        *(partial(check_listed, meta=meta, store_id=store.store_id) for meta in tables),
+        *(partial(_check_table, number=meta.number, store_id=store.store_id) for meta in tables),
         *(partial(check_blob, ref=ref, store_id=store.store_id) for ref in version.blobs.values()),
     ]
+
+
+def _check_table(file: File, number: int, store_id: bytes) -> None:
+    """Check the checksums of all blocks. Checking each row, as verify does, takes far longer."""
+    for _ in Table.open(file, number, store_id).stretches():
+        pass
 
 
 def _is_intact(env: Env, path: str, check: Callable[[File], object]) -> bool:
