@@ -39,7 +39,7 @@ DAY_MS = 24 * 3600 * 1000
 KEEP_MS = 2 * DAY_MS
 ROOT = "/backups"
 STEPS = 50
-ONCE_FAILED = [10139, 10235]
+ONCE_FAILED = [10139, 10235, 20622]
 DAMAGE = Corruption, UnsupportedFormat
 
 State = dict[bytes, bytes]
@@ -242,12 +242,16 @@ class Life:
         assert reached.time_ms == time_ms
 
     def _states_at(self, time_ms: int) -> Iterator[State]:
-        """The state at a time, as the next run saw it; or a later one, if that may be lost."""
+        """The state at a time, as the next run saw it; or a later one, if that may be lost.
+
+        A store that is put forward to a later copy continues that run, with writes of its past.
+        """
+        kept: Timeline = []
         for run in self.runs:
-            if run.time_ms >= time_ms:
+            if run.time_ms >= time_ms and run.timeline[: len(kept)] == kept:
                 yield run.state_at(time_ms)
-                if run.since_ms is not None and run.since_ms <= time_ms:
-                    return
+                if not kept and run.since_ms is not None and run.since_ms <= time_ms:
+                    kept = run.timeline
 
     def _is_promised(self, time_ms: int) -> bool:
         # A damaged segment may have writes of the millisecond with which the one before it ends.
