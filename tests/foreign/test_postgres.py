@@ -301,10 +301,10 @@ def test_a_child_process_and_an_unpickled_handle_connect_by_themselves(db):
 @contextmanager
 def round_trips(db: Any) -> Iterator[list[Any]]:
     """Yield a list that gets an item for each round trip, with the upkeep turned off."""
-    send, sent = Connection._send, []
+    send, sent = Connection._round_trip, []
     driver_of(db)._upkeep_at_ns = 2**63
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Connection, "_send", lambda *a, **k: sent.append(a) or send(*a, **k))
+        patch.setattr(Connection, "_round_trip", lambda *a, **k: sent.append(a) or send(*a, **k))
         yield sent
 
 

@@ -39,11 +39,11 @@ def role(sql, schema):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("size_bytes", [20_000, 4 * MIB])
+@pytest.mark.parametrize("size_bytes", [5000, 4 * MIB])
 def test_a_client_that_stops_in_the_middle_of_a_commit_holds_no_lock(size_bytes):
     port, value, stopped, go_on = (
         free_port(),
-        b"v" * size_bytes,
+        b"3" * size_bytes,  # in hex, too
         threading.Event(),
         threading.Event(),
     )
@@ -74,10 +74,8 @@ def test_a_client_that_stops_in_the_middle_of_a_commit_holds_no_lock(size_bytes)
         with relay.accept()[0] as near, socket.create_connection(("127.0.0.1", port)) as far:
             threads.submit(forward, near, far), threads.submit(forward, far, near)
             assert stopped.wait(DEADLINE_S)
-            reading = (
-                "SELECT FROM pg_stat_activity WHERE xact_start IS NOT NULL AND wait_event = %s"
-            )
-            eventually(lambda: session.execute(reading, ["ClientRead"]).rowcount)
+            waiting = "SELECT FROM pg_stat_activity WHERE client_port > 0 AND wait_event = %s"
+            eventually(lambda: session.execute(waiting, ["ClientRead"]).rowcount)
             other.put(b"short", b"")
             go_on.set()
             written.result(DEADLINE_S)
@@ -85,19 +83,13 @@ def test_a_client_that_stops_in_the_middle_of_a_commit_holds_no_lock(size_bytes)
 
 
 @pytest.mark.parametrize("mode", ["direct", "transaction"])
-def test_the_request_after_the_lock_fits_one_send_and_gets_a_short_reply(mode, monkeypatch):
-    send, sizes = Connection._send, []
+def test_commits_of_any_size_get_a_short_reply(mode, monkeypatch):
+    send, sizes = Connection._send_script, []
 
-    async def measured(connection, statements, *given, **named):
-        results = await send(connection, statements, *given, **named)
-        if named:  # a commit
-            texts = [b"" if connection.has_session else connection._text(t) for t, _ in statements]
-            values = [value for _, parameters in statements for value in parameters]
-            replies = [
-                r.get_value(0, n) or b"" for r in results for n in range(r.nfields * r.ntuples)
-            ]
-            sent = 45 * len(statements) + 6 * len(values) + sum(map(len, texts + values))
-            sizes.extend([sent, sum(map(len, replies))])
+    async def measured(*given):
+        results = await send(*given)
+        values = [r.get_value(0, n) or b"" for r in results for n in range(r.nfields * r.ntuples)]
+        sizes.append(sum(map(len, values)))
         return results
 
     def work(number):
@@ -115,22 +107,50 @@ def test_the_request_after_the_lock_fits_one_send_and_gets_a_short_reply(mode, m
                 assert job.value == value
         assert handle.get_many(keys) == [value] * len(keys)
 
-    monkeypatch.setattr(Connection, "_send", measured)
+    monkeypatch.setattr(Connection, "_send_script", measured)
     name = new_schema()
     with shared().pooler("transaction") as pooled, ThreadPoolExecutor(24) as threads:
         where = shared().url(name) if mode == "direct" else f"{pooled}?schema={name}"
         with marram.connect(where, timeout=DEADLINE_S) as handle:
             list(threads.map(work, range(30)))
-    assert max(sizes[::2]) < 8192
-    assert max(sizes[1::2]) < 65536
+            jobs = handle.queue("long", bytes)
+            list(threads.map(jobs.put, [bytes(4000)] * 24))
+            assert list(threads.map(lambda _: jobs.take().value, range(24))) == [bytes(4000)] * 24
+    assert max(sizes) < 20_000
+
+
+def test_a_commit_that_has_waited_for_the_lock_renews_no_key_that_has_expired(db, sql):
+    db.put(b"k", b"v", ttl=3600)
+    waiting = "SELECT FROM pg_locks WHERE locktype = 'advisory' AND NOT granted"
+    with ThreadPoolExecutor() as threads, sql.transaction():
+        sql.execute(postgres_sql.LOCK)
+        renewed = threads.submit(db.expire, b"k", 3600)
+        eventually(lambda: sql.execute(waiting).rowcount)
+        sql.execute("SELECT pg_sleep(0.002)")  # deadlines are whole milliseconds
+        sql.execute(
+            "UPDATE marram_keys SET deadline_ms = extract(epoch FROM clock_timestamp()) * 1000"
+        )
+    assert not renewed.result()
+
+
+def test_quotes_in_keys_and_values_are_only_data(role, sql, schema):
+    sql.execute(f"ALTER ROLE {schema} SET standard_conforming_strings = off")
+    texts = [b"$$", b"'", b'"', b"\\", b"$1::bytea", b"{a,b}", b"NULL", b"\0", b";", b"marram_keys"]
+    with shared().pooler("transaction") as pooled:
+        for where in role, f"{pooled}?schema={schema}":
+            with marram.connect(where) as handle:
+                for pairs in {text: text for text in texts}, {b"".join(texts): b""}:
+                    handle.clear()
+                    handle.put_many(pairs)
+                    assert dict(handle.scan()) == pairs
 
 
 def test_a_long_commit_is_sent_in_hex_whatever_the_roles_bytea_output(role, sql, schema):
     sql.execute(f"""ALTER ROLE {schema} SET bytea_output = escape;
-        ALTER TABLE marram_keys ADD CHECK (length(current_setting('marram.p2', true)) < 30000)""")
+        ALTER TABLE marram_keys ADD CHECK (length(current_setting('marram.p2', true)) < 300000)""")
     with marram.connect(role) as writer:
-        writer.put(b"k", bytes(10_000))
-        assert writer.get(b"k") == bytes(10_000)
+        writer.put(b"k", bytes(100_000))
+        assert writer.get(b"k") == bytes(100_000)
 
 
 # -- bytes -----------------------------------------------------------------------------------------

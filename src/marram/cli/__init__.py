@@ -18,7 +18,7 @@ library. Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted. The com
     transfer.py   dump
     load.py       load
     sink.py       bulk writes to a directory or a server, for load, import and migrate
-    postgres.py   rows from and to PostgreSQL
+    foreign.py    rows from and to PostgreSQL and etcd
     serve.py      serve
     probe.py      serve --probe: the health check of a container
     run.py        run: a program with a directory as its Redis

@@ -35,6 +35,7 @@ Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 KEYSPACES = 16
 ENGINE_IS_THE_SERVERS = "--engine is for a directory; a server has its engine already"
+NO_KEYSPACES = "PostgreSQL has no keyspaces, nor has etcd; name another schema or prefix in the URL"
 _NO_DIRECTORY = "the store's directory can't be a URL; for a server, give --connect"
 _BACKUP_SCHEMES = ("s3://", "gs://", "az://", "file://")  # verify and doctor take these as --dir
 
@@ -86,16 +87,16 @@ class Location:
 
     def connect(self) -> RemoteDB:
         """Connect to the server."""
-        from marram.api.client.schemes import is_postgres
+        from marram.api.client.schemes import is_foreign
         from marram.api.client.sync import connect
 
-        if self.address is None or not is_postgres(self.address):
+        if self.address is None or not is_foreign(self.address):
             return connect(self.target().url)
-        from marram.foreign.postgres_url import parse_postgres_url
+        from marram.foreign.handle import parse_url
 
         if self.keyspace:
-            raise click.UsageError("PostgreSQL has no keyspaces; name another schema in the URL")
-        target = parse_postgres_url(self.address)
+            raise click.UsageError(NO_KEYSPACES)
+        target = parse_url(self.address)
         return connect(replace(target, password=target.password or self.password).url)
 
     def target(self) -> Target:

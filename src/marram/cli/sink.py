@@ -237,10 +237,10 @@ def sink_for(db: DB | RemoteDB) -> Sink:
 
     if isinstance(db, DB):
         return StoreSink(db)
-    from marram.cli.postgres import PostgresSink, driver_of
+    from marram.cli.foreign import ForeignSink, keys_of
 
-    driver = driver_of(db)
-    return ServerSink(db) if driver is None else PostgresSink(driver)
+    keys = keys_of(db)
+    return ServerSink(db) if keys is None else ForeignSink(keys)
 
 
 def _limits() -> Call[dict[bytes, int]]:

@@ -23,6 +23,7 @@ from marram.api.handles.loading import survey
 from marram.cli import progress
 from marram.cli.options import (
     KEYSPACES,
+    NO_KEYSPACES,
     Location,
     UserPath,
     store_options,
@@ -94,12 +95,12 @@ def all_rows(db: DB | RemoteDB, only: int | None, on_progress: Callback | None) 
 
     if isinstance(db, DB):
         return _store_rows(db, only, on_progress)
-    from marram.cli.postgres import driver_of, postgres_rows
+    from marram.cli.foreign import foreign_rows, keys_of
 
-    driver = driver_of(db)
-    if driver is not None and only:
-        raise click.UsageError("PostgreSQL has no keyspaces; name another schema in the URL")
-    return _server_rows(db, only, on_progress) if driver is None else postgres_rows(driver)
+    keys = keys_of(db)
+    if keys is not None and only:
+        raise click.UsageError(NO_KEYSPACES)
+    return _server_rows(db, only, on_progress) if keys is None else foreign_rows(keys)
 
 
 def _store_rows(db: DB, only: int | None, on_progress: Callback | None) -> Rows:

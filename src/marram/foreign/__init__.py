@@ -16,8 +16,10 @@ wire protocols. They are imported only when a URL names the store.
     postgres.py             the driver for PostgreSQL
     postgres_url.py         postgresql://user@host/database?schema=name
     postgres_sql.py         its tables and statements
-    postgres_pipeline.py    what is sent around them: the lock, and the wait for the disk
-    postgres_connection.py  one connection: the session, the schema's migration, errors
+    postgres_script.py      what is sent around them: the lock, and the wait for the disk
+    postgres_connection.py  one connection: the session, and the schema's migration
+    postgres_hosts.py       which address a new connection tries first, and the login
+    postgres_errors.py      what the server's errors mean
     postgres_pool.py        the pool of connections, and retries
     postgres_group.py       group commit: concurrent commits share a transaction
     postgres_feed.py        its change feed, and LISTEN

@@ -30,6 +30,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from marram.api.handles.job_steps import JobSteps
 from marram.api.handles.loading import Portion
 from marram.foundation.coding.position import Position
+from marram.foundation.env import posix_env
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -49,11 +50,14 @@ class Limits(NamedTuple):
     each becomes a precondition. scans_backwards: whether a page in reverse is as cheap as forwards.
     chunks_at_once: how many chunks of a long scan may be read as one page.
     first_rows: if the driver can't bound a page in bytes, how many of the longest values fit one.
+    key_bytes, commit_bytes: the most that the store takes; the latter counts keys and values.
     """
 
     portion: Portion
     checked_keys: int
     scans_backwards: bool
+    key_bytes: int
+    commit_bytes: int
     chunks_at_once: int = 1
     first_rows: int = sys.maxsize
 
@@ -235,6 +239,18 @@ class Driver(Protocol):
     async def left_s(self, lease: int) -> float | None:
         """Return the seconds until a lease ends; None if it has ended."""
         ...
+
+    async def now_ms(self) -> int:
+        """Return the time that deadlines are compared with, in ms since 1970."""
+        return posix_env().wall_ms()
+
+    async def lease_until(self, deadline_ms: int) -> int:
+        """As grant(), for a deadline."""
+        return await self.grant(max(1, deadline_ms - await self.now_ms()))
+
+    async def deadline_ms(self, lease: int) -> int:
+        """Return when a lease ends. For one that has ended, that is now or earlier."""
+        return await self.now_ms() + int(1000 * (await self.left_s(lease) or 0))
 
     async def watch(self, within: Range, after: int, seen: Position) -> Feed:
         """Return a feed of the changes in a range after the sequence `after`.

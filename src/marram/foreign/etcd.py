@@ -86,7 +86,14 @@ class EtcdDriver(Driver):
     name = "etcd"
     lacks: Mapping[str, str] = LACKS
     # etcd takes 128 operations and 1.5 MiB in one commit.
-    limits = Limits(Portion(128, 512 << 10), checked_keys=100, scans_backwards=False, first_rows=16)
+    limits = Limits(
+        Portion(128, 512 << 10),
+        checked_keys=100,
+        scans_backwards=False,
+        key_bytes=16 << 10,
+        commit_bytes=1500 << 10,
+        first_rows=16,
+    )
 
     def __init__(self, target: ForeignTarget, timeout_s: float | None) -> None:
         self._channels = EtcdChannels(target, timeout_s)

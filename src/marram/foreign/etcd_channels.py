@@ -2,6 +2,8 @@
 
 * If a connection breaks, a read is retried at the next member. A write is retried only if the
   connection was never made; a write that may have arrived raises OutcomeUnknown.
+* The timeout measures silence. gRPC does not show a message's progress, so beside a call that takes
+  long the member is probed with a short read. A read gives each member a share of the timeout.
 * Three refusals come before a call runs, so it is repeated. After "too many requests" the client
   pauses first, and gives up at its timeout. After a learner's refusal it asks the next member.
   After a refused token it logs in again.
@@ -16,6 +18,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -24,6 +27,7 @@ import grpc
 from marram.api.client.run_sync import PAUSE_S, Timeouts, pause, until
 from marram.api.client.tls import Tls, reason
 from marram.api.recipes.coroutines import backoff
+from marram.api.recipes.passing import Busy
 from marram.errors import (
     Closed,
     Conflict,
@@ -69,6 +73,9 @@ _NO_LOGINS: Final = "authentication is not enabled"
 _LEARNER: Final = "not supported for learner"  # its status code differs between releases of etcd
 _OVERLOADED: Final = "etcdserver: too many requests"
 _PAUSE_MAX_S: Final = 1.0
+_PROBE: Final = messages.RangeRequest(key=b"\0", count_only=True).SerializeToString()
+"""It is linearizable, so a member without a majority does not answer it."""
+_CALL_TIMEOUTS: Final = 30  # a call ends after so many, even if its member answers the probes
 
 _MEANINGS: Final[tuple[tuple[str, type[Error], str], ...]] = (
     (
@@ -115,6 +122,16 @@ Source: grpc/grpc doc/PROTOCOL-HTTP2.md, "Errors".
 """
 
 
+class _Silence(grpc.RpcError):
+    """A member has answered neither a call nor the probe beside it."""
+
+    def code(self) -> grpc.StatusCode:
+        return grpc.StatusCode.DEADLINE_EXCEEDED
+
+    def details(self) -> str:
+        return "no answer within the timeout"
+
+
 def refusal(error: grpc.RpcError, *, writes: bool) -> Error:
     """Return the exception for a failed call. writes: whether it may have changed anything."""
     code, text = error.code(), error.details() or ""
@@ -134,7 +151,7 @@ def refusal(error: grpc.RpcError, *, writes: bool) -> Error:
             return OutcomeUnknown(f"etcd: {text or code}; the write may or may not have happened")
     elif "space exceeded" in text:
         return StoreFull(text)
-    return ServerError(text or str(code))
+    return Busy(text) if text == _OVERLOADED else ServerError(text or str(code))
 
 
 def _closed(*, writes: bool) -> Error:
@@ -150,7 +167,7 @@ class EtcdChannels:
     """
 
     def __init__(self, target: ForeignTarget, timeout_s: float | None) -> None:
-        """timeout_s: how long a call may take; None for no limit."""
+        """timeout_s: how long the cluster may be silent; None for no limit."""
         self._target = target
         self._timeout_s = timeout_s
         self._credentials = None if target.tls is None else _credentials(target.tls)
@@ -165,14 +182,14 @@ class EtcdChannels:
     ) -> Any:
         """Send a request, and return the response. Raises the exceptions of refusal()."""
         # One extra try: that an idle connection has broken shows only when it is used.
-        tries = len(self._channels) + 1
+        tries, shares = len(self._channels) + 1, len(self._channels)
         overload, pause_s = Timeouts(self._timeout_s), backoff(PAUSE_S, _PAUSE_MAX_S)
         while True:
             member, may_write = self._member, False
             try:
                 login = await self._logged_in(member)
                 may_write = writes
-                return await self._ask(member, path, request, answer, login)
+                return await self._ask(member, path, request, answer, login, writes=writes)
             except grpc.FutureCancelledError:
                 raise _closed(writes=may_write) from None
             except grpc.RpcError as error:
@@ -185,8 +202,8 @@ class EtcdChannels:
                 if tries and self._target.user and any(part in text for part in _LOGIN_OVER):
                     self._login = None
                     continue
-                is_late = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
-                if not tries or is_late or not isinstance(meant, ConnectionLost):
+                shares -= error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+                if not tries or not shares or not isinstance(meant, ConnectionLost):
                     raise meant from error
 
     async def stream(self, path: str, requests: Any, answer: type[Any]) -> tuple[Any, Failure]:
@@ -231,16 +248,41 @@ class EtcdChannels:
         return meant
 
     async def _ask(
-        self, member: int, path: str, request: Any, answer: type[Any], metadata: _Metadata = ()
+        self,
+        member: int,
+        path: str,
+        request: Any,
+        answer: type[Any],
+        metadata: _Metadata = (),
+        *,
+        writes: bool = False,
     ) -> Any:
-        ask = self._channel(member).unary_unary(
+        channel = self._channel(member)
+        ask = channel.unary_unary(
             path,
             request_serializer=lambda request: request.SerializeToString(),
             response_deserializer=answer.FromString,
         )
-        return await until(
-            self._begin(lambda: ask.future(request, timeout=self._timeout_s, metadata=metadata))
-        )
+        # A write can't go on to the next member, so it has the whole timeout.
+        shares, timeout_s = 1 if writes else len(self._channels), self._timeout_s
+        limit_s = timeout_s and min(_CALL_TIMEOUTS * timeout_s, 2**31)
+        call = self._begin(lambda: ask.future(request, limit_s, metadata))
+        probe = None
+        try:
+            while True:
+                with suppress(TimeoutError, grpc.FutureTimeoutError):
+                    return await until(call, timeout_s and timeout_s / shares / 2)
+                if probe is not None and not probe.done():
+                    raise _Silence
+                probe = self._begin(
+                    lambda: channel.unary_unary("/etcdserverpb.KV/Range").future(
+                        _PROBE, limit_s, metadata
+                    )
+                )
+        finally:
+            # Else gRPC would still send them once it has connected.
+            for each in filter(None, (call, probe)):
+                each.cancel()
 
     def _begin(self, ask: Callable[[], T]) -> T:
         """Start a call. Raises Closed if another thread has just closed the handle."""

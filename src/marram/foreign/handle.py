@@ -61,10 +61,14 @@ def driver_at(target: ForeignTarget, timeout_s: float | None) -> Driver:
     return driver
 
 
+def parse_url(url: str) -> ForeignTarget:
+    """Parse the URL of any foreign store. Raises InvalidArgument."""
+    return parse_postgres_url(url) if is_postgres(url) else parse_foreign_url(url)
+
+
 def opened(url: str, timeout_s: float | None, max_connections: int = 16) -> AsyncForeignDB:
     """Return a handle that connects on first use. Raises as driver_at()."""
-    parsed = parse_postgres_url(url) if is_postgres(url) else parse_foreign_url(url)
-    target = replace(parsed, max_connections=max_connections)
+    target = replace(parse_url(url), max_connections=max_connections)
     return AsyncForeignDB(target, driver_at(target, timeout_s), timeout_s)
 
 

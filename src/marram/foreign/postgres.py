@@ -44,7 +44,8 @@ from marram.foreign.driver import (
     Range,
     Row,
 )
-from marram.foreign.postgres_connection import DECODED_ROWS, Make, NoIdentity, rows_of
+from marram.foreign.postgres_connection import DECODED_ROWS, Make, rows_of
+from marram.foreign.postgres_errors import NoIdentity
 from marram.foreign.postgres_feed import Listener, PostgresFeed, check_kept
 from marram.foreign.postgres_group import GroupCommit
 from marram.foreign.postgres_jobs import PostgresJobs
@@ -101,7 +102,14 @@ class PostgresDriver(Driver):
 
     name = "PostgreSQL"
     lacks: Mapping[str, str] = LACKS
-    limits = Limits(PORTION, checked_keys=1000, scans_backwards=True, chunks_at_once=8)
+    limits = Limits(
+        PORTION,
+        checked_keys=1000,
+        scans_backwards=True,
+        key_bytes=sql.MAX_KEY_BYTES,
+        commit_bytes=sql.MAX_COMMIT_BYTES,
+        chunks_at_once=8,
+    )
 
     def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
         self._pool = Pool(target, timeout_s)
@@ -178,7 +186,7 @@ class PostgresDriver(Driver):
         if at is not None:
             query = sql.COUNT_AT, (*_bounds(within), bigint(at.sequence))
             return Count(at, int((await self._rows(query, at))[1][0].value))
-        (result,) = await self._pool.run((sql.COUNT, _bounds(within)))
+        _, result = await self._pool.run((sql.TIME_LIMIT, ()), (sql.COUNT, _bounds(within)))
         return Count(_head(result.get_value(0, 0)).position, _number(result, 1))
 
     async def commit(self, commit: Commit) -> int:
@@ -192,7 +200,7 @@ class PostgresDriver(Driver):
             if (await self._commit(sql.putting(puts, unchanged.items()), seen)).command_tuples:
                 return 0
         elif (result := await self._commit(_statement(commit), seen, rows=len(puts))).ntuples:
-            return _number(result, 0)
+            return int(rows_of(result)[0][0])
         raise Conflict("something that was read has changed or expired since")
 
     async def put(self, puts: Sequence[Put]) -> None:
@@ -207,8 +215,13 @@ class PostgresDriver(Driver):
         return left_ms / 1000 if left_ms > 0 else None
 
     async def now_ms(self) -> int:
-        """Return the server's time, in ms since 1970."""
         return _number((await self._pool.run((sql.NOW, ())))[0], 0)
+
+    async def lease_until(self, deadline_ms: int) -> int:
+        return deadline_ms
+
+    async def deadline_ms(self, lease: int) -> int:
+        return lease
 
     async def watch(self, within: Range, after: int, seen: Position) -> PostgresFeed:
         return PostgresFeed(self._pool, self._listener, self._upkeep, _bounds(within), after, seen)
@@ -299,9 +312,9 @@ class PostgresDriver(Driver):
         if self._now_ns() >= self._sweep_at_ns:  # a restore or a slow commit may put rows there
             self._searched, self._marks_from = (0, 0), 0
             self._sweep_at_ns = self._now_ns() + _SWEEP_NS
-        run, most = self._pool.run, bigint(_UPKEEP_ROWS)
+        most = bigint(_UPKEEP_ROWS)
         deadline, sequence = map(bigint, self._searched)
-        (result,) = await run((sql.DUE, (deadline, sequence)))
+        (result,) = await self._pool.run((sql.DUE, (deadline, sequence)))
         ((has_expired, has_old, next_deadline_ms, next_sequence),) = rows_of(result)
         self._searched = next_deadline_ms, next_sequence
         try:
@@ -310,8 +323,8 @@ class PostgresDriver(Driver):
                     await self._pool.commit((), [(sql.EXPIRE, (deadline, most))])
             if has_old:
                 # By itself, because ROW_LOCK waits for it.
-                await run((sql.RAISE_OLDEST, (sequence, most)))
-                await run((sql.TRIM, (sequence, most)))
+                await self._pool.write((sql.RAISE_OLDEST, (sequence, most)))
+                await self._pool.write((sql.TRIM, (sequence, most)))
                 await self._trim_marks(next_sequence, warns)
         except (ReadOnly, ServerError, StoreFull) as error:
             self._upkeep_at_ns = self._now_ns() + _UPKEEP_RETRY_NS
@@ -327,11 +340,11 @@ class PostgresDriver(Driver):
             return
         trim = sql.TRIM_MARKS, [bigint(self._marks_from)]
         try:
-            await self._pool.run(trim)
+            await self._pool.write(trim)
             self._marks_from = sequence
         except NoIdentity:
             try:
-                await self._pool.run((sql.BRIEF_LOCKS, ()), (sql.IDENTIFY_MARKS, ()), trim)
+                await self._pool.write((sql.BRIEF_LOCKS, ()), (sql.IDENTIFY_MARKS, ()), trim)
             except ServerError as error:
                 self._identify_at_ns = self._now_ns() + _UPKEEP_RETRY_NS
                 if warns:

@@ -21,7 +21,8 @@ from marram.api.client.run_sync import Timeouts, block_on, until
 from marram.errors import ConnectionLost, Error, LogGone
 from marram.foreign import postgres_sql as sql
 from marram.foreign.driver import Change, Feed
-from marram.foreign.postgres_connection import Connection, Refused, rows_of
+from marram.foreign.postgres_connection import Connection, rows_of
+from marram.foreign.postgres_errors import Refused
 from marram.foreign.postgres_pool import Pool
 from marram.foundation.coding.position import Position
 from marram.foundation.env import Task, posix_env

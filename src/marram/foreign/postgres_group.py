@@ -10,7 +10,6 @@ only its own commit: that is withdrawn if it is still queued.
 * Commit delay: the next group waits for the callers of the last one to commit again. It waits at
   most as long as that group took, and at most 2 ms. Otherwise busy callers would form two groups
   that alternate, each with its own sync.
-* A group that is too long for one send is sent in halves (rule no-lock-while-receiving).
 * If the server refuses a group, each caller sends its commit alone and gets its own answer.
 * If the outcome of a group is unknown, each of its callers gets OutcomeUnknown.
 
@@ -31,7 +30,6 @@ from psycopg.pq.abc import PGresult
 from marram.api.client.run_sync import block_on, until
 from marram.errors import Error, OutcomeUnknown
 from marram.foreign.driver import Put
-from marram.foreign.postgres_pipeline import fit_one_send
 from marram.foreign.postgres_pool import Pool
 from marram.foreign.postgres_sql import Statement, putting
 from marram.foundation.env import posix_env
@@ -118,24 +116,18 @@ class GroupCommit:
                 taken = [self._queue.popleft() for _ in range(len(self._queue))[:_GROUP_COMMITS]]
             if group := [each for each in taken if each.result.set_running_or_notify_cancel()]:
                 began_ns = now_ns()
-                self._send(_merged(group), len(group))
+                self._send(group)
                 delay_ns = min(now_ns() - began_ns, _DELAY_MAX_NS)
 
-    def _send(self, runs: list[list[_Queued]], callers: int) -> None:
-        """Send runs of commits, and give each its result. callers: those of the whole group."""
-        group = [each for run in runs for each in run]
+    def _send(self, group: list[_Queued]) -> None:
+        """Send a group, and give each commit its result."""
+        runs = _merged(group)
         try:
             checks = [*{check: None for each in group for check in each.checks}]
             changes = [
                 putting([put for each in run for put in each.puts]) if run[1:] else run[0].statement
                 for run in runs
             ]
-            if runs[1:] and not fit_one_send(
-                checks + changes, are_prepared=self._pool.has_sessions
-            ):
-                self._send(runs[: len(runs) // 2], 0)
-                self._send(runs[len(runs) // 2 :], callers)
-                return
             results = block_on(self._pool.commit(checks, changes))
         except Exception as error:
             is_unapplied = isinstance(error, Error) and not isinstance(error, OutcomeUnknown)
@@ -146,7 +138,7 @@ class GroupCommit:
                     each.result.set_exception(OutcomeUnknown(str(error)))
         else:
             with self._lock:
-                self._expected = min(len(self._queue) + callers, _GROUP_COMMITS)
+                self._expected = min(len(self._queue) + len(group), _GROUP_COMMITS)
             for run, result in zip(runs, results, strict=True):
                 for each in run:
                     each.result.set_result(result)

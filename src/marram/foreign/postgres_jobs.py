@@ -17,7 +17,8 @@ from psycopg.pq.abc import PGresult
 from marram.api.handles.job_steps import JobKeys, JobSteps
 from marram.foreign import postgres_sql as sql
 from marram.foreign.driver import Row
-from marram.foreign.postgres_connection import KeyExists
+from marram.foreign.postgres_connection import rows_of
+from marram.foreign.postgres_errors import KeyExists
 from marram.foreign.postgres_sql import Statement, bigint
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.queue_keys import Deliveries
@@ -48,7 +49,7 @@ class PostgresJobs(JobSteps):
             return None
         if not claimed.ntuples:
             return None
-        id_, data = claimed.get_value(0, 0) or b"", claimed.get_value(0, 1)
+        ((id_, data),) = rows_of(claimed)
         if data is not None:
             return id_, data
         job = await self._row(keys.job + id_)  # it is long

@@ -23,13 +23,9 @@ from psycopg.pq.abc import PGresult
 from marram.api.client.run_sync import Timeouts, pause, until
 from marram.api.recipes.coroutines import backoff
 from marram.errors import Closed, ConnectionLost, OutcomeUnknown
-from marram.foreign.postgres_connection import (
-    TOO_MANY,
-    Connection,
-    Make,
-    Refused,
-    check_options,
-)
+from marram.foreign.postgres_connection import Connection, Make
+from marram.foreign.postgres_errors import READ_ONLY, TOO_MANY, Refused
+from marram.foreign.postgres_hosts import Hosts
 from marram.foreign.postgres_sql import Statement
 from marram.foreign.postgres_url import PostgresTarget
 from marram.foundation.env import posix_env
@@ -42,7 +38,7 @@ class Pool:
     """At most target.max_connections connections; further calls wait for one."""
 
     def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
-        check_options(target)
+        self._hosts = Hosts(target, timeout_s)
         self.target: PostgresTarget = target
         self.is_closed: bool = False
         self.version: str = ""
@@ -66,6 +62,10 @@ class Pool:
         """Connection.run(), for statements that do no harm if they run twice."""
         return await self._retried(lambda used: used.run(statements, make), writes=False)
 
+    async def write(self, *statements: Statement) -> None:
+        """Connection.write(), for statements that do no harm if they run twice."""
+        await self._retried(lambda used: used.write(statements), writes=False)
+
     async def commit(
         self, checks: Sequence[Statement], changes: Sequence[Statement]
     ) -> list[PGresult]:
@@ -74,7 +74,7 @@ class Pool:
 
     def connect(self) -> Connection:
         """Open a connection that the caller owns. This blocks."""
-        connection = Connection(self.target, self._timeout_s)
+        connection = Connection(self._hosts, self.target, self._timeout_s)
         self.version, self.is_distributed = connection.version, connection.is_distributed
         self.has_sessions = connection.has_session
         return connection
@@ -127,10 +127,11 @@ class Pool:
                     return results
                 except Refused as refused:
                     # After a failover the old primary may be a standby; look for the new one.
-                    connection = None if refused.state == "25006" else used
+                    connection = None if refused.state == READ_ONLY else used
                     raise
                 except ConnectionLost as error:
                     self._close_idle()  # they lead to the same server
+                    self._hosts.try_last(used.address)
                     if writes:
                         raise OutcomeUnknown(
                             f"{error}; the write may or may not have happened"

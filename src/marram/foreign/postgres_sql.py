@@ -17,13 +17,13 @@ by AWAIT after it.
 All parts of a statement read the tables as they were before it. So a commit finds the rows that it
 replaces, and a read returns a position and rows that are of one point in time.
 
-Not here: what a connection sends around these statements (postgres_pipeline.py).
+Not here: what a connection sends around these statements (postgres_script.py).
 Threading: constants and pure functions.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import cache
 from struct import Struct
 from typing import Final, Literal
@@ -128,7 +128,13 @@ END $$""",
 
 VERSION: Final = "SELECT version()"
 HAS_SCHEMA: Final = "SELECT 1 FROM pg_namespace WHERE nspname = $1::text"
-HAS_HEAD: Final = "SELECT 1 FROM pg_tables WHERE schemaname = $1::text AND tablename = $2::text"
+SESSION: Final = """SELECT pg_backend_pid(),
+    EXISTS (SELECT 1 FROM pg_tables WHERE schemaname = $1::text AND tablename = $2::text),
+    EXISTS (SELECT 1 FROM pg_proc
+        WHERE proname = 'pg_logical_emit_message' AND has_function_privilege(oid, 'EXECUTE'))"""
+"""The session's process, whether a table exists, and whether the role may run FLUSH."""
+TIME_LIMIT: Final = "SELECT set_config('statement_timeout', current_setting('lock_timeout'), true)"
+"""Give the rest of the transaction the handle's timeout: for long work with a short reply."""
 TIMELINE: Final = f"SELECT {_TIMELINE}"
 LAYOUT: Final = "SELECT layout FROM marram_head WHERE id = 1"
 RAISE_LAYOUT: Final = (
@@ -249,8 +255,8 @@ COUNT_AT: Final = _with_head(
             AND sequence > $3::bigint AND {_WAS_ALIVE}))::text::bytea, 0::bigint, 0::bigint"""
 )
 """One row, whose value is the number of keys that a range had at the sequence $3."""
-CHANGES: Final = f"""
-    WITH part AS (SELECT epoch, oldest, {_NEWEST} AS newest, {MARKED} AS marked,
+CHANGES: Final = f"""WITH
+    part AS (SELECT epoch, oldest, {_NEWEST} AS newest, {MARKED} AS marked,
         coalesce((SELECT sequence FROM marram_history
             WHERE sequence > $3::bigint AND sequence <= {MARKED}
             ORDER BY sequence LIMIT 1 OFFSET 1000), {_NEWEST}) AS last
@@ -363,7 +369,10 @@ _ADVISORY: Final = "'marram_head'::regclass::int"  # the first half of this stor
 
 LOCK: Final = f"SELECT pg_advisory_xact_lock({_ADVISORY}, 1)"
 LOCK_UNSYNCED: Final = f"{LOCK}, set_config('synchronous_commit', 'off', true)"
-NOTIFY: Final = f"""SELECT pg_notify($1::text, '')
+START: Final = f"""{TIME_LIMIT}, set_config('marram.reply_bytes', '0', true),
+    set_config('marram.now_ms', {_CLOCK.replace("statement_", "clock_")}::text, true)"""
+"""It follows the lock. Its settings are for CLAIM and under_lock()."""
+NOTIFY: Final = f"""SELECT pg_notify(encode($1::bytea, 'escape'), '')
     WHERE NOT pg_try_advisory_xact_lock({_ADVISORY}, 2)"""
 """Announce a commit if a session is LISTENING.
 
@@ -385,6 +394,15 @@ _NOTE_PUT: Final = f"""SELECT name, sequence, {_CLOCK}, false, value, changed, d
     FROM put LEFT JOIN marram_keys ON key = name"""
 _NOTE_REMOVED: Final = f"""SELECT key, {_NEXT}, {_CLOCK}, true, value, changed, deadline_ms
     FROM removed"""
+
+
+@cache
+def under_lock(text: str) -> str:
+    """Return a commit's statement with START's time, in place of that of the script's arrival.
+
+    Otherwise a commit that has waited for the lock could renew a key that has expired meanwhile.
+    """
+    return text.replace(_CLOCK, "current_setting('marram.now_ms')::bigint")
 
 
 def _put(given: str, condition: str) -> str:
@@ -484,10 +502,13 @@ CLAIM: Final = f"""WITH claimed AS (
         FROM claimed, LATERAL (VALUES (ready, true, $3::bytea, since, 0),
             ({_TAKEN}, false, NULL, NULL, NULL), ({_HELD}, false, NULL, NULL, NULL))
         AS changes (key, is_delete, value, changed, deadline_ms) RETURNING 1)
-    SELECT name, CASE WHEN octet_length(data) <= 4096 THEN data END FROM claimed"""
+    SELECT name, CASE WHEN octet_length(data) > 4096 THEN NULL WHEN set_config('marram.reply_bytes',
+        (current_setting('marram.reply_bytes')::int + octet_length(data))::text, true)::int <= 8192
+        THEN data END FROM claimed"""
 """Take the first job from $1 to $2, if its state is $3. Return its id and its value, or no row.
 
-A long value is NULL, because the server would hold the lock until the client has read it.
+The value is NULL if it is long, or those of the whole script are. Otherwise the server would hold
+the lock until the client has read them.
 
 $4 is the length of the prefix of ready/, and $5, $6 and $7 are the prefixes of job/, taken/ and
 held/. $8 is the new state. $9, $10 and $11 are the lease's suffix, holder and time to live.
@@ -575,6 +596,14 @@ def byteas(items: Sequence[bytes], type_: int = _BYTEA) -> bytes:
     for item in items:
         parts += _length(len(item)), item
     return b"".join(parts)
+
+
+def items_of(array: bytes) -> Iterator[bytes]:
+    """Yield the items that byteas() has encoded."""
+    stop = len(byteas(()))
+    while (start := stop + 4) <= len(array):
+        stop = start + int.from_bytes(array[stop:start])
+        yield array[start:stop]
 
 
 def bigints(items: Sequence[int]) -> bytes:

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from marram.api.recipes.coroutines import backoff
+from marram.api.recipes.passing import Busy, ReadOnlyForNow
 from marram.errors import (
     Behind,
     ConnectionLost,
@@ -28,16 +29,16 @@ from marram.errors import (
 
 logger: Final = logging.getLogger("marram.queue")
 
-_AWAY: Final = (Behind, ConnectionLost, NotLeader, OutcomeUnknown)
+_AWAY: Final = (Behind, Busy, ConnectionLost, NotLeader, OutcomeUnknown)
 _AWAY_REPLIES: Final = ("BUSY ", "LOADING ", "MASTERDOWN ", "UNBLOCKED ", "ERR max number of")
-_REFUSING: Final = (Locked, NoReplicas, StoreFull)
+_REFUSING: Final = (Locked, NoReplicas, ReadOnlyForNow, StoreFull)
 
 
 def is_away(error: Error) -> bool:
     """Whether the server cannot be reached, or cannot answer yet."""
-    if isinstance(error, ServerError):
-        return str(error).startswith(_AWAY_REPLIES)
-    return isinstance(error, _AWAY)
+    if isinstance(error, _AWAY):
+        return True
+    return isinstance(error, ServerError) and str(error).startswith(_AWAY_REPLIES)
 
 
 def is_too_long(error: Error) -> bool:

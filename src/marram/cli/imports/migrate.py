@@ -115,8 +115,8 @@ def migrate(
 ) -> None:
     """Copy the diskcache, sqlitedict, shelve or dbm store at SOURCE.
 
-    SOURCE may also be a marram directory, or a marram:// or postgresql:// URL: its strings in
-    keyspace 0 are copied, and other keys are reported.
+    SOURCE may also be a marram directory, or a marram://, postgresql:// or etcd:// URL: its strings
+    in keyspace 0 are copied, and other keys are reported.
 
     Copies keys, values and times to live. The packages need not be installed, and SOURCE is not
     changed. Existing keys are overwritten. Without --allow-pickle, pickled values are skipped and

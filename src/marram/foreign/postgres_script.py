@@ -1,16 +1,20 @@
 """What a connection sends around a driver's statements, and the text that it sends for them.
 
-A commit is one pipeline, and so one round trip:
+A commit is one script, and so one round trip:
 
-    BEGIN  LOCK  BEGIN_EPOCH  the changes  WROTE  COMMIT    visible now, and the lock is free
-           MARK  COMMIT                                     waits for the disk and the standbys
+    BEGIN  LOCK  START  BEGIN_EPOCH  the changes  WROTE  COMMIT    visible, and the lock is free
+           MARK  COMMIT                                            waits for the disk and standbys
            NOTIFY
 
 A store of layout 1 has neither marks nor epochs. There the first COMMIT waits, and holds the lock.
 
-Rule no-lock-while-receiving: the server never waits for the client while it holds the lock. libpq
-sends a pipeline of up to 8 KiB in one system call, so a client that is stopped has sent all of it,
-or nothing. The parameters of a longer one go ahead, into settings that last for the transaction.
+Rule no-lock-while-receiving: the server never waits for a client while it holds a lock that writers
+need. A script is one message of the simple query protocol, which the server reads whole before it
+runs any of it. A pipeline would not do, because its COMMIT may be in a packet that never arrives.
+The reply is short enough for the socket's buffer.
+
+A script has its values as literals in hex, which doubles their size. So long parameters go ahead in
+binary, into settings that last for the transaction.
 
 Not here: the statements (postgres_sql.py), and sending them (postgres_connection.py).
 Threading: constants and pure functions.
@@ -19,8 +23,10 @@ Threading: constants and pure functions.
 from __future__ import annotations
 
 import re
+from binascii import hexlify
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
+from itertools import repeat
 from typing import Final
 
 from marram.foreign import postgres_sql as sql
@@ -31,10 +37,7 @@ BEGIN: Final[Statement] = "BEGIN", ()
 BEGIN_READ_COMMITTED: Final[Statement] = "BEGIN ISOLATION LEVEL READ COMMITTED", ()
 COMMIT: Final[Statement] = "COMMIT", ()
 
-# The rest of 8 KiB is for the statements around them.
-_ONE_SEND_BYTES: Final = knob("foreign.postgres_pipeline.one_send_bytes", 5000)
-_STATEMENT_BYTES: Final = 64  # of the messages for one statement
-_PARAMETER_BYTES: Final = 6
+_LITERAL_BYTES: Final = knob("foreign.postgres_script.literal_bytes", 64 << 10)
 
 _TABLE: Final = re.compile(r'(?<!")\bmarram_(head|keys|history|marks|epochs)\b')  # not a schema
 _PARAMETER: Final = re.compile(r"\$(\d+)::(\w+(?:\[\])?)")
@@ -67,22 +70,35 @@ def around_changes(
     schema: str, layout: int, *, is_distributed: bool
 ) -> tuple[list[Statement], list[Statement]]:
     """Return the statements of a commit that come before its changes, and those after them."""
-    notify = sql.NOTIFY, [schema.encode()]
+    start, notify = (sql.START, ()), (sql.NOTIFY, [schema.encode()])
     if is_distributed:
-        return [(sql.ROW_LOCK, ())], [COMMIT]
+        return [(sql.ROW_LOCK, ()), start], [COMMIT]
     if layout == 1:
-        return [(sql.LOCK, ())], [COMMIT, notify]
+        return [(sql.LOCK, ()), start], [COMMIT, notify]
     after = [(sql.WROTE, ()), ("COMMIT AND CHAIN", ()), (sql.MARK, ()), COMMIT, notify]
-    return [(sql.LOCK_UNSYNCED, ()), (sql.BEGIN_EPOCH, ())], after
+    return [(sql.LOCK_UNSYNCED, ()), start, (sql.BEGIN_EPOCH, ())], after
 
 
-def fit_one_send(statements: Sequence[Statement], *, are_prepared: bool) -> bool:
-    """Return whether these changes may be sent behind the lock (rule no-lock-while-receiving)."""
-    size_bytes = 0
-    for text, parameters in statements:
-        size_bytes += _STATEMENT_BYTES + (0 if are_prepared else len(text))
-        size_bytes += _PARAMETER_BYTES * len(parameters) + sum(map(len, parameters))
-    return size_bytes <= _ONE_SEND_BYTES
+def executing(name: bytes, text: str, values: Sequence[bytes]) -> bytes:
+    """Return the line of a script that runs a prepared statement."""
+    if not values:
+        return b"EXECUTE " + name
+    return b"EXECUTE %b($$%b$$)" % (name, b"$$,$$".join(map(_as_text, values, _types(text))))
+
+
+def filled_in(text: bytes, values: Sequence[bytes]) -> bytes:
+    """Return a statement with its values. They are subqueries, so that it gets its generic plan."""
+
+    def literal(parameter: re.Match[str]) -> str:
+        number, type_ = parameter.groups()
+        return f"(SELECT $${_as_text(values[int(number) - 1], type_).decode()}$$::{type_})"
+
+    return _PARAMETER.sub(literal, text.decode()).encode() if values else text
+
+
+def is_long(statement: Statement) -> bool:
+    """Return whether a statement's parameters have to be sent ahead."""
+    return sum(map(len, statement[1])) > _LITERAL_BYTES
 
 
 def sent_ahead(statement: Statement) -> tuple[Statement, Statement]:
@@ -95,7 +111,25 @@ def sent_ahead(statement: Statement) -> tuple[Statement, Statement]:
 def _split(text: str) -> tuple[str, str]:
     calls = [
         f"set_config('marram.p{number}', ${number}::{type_}::text, true) IS NULL"
-        for number, type_ in dict(_PARAMETER.findall(text)).items()
+        for number, type_ in enumerate(_types(text), 1)
     ]
     using = _PARAMETER.sub(r"(SELECT current_setting('marram.p\1')::\2)", text)
     return f"SELECT {', '.join(calls)}", using
+
+
+@lru_cache(256)
+def _types(text: str) -> list[str]:
+    """Return the types of $1, $2, and so on."""
+    types = {int(number): type_ for number, type_ in _PARAMETER.findall(text)}
+    return [types[number] for number in sorted(types)]
+
+
+def _as_text(value: bytes, type_: str) -> bytes:
+    """Convert a parameter from binary to text format. That has no "$", so $$ can quote it."""
+    if type_ == "bytea":
+        return b"\\x" + hexlify(value)
+    if type_ == "bigint":
+        return b"%d" % int.from_bytes(value, signed=True)
+    assert type_ in ("bytea[]", "bigint[]")
+    items = map(_as_text, sql.items_of(value), repeat(type_.removesuffix("[]")))
+    return b"{%b}" % b",".join(items).replace(b"\\", b"\\\\")

@@ -1,0 +1,81 @@
+"""What PostgreSQL's errors mean: which leave the outcome open, and which pass by themselves.
+
+Not here: the errors of a login (postgres_hosts.py), and retries (postgres_pool.py).
+Threading: constants and pure functions.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from psycopg import pq
+from psycopg.pq.abc import PGresult
+
+from marram.api.recipes.passing import Busy, ReadOnlyForNow
+from marram.errors import ConnectionLost, Error, InvalidArgument, LogGone, ServerError, StoreFull
+from marram.foreign import postgres_sql as sql
+
+TOO_MANY: Final = "53300"
+"""The SQLSTATE of a login for which the server or the role has no connection left."""
+READ_ONLY: Final = "25006"
+RETRIED: Final = ("40001", "40P01")  # serialization failure, deadlock
+_TIMED_OUT: Final = ("55P03", "57014")  # lock_timeout; statement_timeout, or a cancellation
+_NO_RESOURCES: Final = "53"  # such as memory or descriptors
+_IN_DOUBT: Final = ("08", "40003", "57P", "58", "XX")
+
+
+class KeyExists(ServerError):
+    """A statement has inserted a key that it took to be new. Nothing has changed."""
+
+
+class NoIdentity(ServerError):
+    """A statement has deleted from a published table without a replica identity."""
+
+
+class Refused(Exception):
+    """The server has rolled the transaction back. state: the SQLSTATE."""
+
+    def __init__(self, state: str, text: str) -> None:
+        super().__init__(f"PostgreSQL: {text} (SQLSTATE {state})")
+        self.state: str = state
+        self.is_transient: bool = state in (*RETRIED, TOO_MANY)
+
+    def error(self) -> Error:
+        """Return the exception for the caller."""
+        if self.state == sql.LOST:
+            return LogGone(
+                "the position was lost in a failover, or the store was replaced; start again from "
+                "a new snapshot"
+            )
+        if self.state == TOO_MANY:
+            return ConnectionLost(str(self))
+        if self.state == "53100":
+            return StoreFull(f"{self}; free some space on the server")
+        if self.state == READ_ONLY:
+            return ReadOnlyForNow(f"{self}; connect to the primary")
+        if self.state == "23505":
+            return KeyExists(str(self))
+        if self.state == sql.NO_IDENTITY:
+            return NoIdentity(str(self))
+        if self.state in _TIMED_OUT:
+            return Busy(f"{self}; nothing has changed; connect with a longer timeout")
+        if self.state.startswith((*RETRIED, _NO_RESOURCES)):
+            return Busy(str(self))
+        return InvalidArgument(str(self)) if self.state[:2] == "54" else ServerError(str(self))
+
+
+def refusal(result: PGresult) -> Refused:
+    """Return the error of a result. Raises ConnectionLost if it leaves the outcome open."""
+    fields = pq.DiagnosticField
+    state, text, severity = (
+        (result.error_field(field) or b"").decode(errors="replace")
+        for field in (fields.SQLSTATE, fields.MESSAGE_PRIMARY, fields.SEVERITY_NONLOCALIZED)
+    )
+    if not state or state.startswith(_IN_DOUBT) or severity in ("FATAL", "PANIC"):
+        raise ConnectionLost(f"PostgreSQL: {text or 'the connection broke'}")
+    return Refused(state, text)
+
+
+def first_line(error: Exception) -> str:
+    """Return an error of psycopg without its hints."""
+    return str(error).strip().partition("\n")[0]

@@ -1,0 +1,122 @@
+"""The addresses of a PostgreSQL URL: the order in which they are tried, and the login.
+
+A host that has vanished refuses nothing; it only keeps the client waiting. So each address gets a
+share of the timeout, and one that has failed goes to the end. The last good one thus comes first.
+
+Not here: the URL's syntax (postgres_url.py), and all after the login (postgres_connection.py).
+Threading: any thread. A race can only make the order worse.
+"""
+
+from __future__ import annotations
+
+from math import ceil
+from typing import Any, Final
+
+import psycopg
+from psycopg import pq
+from psycopg.abc import ConnMapping
+from psycopg.conninfo import conninfo_attempts, make_conninfo
+
+from marram.api.recipes.coroutines import countdown
+from marram.errors import ConnectionLost, InvalidArgument, ServerError
+from marram.foreign.postgres_errors import TOO_MANY, Refused, first_line
+from marram.foreign.postgres_url import PostgresTarget
+from marram.foundation.env import posix_env
+
+Address = tuple[object, ...]
+"""A host's name, one of its IP addresses, and the port."""
+
+_WANTED: Final = "target_session_attrs"
+_HAS_PRIMARY: Final = pq.version() >= 140000  # as a value of _WANTED
+_DEFAULTS: Final = {
+    "fallback_application_name": "marram",
+    _WANTED: "read-write",  # a standby lacks writes that were acknowledged
+    # So a firewall remembers an idle connection, and one to a vanished host ends.
+    "keepalives_idle": "10",
+    "keepalives_interval": "3",
+    "keepalives_count": "3",
+}
+"""libpq's options, unless the URL gives them."""
+_OWN_ORDERS: Final = {(_WANTED, "prefer-standby"), ("load_balance_hosts", "random")}
+
+_REFUSED_LOGIN: Final = ("password", "authentication", "does not exist", "pg_hba", "permission")
+_NO_ROOM: Final = (
+    "too many connections",
+    "too many clients",
+    "remaining connection slots",
+    "no more connections allowed",  # PgBouncer
+)
+
+
+class Session(psycopg.Connection[Any]):
+    """psycopg's connection."""
+
+    def __del__(self, *_: Any) -> None:
+        """Don't warn: after fork() the child drops its parent's connections without closing."""
+
+
+class Hosts:
+    """Logs in at the first address of a URL that serves."""
+
+    def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
+        """Raises InvalidArgument if the URL has an option that libpq does not know."""
+        known = {option.keyword.decode() for option in pq.Conninfo.get_defaults()}
+        if not known.issuperset(name for name, _ in target.options):
+            # Not named, because it may be the rest of a password with an "&" in it.
+            raise InvalidArgument(
+                "the URL has an unknown option; it takes schema, listen, upgrade, "
+                "and those of libpq"
+            )
+        self._target = target
+        self._timeout_s = timeout_s
+        self._failed_ns: dict[Address, int] = {}
+
+    def log_in(self, **options: str) -> tuple[Session, Address]:
+        """Connect, with these of libpq's options in place of the URL's. This blocks.
+
+        Raises ConnectionLost, ServerError for a refused login, and Refused with TOO_MANY.
+        """
+        parameters = _DEFAULTS | self._target.parameters() | options
+        try:
+            attempts = conninfo_attempts(parameters)
+        except (psycopg.Error, UnicodeError) as error:
+            raise self._failure([error]) from None
+        errors: dict[Address, Exception] = {}
+        time_left = countdown(self._timeout_s)
+        ordered = sorted(attempts, key=lambda each: self._failed_ns.get(_address(each), 0))
+        for tried, attempt in enumerate(ordered):
+            share_s = ceil(min(max(1, time_left() / (len(attempts) - tried)), 2**20))
+            attempt.setdefault("connect_timeout", share_s if self._timeout_s else 0)
+            try:
+                return Session.connect(make_conninfo("", **attempt)), _address(attempt)
+            except (psycopg.Error, UnicodeError) as error:
+                errors[_address(attempt)] = error
+                self.try_last(_address(attempt))
+        # In the URL's order, so that the exception does not depend on earlier failures.
+        failure = self._failure([errors[_address(each)] for each in attempts])
+        may_read = _HAS_PRIMARY and any("is read-only" in str(each) for each in errors.values())
+        if may_read and parameters[_WANTED] == "read-write" and not isinstance(failure, Refused):
+            # No host takes this role's writes. On the primary it can at least read.
+            return self.log_in(target_session_attrs="primary")
+        raise failure
+
+    def try_last(self, address: Address) -> None:
+        """Note that an address has failed, unless the URL asks for an order of its own."""
+        if _OWN_ORDERS.isdisjoint(self._target.options):
+            self._failed_ns[address] = posix_env().monotonic_ns()
+
+    def _failure(self, errors: list[Exception]) -> Exception:
+        """Return the exception for a login that has failed at every address."""
+        reason = first_line(errors[-1])
+        text = f"can't connect to {self._target}: {reason}"
+        if any(part in str(error) for error in errors for part in _NO_ROOM):
+            return Refused(TOO_MANY, text)
+        is_refused = "FATAL" in reason or "fe_sendauth" in reason
+        if is_refused and any(part in reason for part in _REFUSED_LOGIN):
+            return ServerError(text)
+        is_lost = isinstance(errors[-1], psycopg.OperationalError)
+        return (ConnectionLost if is_lost else InvalidArgument)(text)
+
+
+def _address(attempt: ConnMapping) -> Address:
+    return attempt.get("host"), attempt.get("hostaddr"), attempt.get("port")
