@@ -24,6 +24,8 @@ from marram.api.client import calls
 from marram.api.client.run_sync import block_on
 from marram.api.client.sync import ConnectedDB
 from marram.api.handles.writes import Write
+from marram.api.recipes.passing import Busy
+from marram.cli import app
 from marram.foreign import etcd_pb2 as messages
 from marram.foreign.etcd import LACKS, EtcdDriver
 from marram.foreign.etcd_channels import refusal
@@ -372,7 +374,7 @@ def test_a_write_is_refused_if_etcd_says_so_and_else_in_doubt():
         (codes.RESOURCE_EXHAUSTED, "Received RST_STREAM with error code 11", unknown, refused),
         (codes.CANCELLED, "Channel closed!", unknown, marram.Closed),
         (codes.UNAVAILABLE, "etcdserver: request timed out", unknown, marram.ConnectionLost),
-        (codes.RESOURCE_EXHAUSTED, "etcdserver: too many requests", refused, refused),
+        (codes.RESOURCE_EXHAUSTED, "etcdserver: too many requests", Busy, Busy),
         (
             codes.RESOURCE_EXHAUSTED,
             "etcdserver: mvcc: database space exceeded",
@@ -678,3 +680,31 @@ def test_tasks_share_a_handle_on_one_loop_after_the_other():
 
     asyncio.run(main())
     asyncio.run(main())  # another loop
+
+
+# -- the command line ------------------------------------------------------------------------------
+
+
+def test_a_store_migrates_to_a_prefix_and_back_with_its_jobs(tmp_path, capsys):
+    url = shared_url()
+    with marram.open(tmp_path / "a") as source:
+        source.put_many({b"%03d" % number: b"v" for number in range(300)})
+        source.put_many(dict.fromkeys([b"long/1", b"long/2"], bytes(1 << 20)))
+        source.put(b"session", b"token", ttl=1000)
+        source.queue("mail").put("ada")
+        pairs = list(source.scan())
+    with marram.connect(shared_url()) as neighbour:
+        neighbour[b"other"] = b""
+    assert not app.run(["migrate", str(tmp_path / "a"), "--connect", url])
+    assert not app.run(["migrate", url, "--dir", str(tmp_path / "b")])
+    with marram.open(tmp_path / "b") as copy:
+        assert (list(copy.scan()), copy.ttl(b"000")) == (pairs, None)
+        assert 900 < copy.ttl(b"session") <= 1001
+    for words, shown in (
+        (["list"], "mail"),
+        (["put", "mail", '"bob"'], "-"),
+        (["jobs", "mail"], "bob"),
+    ):
+        capsys.readouterr()
+        assert not app.run(["queue", *words, "--connect", url])
+        assert shown in capsys.readouterr().out

@@ -232,7 +232,9 @@ def test_a_feed_misses_nothing_of_concurrent_writers(url, sql, monkeypatch, way)
 
 def test_a_notification_wakes_a_feed_without_polling(db, sql, monkeypatch):
     monkeypatch.setattr("marram.foreign.postgres_feed._LISTENING_POLL_S", 3600)
-    listening = f"SELECT FROM pg_stat_activity WHERE query = 'LISTEN \"{db._db.target.schema}\"'"
+    listening = (
+        "SELECT FROM pg_locks WHERE classid = 'marram_head'::regclass AND mode = 'ShareLock'"
+    )
     with db.watch() as feed, ThreadPoolExecutor(1) as thread:
         event = thread.submit(next, feed)
         eventually(lambda: sql.execute(listening).rowcount)
@@ -246,7 +248,7 @@ def test_commits_notify_only_while_a_feed_listens(db, sql, schema):
     for expected in (0, 1):
         db.put(b"k", b"")
         sql.execute(f"NOTIFY {schema}, 'end'")
-        assert [each.payload for each in sql.notifies(timeout=0)] == [*[""] * expected, "end"]
+        assert [each.payload for each in sql.notifies(timeout=0)] == [*["-"] * expected, "end"]
         sql.execute(postgres_sql.LISTENING)
 
 

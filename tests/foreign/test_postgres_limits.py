@@ -340,6 +340,8 @@ def test_a_role_whose_transactions_are_read_only_can_read(role, db, sql, schema)
     sql.execute("DELETE FROM marram_marks")  # so a reader has to wait for the disk by itself
     with marram.connect(role) as reader:
         assert reader.get(b"k") == b"v"
+        assert not reader.compare_and_set(b"k", b"other", b"")
+        assert reader.setdefault(b"k", b"") == b"v"
         with pytest.raises(marram.ReadOnly):
             reader.put(b"k", b"")
 

@@ -90,14 +90,22 @@ def _append(t: Keys, root: bytes, owner: bytes, ttl_ms: int, last: int) -> Resul
     return [digits, FIRST] if is_first else [digits]
 
 
+def _counter(root: bytes, *_: object) -> list[bytes]:
+    return [root]
+
+
+def _own_entry(root: bytes, owner: bytes, token: int) -> list[bytes]:
+    return [entry_of(root, token)]
+
+
 _OWNER: Final = Text(1, 64)
 _TTL: Final = Number(1, FOR_EVER_MS)
 _TOKEN: Final = Number(1, 2**63 - 1)
 
-JOIN: Final = Step("join", join, _OWNER, _TTL)
-BEGIN: Final = Step("begin", begin, _OWNER, _TTL, Text(1, 64, is_key=True))
-TURN: Final = Step("turn", turn, _OWNER, _TOKEN, writes=False)
-GIVE_UP: Final = Step("give-up", give_up, _OWNER, _TOKEN)
+JOIN: Final = Step("join", join, _OWNER, _TTL, reads=_counter)
+BEGIN: Final = Step("begin", begin, _OWNER, _TTL, Text(1, 64, is_key=True), reads=_counter)
+TURN: Final = Step("turn", turn, _OWNER, _TOKEN, writes=False, reads=_own_entry)
+GIVE_UP: Final = Step("give-up", give_up, _OWNER, _TOKEN, reads=_own_entry)
 LEAVE: Final = Step("leave", leave, _OWNER, Text(0, 1024))
 
 STEPS: Final = (JOIN, BEGIN, TURN, GIVE_UP, LEAVE)

@@ -397,6 +397,11 @@ def look_up(t: Keys, root: bytes, id_: bytes, waits: int) -> Result:
     return [b"taken" if left_ms else b"waiting", state or b"0", data]
 
 
+def _looked_up(root: bytes, id_: bytes, _waits: int) -> list[bytes]:
+    keys = QueueKeys(root)
+    return [prefix + id_ for prefix in (keys.job, keys.result, keys.dead, keys.taken)]
+
+
 def revive(t: Keys, root: bytes, id_: bytes) -> Result:
     """Make a dead job ready: [OK], or [] if there is none with this id."""
     keys = QueueKeys(root)
@@ -489,7 +494,7 @@ ADD: Final = Step("add", add, _ID, _TIME, _DATA)
 FIRE: Final = Step("fire", fire, _ID, _TIME, _ID, _DATA)
 SWEEP: Final = Step("sweep", sweep, _START)
 COUNTS: Final = Step("counts", counts, writes=False)
-LOOK_UP: Final = Step("look-up", look_up, _ID, _FLAG, writes=False)
+LOOK_UP: Final = Step("look-up", look_up, _ID, _FLAG, writes=False, reads=_looked_up)
 REVIVE: Final = Step("revive", revive, _ID)
 DROP: Final = Step("drop", drop, _ID, _TIME, _FLAG)
 DROP_LISTED: Final = Step("drop-listed", drop_listed, _ID, Text(1, 16), _TIME, Number(0, UNLIMITED))

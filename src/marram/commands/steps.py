@@ -116,13 +116,20 @@ class Step:
     """A step, with the name and the kinds of arguments that STEP accepts for it.
 
     writes: False if it only reads, so that it may be sent again after a lost reply.
+    reads: returns, for its root and arguments, the keys that its transaction fetches as it opens.
     """
 
-    __slots__ = ("kinds", "name", "run", "writes")
+    __slots__ = ("kinds", "name", "reads", "run", "writes")
 
     def __init__(
-        self, name: str, run: Callable[..., Result], *kinds: Number | Text, writes: bool = True
+        self,
+        name: str,
+        run: Callable[..., Result],
+        *kinds: Number | Text,
+        writes: bool = True,
+        reads: Callable[..., list[bytes]] | None = None,
     ) -> None:
+        self.reads: Callable[..., list[bytes]] | None = reads
         self.writes: bool = writes
         self.name: bytes = name.encode()
         self.run: Callable[..., Result] = run

@@ -23,7 +23,7 @@ wire protocols. They are imported only when a URL names the store.
     postgres_pool.py        the pool of connections, and retries
     postgres_group.py       group commit: concurrent commits share a transaction
     postgres_feed.py        its change feed, and LISTEN
-    postgres_jobs.py        takes and completes a queue's jobs in SQL
+    postgres_jobs.py        adds and takes a queue's jobs in SQL
 
 To add a driver, put a file beside etcd.py, add a row to DRIVERS, and its URLs to
 api/client/schemes.py.

@@ -25,10 +25,11 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from marram.api.handles.job_steps import JobSteps
 from marram.api.handles.loading import Portion
+from marram.errors import LogGone
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 
@@ -43,6 +44,10 @@ Put = tuple[bytes, bytes, int]
 """A key, its value, and its lease. The key expires when the lease ends; lease 0 means never."""
 
 
+KEPT_LEASE: Final = 2**63 - 1
+"""In a commit that compares values, the lease of a put that leaves its key's lease as it is."""
+
+
 class Limits(NamedTuple):
     """The sizes in which the API hands work to a driver.
 
@@ -51,15 +56,17 @@ class Limits(NamedTuple):
     chunks_at_once: how many chunks of a long scan may be read as one page.
     first_rows: if the driver can't bound a page in bytes, how many of the longest values fit one.
     key_bytes, commit_bytes: the most that the store takes; the latter counts keys and values.
+    compared_bytes: how long the values of Commit.equal may be together; -1 if it compares none.
     """
 
     portion: Portion
     checked_keys: int
     scans_backwards: bool
-    key_bytes: int
-    commit_bytes: int
+    key_bytes: int = 16 << 10
+    commit_bytes: int = 1 << 20
     chunks_at_once: int = 1
     first_rows: int = sys.maxsize
+    compared_bytes: int = -1
 
 
 class Row(NamedTuple):
@@ -107,6 +114,7 @@ class Commit(NamedTuple):
     unchanged: for each key, the sequence that its last change must have; 0 if it must be missing.
     quiet: ranges in which nothing may have been put after the sequence `since`.
     seen: the positions at which these sequences were read. None of them may have been lost.
+    equal: the values that keys must have; see Limits.
     """
 
     puts: Sequence[Put] = ()
@@ -115,6 +123,7 @@ class Commit(NamedTuple):
     quiet: Sequence[Range] = ()
     since: int = 0
     seen: Sequence[Position] = ()
+    equal: Mapping[bytes, bytes] = MappingProxyType({})
 
 
 class Change(NamedTuple):
@@ -159,7 +168,7 @@ class Driver(Protocol):
     lacks: Mapping[str, str]
     """The features that it does not support, by the API's names, each with a reason or advice."""
     job_steps: JobSteps | None = None
-    """Its own way to take and complete a queue's jobs, if that is quicker than transactions."""
+    """Its own way to add and take a queue's jobs, if that is quicker than transactions."""
 
     async def position(self) -> Position:
         """Return the newest position."""
@@ -169,6 +178,13 @@ class Driver(Protocol):
         """Return whether a position is part of this store's history."""
         newest = await self.position()
         return position.epoch == newest.epoch and position.sequence <= newest.sequence
+
+    async def check_has(self, position: Position) -> None:
+        """Raise LogGone unless the store has() a position."""
+        if not await self.has(position):
+            raise LogGone(
+                f"{position} is not here: it was lost in a failover, or is another store's"
+            )
 
     async def ping(self) -> None:
         """Wait for an answer."""
@@ -255,7 +271,8 @@ class Driver(Protocol):
     async def watch(self, within: Range, after: int, seen: Position) -> Feed:
         """Return a feed of the changes in a range after the sequence `after`.
 
-        seen: the newest position of which the caller has received anything.
+        seen: the newest position of which the caller has received anything. Unless the store
+        has() it, this or the feed raises LogGone.
         """
         ...
 

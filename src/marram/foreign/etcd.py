@@ -90,7 +90,6 @@ class EtcdDriver(Driver):
         Portion(128, 512 << 10),
         checked_keys=100,
         scans_backwards=False,
-        key_bytes=16 << 10,
         commit_bytes=1500 << 10,
         first_rows=16,
     )
@@ -187,6 +186,7 @@ class EtcdDriver(Driver):
         return None if left_s < 0 else float(left_s)
 
     async def watch(self, within: Range, after: int, seen: Position) -> EtcdFeed:
+        await self.check_has(seen)
         first, end = _bounds(within)
         # It starts one revision early. etcd accepts a watch from the very revision at which it was
         # compacted, and older releases then leave out the deletions of that revision.

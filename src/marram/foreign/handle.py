@@ -13,7 +13,7 @@ Threading: on any event loop; through BlockingDB from any thread.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from importlib import import_module
@@ -23,11 +23,11 @@ from marram.api.client.aio_remote import AsyncRemoteDB
 from marram.api.client.calls import Slices
 from marram.api.client.schemes import is_postgres
 from marram.api.handles.acks import Acks, checked_acks
+from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.counting import added
 from marram.api.handles.job_steps import JobSteps
 from marram.api.handles.loading import Portion
 from marram.api.handles.scans import AsyncChunks, AsyncKeys, Fetched, Pair, Scan
-from marram.api.handles.watch import parse_after
 from marram.api.handles.writes import KEEP_TTL, Write, checked_key, checked_value, ttl_ms_of
 from marram.errors import Behind, Conflict, Error, NotFound, Unsupported
 from marram.foreign import DRIVERS
@@ -189,6 +189,22 @@ class AsyncForeignDB(AsyncRemoteDB):
     async def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None:
         await self._keys.commit(writes)
 
+    async def _in_transaction(
+        self,
+        expected: Values,
+        writes: Values,
+        add: Mapping[bytes, int],
+        ttl_ms: int,
+        acks: Acks | None,
+    ) -> Outcome:
+        if not add and await self._keys.commit_if(expected, writes, ttl_ms):
+            return Outcome(True, {})
+        return await super()._in_transaction(expected, writes, add, ttl_ms, acks)
+
+    async def _setdefault(self, key: bytes, default: bytes) -> bytes:
+        row = await self._keys.row(key)  # it is usually there, and a read takes no lock
+        return await super()._setdefault(key, default) if row is None else row.value
+
     def _chunks(self, wanted: Scan, at_least: Position | None) -> AsyncChunks:
         slices = Slices(*wanted[:6])
         if at_least is None and slices.left == slices.wanted:
@@ -200,7 +216,7 @@ class AsyncForeignDB(AsyncRemoteDB):
     ) -> AsyncForeignSource:
         self._keys.need("watch")
         return AsyncForeignSource(
-            self._keys, prefix, parse_after(after), copies=copies, timeout_s=self._timeout_s
+            self._keys, prefix, after, copies=copies, timeout_s=self._timeout_s
         )
 
     async def _get_many(self, keys: list[bytes], at_least: Position | None) -> list[bytes | None]:

@@ -16,10 +16,13 @@ from itertools import starmap
 from typing import Final
 
 from marram.api.client.calls import Pair, Slice, Slices
+from marram.api.handles.conditional import Values
 from marram.api.handles.scans import CHUNK_ROWS
 from marram.api.handles.writes import KEEP_TTL, Write
-from marram.errors import InvalidArgument, Unsupported
+from marram.api.recipes.passing import Busy
+from marram.errors import Conflict, InvalidArgument, ReadOnly, ServerError, Unsupported
 from marram.foreign.driver import (
+    KEPT_LEASE,
     At,
     Commit,
     Count,
@@ -157,6 +160,30 @@ class Keys:
                 checks.setdefault(key, row.changed if row else 0)
         deletes, quiet = self._ranges(changes.deletes()), quiet and self._ranges(quiet)
         return await self.driver.commit(Commit(puts, deletes, checks, quiet, since, seen))
+
+    async def commit_if(self, expected: Values, writes: Values, ttl_ms: int) -> bool:
+        """Let the store compare and write in one commit; return False if nothing was written.
+
+        That does not say why. A transaction finds out, and may yet succeed.
+        """
+        prefix = self.prefix
+        equal = {prefix + key: value for key, value in expected.items() if value is not None}
+        missing = {prefix + key: 0 for key, value in expected.items() if value is None}
+        if not writes or sum(map(len, equal.values())) > self.driver.limits.compared_bytes:
+            return False
+        if ttl_ms == KEEP_TTL:  # only for compare_and_set(), whose key is compared
+            lease = KEPT_LEASE if equal else 0
+        else:
+            lease = ttl_ms and await self.lease(ttl_ms)
+        puts = [(prefix + key, value, lease) for key, value in writes.items() if value is not None]
+        deletes = self._ranges((key, key + b"\0") for key, value in writes.items() if value is None)
+        try:
+            await self.driver.commit(Commit(puts, deletes, missing, equal=equal))
+        except Busy:
+            raise
+        except (Conflict, InvalidArgument, ReadOnly, ServerError):
+            return False  # if the values differ, a refusal of the write does not count
+        return True
 
     def _ranges(self, ranges: Iterable[Range]) -> list[Range]:
         """Convert ranges for the driver, and leave out the empty ones."""

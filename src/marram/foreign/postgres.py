@@ -76,7 +76,8 @@ _PAST_ALL_KEYS: Final = b"\xff" * (sql.MAX_KEY_BYTES + 1)
 _NEWEST: Final = 2**63 - 1
 # Up to here, reading all their changes beats a range's whole history.
 _RECENT_COMMITS: Final = knob("foreign.postgres.recent_commits", 256)
-_UPKEEP_NS: Final = 200 * 10**6
+_UPKEEP_NS: Final = 10**9
+_URGENT_NS: Final = 800 * 10**6  # so much sooner, if a feed waits for a key to be removed
 _UPKEEP_RETRY_NS: Final = 60 * 10**9
 _SWEEP_NS: Final = 60 * 10**9  # how often upkeep searches from the start of the indexes
 _UPKEEP_ROWS: Final = 2 * PORTION.rows
@@ -109,6 +110,7 @@ class PostgresDriver(Driver):
         key_bytes=sql.MAX_KEY_BYTES,
         commit_bytes=sql.MAX_COMMIT_BYTES,
         chunks_at_once=8,
+        compared_bytes=32 << 10,
     )
 
     def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
@@ -190,8 +192,8 @@ class PostgresDriver(Driver):
         return Count(_head(result.get_value(0, 0)).position, _number(result, 1))
 
     async def commit(self, commit: Commit) -> int:
-        puts, deletes, unchanged, quiet, _, seen = commit
-        only_puts = puts and not deletes and not quiet
+        puts, deletes, unchanged, quiet, _, seen, equal = commit
+        only_puts = puts and not deletes and not quiet and not equal
         if only_puts and not unchanged:
             await self.put(puts)
             return 0
@@ -224,6 +226,8 @@ class PostgresDriver(Driver):
         return lease
 
     async def watch(self, within: Range, after: int, seen: Position) -> PostgresFeed:
+        if not all(0 <= number <= _NEWEST for number in seen):  # the feed checks any other
+            await self.check_has(seen)
         return PostgresFeed(self._pool, self._listener, self._upkeep, _bounds(within), after, seen)
 
     async def stats(self) -> dict[str, Any]:
@@ -301,12 +305,12 @@ class PostgresDriver(Driver):
         except LogGone:
             raise Conflict("something that was read has been lost in a failover") from None
 
-    async def _upkeep(self, *, warns: bool = False) -> None:
+    async def _upkeep(self, is_urgent: bool = False, *, warns: bool = False) -> None:
         """Remove some expired keys and old history, if it is time to look for them.
 
         warns: log a failure. A watch does not, because its role may be one that only reads.
         """
-        if self._now_ns() < self._upkeep_at_ns:
+        if self._now_ns() + is_urgent * _URGENT_NS < self._upkeep_at_ns:
             return
         self._upkeep_at_ns = self._now_ns() + _UPKEEP_NS
         if self._now_ns() >= self._sweep_at_ns:  # a restore or a slow commit may put rows there
@@ -392,7 +396,9 @@ def _statement(commit: Commit) -> Statement:
         parameters += byteas([*unchanged]), bigints([*unchanged.values()])
     if quiet:
         parameters += *_disjoint(quiet), bigint(commit.since)
-    return sql.commit(bool(puts), bool(deletes), bool(unchanged), bool(quiet)), parameters
+    if equal := commit.equal:
+        parameters += byteas([*equal]), byteas([*equal.values()])
+    return sql.commit(*map(bool, (puts, deletes, unchanged, quiet, equal))), parameters
 
 
 def _disjoint(ranges: Sequence[Range]) -> tuple[bytes, bytes]:

@@ -178,17 +178,14 @@ class Connection:
                     raise ConnectionLost(f"{refused}, while it waited for the disk") from None
         return results[start:stop]
 
-    async def is_notified(self, wait_s: float) -> bool:
-        """Wait for notifications; return whether any came. Raises ConnectionLost."""
-        came = False
+    async def notifications(self, wait_s: float) -> list[bytes]:
+        """Wait for notifications, and return their payloads. Raises ConnectionLost."""
         try:
             if await self._socket.wait(wait_s):
                 self._libpq.consume_input()
-            while self._libpq.notifies():
-                came = True
+            return [each.extra for each in iter(self._libpq.notifies, None)]
         except psycopg.OperationalError as error:
             raise ConnectionLost(f"PostgreSQL: {first_line(error)}") from None
-        return came
 
     def is_stale(self) -> bool:
         """Return whether the server has sent something unasked, as it does when it hangs up."""

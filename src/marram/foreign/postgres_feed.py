@@ -3,7 +3,8 @@
 It has no gaps, because sequences become visible in order (rule lock-orders-commits). A feed
 polls; a notification only ends the pause between two polls, so a lost one delays and loses nothing.
 A poll waits for a sync only if it has found a change that may not be durable yet. So an idle feed
-costs the writers nothing.
+costs the writers nothing. A notification wakes all feeds, except those of a lock's waiters: each of
+them waits for one key, and sleeps through the turns of the others.
 
 Threading: a feed's more() by one thread or task at a time, its close() from any thread. One thread
 for each driver receives the notifications, while feeds are waiting.
@@ -11,6 +12,7 @@ for each driver receives the notifications, while feeds are waiting.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future, InvalidStateError
 from contextlib import closing, contextmanager, suppress
@@ -18,6 +20,7 @@ from threading import RLock
 from typing import Final
 
 from marram.api.client.run_sync import Timeouts, block_on, until
+from marram.api.recipes.coroutines import countdown
 from marram.errors import ConnectionLost, Error, LogGone
 from marram.foreign import postgres_sql as sql
 from marram.foreign.driver import Change, Feed
@@ -29,7 +32,9 @@ from marram.foundation.env import Task, posix_env
 from marram.foundation.env.forks import notice_fork, reset_in_child
 
 _POLL_S: Final = 0.05
-_LISTENING_POLL_S: Final = 0.25  # an expiry sends no notification until a poll has removed the key
+_LISTENING_POLL_S: Final = 1.0
+_EXPIRY_POLL_S: Final = 0.25  # an expiry sends no notification until a poll has removed the key
+_LOCK_ENTRY: Final = re.compile(rb"marram-locks/\{[^{}/]+\}/[0-9]{20}")
 _LINGER_NS: Final = 5 * 10**9  # how long the listener stays after the last wait
 _END_S: Final = 1.0  # close() waits no longer for a listener that is still connecting
 _RETRY_NS: Final = 30 * 10**9  # after LISTEN has failed, as it does on a standby
@@ -54,7 +59,7 @@ class Listener:
 
     def _start_empty(self) -> None:
         self._lock = RLock()  # a finalizer may call stop() under it
-        self._alarms: set[Future[None]] = set()  # guarded by _lock
+        self._alarms: dict[Future[None], bytes] = {}  # guarded by _lock
         self._thread: Task | None = None  # while it listens; guarded by _lock
         self._connection: Connection | None = None  # that thread's; cleared under _lock
         self._used_ns = self._retry_at_ns = 0
@@ -68,18 +73,18 @@ class Listener:
         return pool.target.listens and pool.has_sessions and not pool.is_distributed
 
     @contextmanager
-    def alarm(self) -> Iterator[Future[None]]:
-        """Yield a future that completes at the next notification."""
+    def alarm(self, word: bytes) -> Iterator[Future[None]]:
+        """Yield a future that completes at the next notification that may have this word."""
         notice_fork()
         alarm: Future[None] = Future()
         with self._lock:
-            self._alarms.add(alarm)
+            self._alarms[alarm] = word
             self._used_ns = posix_env().monotonic_ns()
         try:
             yield alarm
         finally:
             with self._lock:
-                self._alarms.discard(alarm)
+                self._alarms.pop(alarm, None)
 
     def start(self) -> None:
         """Start listening, unless that has been done or the server has no LISTEN."""
@@ -116,10 +121,10 @@ class Listener:
                 if not connection.has_session:  # the URL's host leads to a pooler now
                     return
                 block_on(connection.run([(sql.LISTENING, ()), (listen, ())]))
-                self._wake()  # for the commits before LISTEN
+                self._wake(b"")  # for the commits before LISTEN
                 while not pool.is_closed and now_ns() - self._used_ns < _LINGER_NS:
-                    if block_on(connection.is_notified(_LISTENING_POLL_S)):
-                        self._wake()
+                    for payload in block_on(connection.notifications(_EXPIRY_POLL_S)):
+                        self._wake(payload)
         except ConnectionLost:
             pass  # the polls go on, and start another listener
         except (Error, Refused):
@@ -128,21 +133,24 @@ class Listener:
             with self._lock:
                 self._thread = None
 
-    def _wake(self) -> None:
+    def _wake(self, payload: bytes) -> None:
         with self._lock:
-            alarms = list(self._alarms)
+            alarms = [each for each, word in self._alarms.items() if not payload or word in payload]
         for alarm in alarms:
             _ring(alarm)
 
 
 class PostgresFeed(Feed):
-    """The changes in a range after a sequence. upkeep: removes expired keys, if it is time to."""
+    """The changes in a range after a sequence.
+
+    upkeep: removes expired keys, if it is time to; sooner if its argument says that one is due.
+    """
 
     def __init__(
         self,
         pool: Pool,
         listener: Listener,
-        upkeep: Callable[[], Awaitable[None]],
+        upkeep: Callable[[bool], Awaitable[None]],
         bounds: tuple[bytes, bytes],
         after: int,
         seen: Position,
@@ -154,6 +162,8 @@ class PostgresFeed(Feed):
         self._upkeep = upkeep
         self._bounds = bounds
         self._after = after
+        self._word = sql.digest(bounds[0]) if _LOCK_ENTRY.fullmatch(bounds[0]) else b""
+        self._until_expiry = countdown(None)
         self._is_open = True
         self._alarm: Future[None] = Future()
 
@@ -161,15 +171,19 @@ class PostgresFeed(Feed):
         timeouts = Timeouts(None)
         until_ns = timeouts.end_of(wait_s)
         while True:
-            with self._listener.alarm() as self._alarm:  # before the read, to miss no commit
+            with self._listener.alarm(self._word) as self._alarm:  # first, to miss no commit
                 if not self._is_open:
                     return []
-                await self._upkeep()
+                was_due = self._until_expiry() <= 0
+                await self._upkeep(was_due)
                 changes = await self._read()
+                if not (changes or was_due) and self._until_expiry() <= 0:
+                    continue
                 if changes or timeouts.is_over(until_ns):
                     return changes
                 self._listener.start()
                 poll_s = _LISTENING_POLL_S if self._listener.is_possible else _POLL_S
+                poll_s = min(poll_s, max(_EXPIRY_POLL_S, self._until_expiry()))
                 left_s = timeouts.left_s(until_ns)
                 with suppress(TimeoutError):
                     await until(self._alarm, poll_s if left_s is None else min(poll_s, left_s))
@@ -181,11 +195,13 @@ class PostgresFeed(Feed):
     async def _read(self) -> list[Change]:
         """Return the next changes; [] only if there are none up to the newest commit."""
         while True:
-            result, *_ = await self._pool.run(
+            result, due, *_ = await self._pool.run(
                 (sql.CHANGES, (*self._bounds, sql.bigint(self._after))),
+                (sql.DUE_IN, ()),
                 sql.check(self._seen),
                 (sql.AWAIT, self._bounds),
             )
+            self._until_expiry = countdown(rows_of(due)[0][0] / 1000 if due.ntuples else None)
             rows = rows_of(result)
             oldest, has_more, epoch, sequence = rows[0][:4]
             check_kept(self._after, oldest)

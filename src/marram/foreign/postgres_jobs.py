@@ -1,4 +1,4 @@
-"""A queue's frequent steps on PostgreSQL, each in one round trip: add a job, take it, complete it.
+"""A queue's frequent steps on PostgreSQL, each in one round trip: add a job, and take it.
 
 They change the same keys, and write the same history, as the queue's transactions would. Workers
 don't conflict, because each chooses its job while it holds the lock of the commits.
@@ -54,10 +54,6 @@ class PostgresJobs(JobSteps):
             return id_, data
         job = await self._row(keys.job + id_)  # it is long
         return None if job is None else (id_, job.value)  # None: it was dropped meanwhile
-
-    async def complete(self, taken: bytes, lease: bytes, job: bytes, state: bytes) -> bool:
-        removed = await self._commit((sql.COMPLETE, (taken, lease, job, state)))
-        return bool(removed.command_tuples)
 
 
 @lru_cache(64)

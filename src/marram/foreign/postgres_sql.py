@@ -25,10 +25,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from functools import cache
+from hashlib import sha256
 from struct import Struct
 from typing import Final, Literal
 
 from marram.errors import InvalidArgument
+from marram.foreign.driver import KEPT_LEASE
 from marram.foundation.coding.position import Position
 from marram.foundation.knobs import knob
 
@@ -372,9 +374,19 @@ LOCK_UNSYNCED: Final = f"{LOCK}, set_config('synchronous_commit', 'off', true)"
 START: Final = f"""{TIME_LIMIT}, set_config('marram.reply_bytes', '0', true),
     set_config('marram.now_ms', {_CLOCK.replace("statement_", "clock_")}::text, true)"""
 """It follows the lock. Its settings are for CLAIM and under_lock()."""
-NOTIFY: Final = f"""SELECT pg_notify(encode($1::bytea, 'escape'), '')
-    WHERE NOT pg_try_advisory_xact_lock({_ADVISORY}, 2)"""
-"""Announce a commit if a session is LISTENING.
+_ANNOUNCED_ROWS: Final = 16
+NOTIFY: Final = f"""SELECT pg_notify(encode($1::bytea, 'escape'),
+        CASE WHEN count(*) < {_ANNOUNCED_ROWS} THEN string_agg(
+            CASE WHEN starts_with(encode(key, 'escape'), 'marram-locks/')
+            THEN left(encode(sha256(key), 'hex'), 4) ELSE '-' END, ' ') END)
+    FROM (SELECT key, made_ms FROM marram_history
+        ORDER BY sequence DESC LIMIT {_ANNOUNCED_ROWS}) AS last
+    WHERE (SELECT NOT pg_try_advisory_xact_lock({_ADVISORY}, 2)) AND made_ms >= {_NOW}
+    HAVING count(*) > 0"""
+"""If a session is LISTENING, announce the changes since this script arrived, if there are any.
+
+The payload has a word for each key: the digest() of a lock's key, and otherwise "-", because any
+role may listen. It is empty if the keys are many.
 
 The transactions that notify end one after the other, in all databases of a server. So this runs in
 a transaction of its own, which writes nothing and waits for no sync.
@@ -389,11 +401,19 @@ FEW_CHECKS: Final = 4
 
 _NEXT: Final = f"{_NEWEST} + 1"
 _PUTS: Final = "unnest($1::bytea[], $2::bytea[], $3::bigint[])"
+_PUTS_THAT_KEEP: Final = f"""(SELECT name, data, CASE lease WHEN {KEPT_LEASE}
+        THEN (SELECT deadline_ms FROM marram_keys WHERE key = name) ELSE lease END
+    FROM {_PUTS} AS puts (name, data, lease))"""
 _NOTE: Final = "INSERT INTO marram_history"
 _NOTE_PUT: Final = f"""SELECT name, sequence, {_CLOCK}, false, value, changed, deadline_ms
     FROM put LEFT JOIN marram_keys ON key = name"""
 _NOTE_REMOVED: Final = f"""SELECT key, {_NEXT}, {_CLOCK}, true, value, changed, deadline_ms
     FROM removed"""
+
+
+def digest(key: bytes) -> bytes:
+    """Return the word by which NOTIFY names a lock's key."""
+    return sha256(key).hexdigest()[:4].encode()
 
 
 @cache
@@ -439,21 +459,22 @@ def put(count: int, checks: int = 0) -> str:
 
 
 @cache
-def commit(puts: bool, deletes: bool, unchanged: bool, quiet: bool) -> str:
+def commit(puts: bool, deletes: bool, unchanged: bool, quiet: bool, equal: bool) -> str:
     """Return the statement that checks a commit, changes its keys and writes its history.
 
     The arguments say which parts the commit has. The parameters are those of these parts, in order:
-    keys, values and leases; starts and stops; keys and sequences; starts, stops and `since`.
+    keys, values and leases; starts and stops; keys and sequences; starts, stops and `since`;
+    keys and values.
     The statement returns how many live keys it deleted, or no row if a check fails.
     """
-    numbers = iter(range(4 if puts else 1, 11))
+    numbers = iter(range(4 if puts else 1, 13))
 
     def arrays(*types: str) -> str:
         return f"unnest({', '.join(f'${next(numbers)}::{each}[]' for each in types)})"
 
     parts, history, checks, count = [], [], ["true"], "0::bigint"
     if puts:
-        parts.append(_put(_PUTS, "EXISTS (SELECT 1 FROM passed)"))
+        parts.append(_put(_PUTS_THAT_KEEP if equal else _PUTS, "EXISTS (SELECT 1 FROM passed)"))
         history.append(_NOTE_PUT)
     if deletes:
         parts.append(f"""removed AS (
@@ -472,6 +493,10 @@ def commit(puts: bool, deletes: bool, unchanged: bool, quiet: bool) -> str:
             AND NOT EXISTS (SELECT 1 FROM marram_history
             JOIN {ranges} AS ranges (low, high) ON {_RECENT_KEY} >= low AND {_RECENT_KEY} < high
             WHERE sequence > {since} AND NOT is_delete)""")
+    if equal:
+        checks.append(f"""NOT EXISTS (SELECT 1 FROM {arrays("bytea", "bytea")} AS seen (name, was)
+            WHERE was IS DISTINCT FROM
+                (SELECT value FROM marram_keys WHERE key = name AND {_ONE_ALIVE}))""")
     passed = f"passed AS (SELECT 1 WHERE {' AND '.join(checks)})"
     return f"WITH {', '.join([passed, *parts])} SELECT {count} FROM passed"
 
@@ -514,12 +539,6 @@ $4 is the length of the prefix of ready/, and $5, $6 and $7 are the prefixes of 
 held/. $8 is the new state. $9, $10 and $11 are the lease's suffix, holder and time to live.
 """
 
-COMPLETE: Final = f"""WITH removed AS (
-        DELETE FROM marram_keys WHERE key IN ($1::bytea, $2::bytea, $3::bytea) AND $4::bytea =
-        (SELECT value FROM marram_keys WHERE key = $1::bytea AND {_ONE_ALIVE}) RETURNING {_ROW})
-    {_NOTE} {_NOTE_REMOVED}"""
-"""Delete three keys, if the first has the value $4."""
-
 # -- upkeep ----------------------------------------------------------------------------------------
 
 # $1 is the deadline or sequence at which a search begins. While any session holds a snapshot, as
@@ -545,6 +564,10 @@ Without these margins every handle of a busy store would find a little to do eac
 and their upkeep would compete with the commits for the lock. A time that is far ahead counts as
 old, because a clock that was wrong must not keep the history for ever.
 """
+DUE_IN: Final = f"""SELECT deadline_ms + 200 - {_NOW} FROM marram_keys
+    WHERE deadline_ms > 0 AND deadline_ms BETWEEN {_NOW} - 2000 AND {_NOW} + 1000
+    ORDER BY deadline_ms LIMIT 1"""
+"""In how many ms DUE will find a key; no row unless that is about now."""
 EXPIRE: Final = f"""WITH removed AS (DELETE FROM marram_keys
         WHERE key IN (SELECT key FROM (SELECT key, {_bytes_before("value", "deadline_ms")} AS size
             {_EXPIRED} ORDER BY deadline_ms LIMIT $2::bigint) AS due WHERE size < {PAGE_BYTES})

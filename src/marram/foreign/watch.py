@@ -19,7 +19,8 @@ from __future__ import annotations
 from marram.api.client.calls import Slices
 from marram.api.client.run_sync import PAUSE_S, Timeouts, pause
 from marram.api.handles.scans import CHUNK_ROWS
-from marram.api.handles.watch import Closable, OnQuiet, ignore_quiet
+from marram.api.handles.watch import Closable, OnQuiet, ignore_quiet, parse_after
+from marram.api.recipes.coroutines import JustRead
 from marram.errors import ConnectionLost, LogGone
 from marram.foreign.driver import Change, Feed
 from marram.foreign.keys import Keys, Pages, ReadAt
@@ -38,7 +39,7 @@ class AsyncForeignSource(Closable):
         self,
         keys: Keys,
         prefix: bytes,
-        after: FeedPosition | None,
+        after: str | Position | None,
         *,
         copies: bool,
         timeout_s: float | None,
@@ -46,11 +47,11 @@ class AsyncForeignSource(Closable):
         self._keys = keys
         self._prefix = prefix
         self._within = keys.within(prefix, after_prefix(prefix))
-        self._after = after
+        self._after = parse_after(after)
         self._copies = copies
         self._timeouts = Timeouts(timeout_s)
         self._is_open = True
-        self._has_begun = False
+        self._has_begun = isinstance(after, JustRead)
         self._copy: _Copy | None = None
 
     @property
@@ -65,7 +66,7 @@ class AsyncForeignSource(Closable):
         if self._after is None:
             self._after = FeedPosition(*await self._keys.position())
         else:
-            await self._check_known(self._after)
+            await self._keys.driver.check_has(Position(*self._after[:2]))
             newest = await self._keys.position()
             first = min(_last_complete(self._after) + 1, newest.sequence)
             # This raises if that state is no longer kept.
@@ -131,15 +132,9 @@ class AsyncForeignSource(Closable):
 
     async def _follow(self, after: FeedPosition) -> Feed:
         """Open the driver's feed after a position. Raises LogGone."""
-        await self._check_known(after)
         return await self._keys.driver.watch(
             self._within, _last_complete(after), Position(*after[:2])
         )
-
-    async def _check_known(self, after: FeedPosition) -> None:
-        """Raise LogGone unless `after` is part of this store's history."""
-        if not await self._keys.driver.has(Position(*after[:2])):
-            raise LogGone(f"{after} is not here: it was lost in a failover, or is another store's")
 
     def _events_of(self, changes: list[Change], after: FeedPosition) -> list[Event]:
         """Convert complete commits to events, skipping the changes up to `after`."""

@@ -9,7 +9,7 @@ Threading: a handle from any thread; a reader by one thread at a time.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NoReturn, Self, TypeVar
 
 from marram.api.client.aio_remote import AsyncRemoteDB
@@ -18,6 +18,7 @@ from marram.api.client.run_sync import block_on, each
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_readers import AsyncReader
 from marram.api.handles.aio_watch import AsyncSource
+from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.job_steps import JobKeys, JobSteps
 from marram.api.handles.loading import Portion
 from marram.api.handles.pending import Overlay
@@ -162,6 +163,19 @@ class BlockingDB(RemoteDB):
     def _persist(self, key: bytes) -> bool:
         return block_on(self._db._persist(key))
 
+    def _in_transaction(
+        self,
+        expected: Values,
+        writes: Values,
+        add: Mapping[bytes, int],
+        ttl_ms: int,
+        acks: Acks | None,
+    ) -> Outcome:
+        return block_on(self._db._in_transaction(expected, writes, add, ttl_ms, acks))
+
+    def _setdefault(self, key: bytes, default: bytes) -> bytes:
+        return block_on(self._db._setdefault(key, default))
+
     def _first_key(self) -> bytes | None:
         return block_on(self._db._first_key())
 
@@ -289,6 +303,3 @@ class _BlockingJobSteps:
         self, keys: JobKeys, start: bytes, holder: bytes, lease_ms: int
     ) -> tuple[bytes, bytes] | None:
         return block_on(self._steps.claim(keys, start, holder, lease_ms))
-
-    async def complete(self, taken: bytes, lease: bytes, job: bytes, state: bytes) -> bool:
-        return block_on(self._steps.complete(taken, lease, job, state))

@@ -23,7 +23,7 @@ class JobKeys(Hashable, Protocol):
 
 
 class JobSteps(Protocol):
-    """A store's own way to do a queue's three frequent commits. Each step is atomic."""
+    """A store's own way to add and to take a queue's jobs. Each step is atomic."""
 
     async def add(self, job: bytes, data: bytes, state: bytes, row: bytes) -> None:
         """Put the two keys of a new job, `job` and `state`, with these values."""
@@ -36,8 +36,4 @@ class JobSteps(Protocol):
 
         Returns None and changes nothing if there is no such job, or it has been delivered before.
         """
-        ...
-
-    async def complete(self, taken: bytes, lease: bytes, job: bytes, state: bytes) -> bool:
-        """Delete these three keys if `taken` has the value `state`; return whether it had."""
         ...

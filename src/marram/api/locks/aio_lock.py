@@ -35,10 +35,11 @@ from typing import Any, Self
 from marram.api.locks.keys import FLOOR, counter_of, is_sweep_due, read_floor, read_newest, sweep
 from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, backoff, countdown, done, pause
 from marram.api.recipes.leases import Lease, checked_ttl
+from marram.api.recipes.passing import Busy, ReadOnlyForNow
 from marram.api.recipes.retry import run
-from marram.api.recipes.stepping import Stepper
+from marram.api.recipes.stepping import Stepper, Veto
 from marram.commands.lock_steps import BEGIN, FIRST, GIVE_UP, JOIN, LEAVE, TURN, entry_of
-from marram.commands.steps import AGAIN
+from marram.commands.steps import AGAIN, Keys, Result
 from marram.errors import (
     ConnectionLost,
     CrossSlot,
@@ -88,6 +89,27 @@ class _Entry:
         self.key = b""
         self.token = 0
         self.is_new_name = self.is_lost = self.is_replaced = self.is_disputed = False
+
+
+class _Taken(Exception):
+    """The lock has had another holder during this call, whose time is up."""
+
+
+def _unless_taken(counter: bytes, time_left: Callable[[], float]) -> Veto:
+    """Return what keeps a caller without time from joining behind others in a transaction.
+
+    Such transactions conflict, so with many callers each would be repeated many times.
+    """
+    seen: set[bytes | None] = set()
+
+    def veto(t: Keys, found: Result) -> None:
+        seen.add(last := t.get(counter))
+        has_another_joined = last is not None and len(seen) > 1
+        is_behind = isinstance(found, list) and found and FIRST not in found
+        if (is_behind or has_another_joined) and time_left() <= 0:
+            raise _Taken
+
+    return veto
 
 
 class AsyncLock:
@@ -256,7 +278,12 @@ class AsyncLock:
         wait_s = 1.0
         while FIRST not in found:
             if not found:  # it has no place yet, or that has expired
-                found = await self._take_place(entry)
+                try:
+                    found = await self._take_place(
+                        entry, _unless_taken(self._steps.root, time_left)
+                    )
+                except _Taken:
+                    return False
             elif wait_s <= 0 and await self._give_up(entry):
                 return False
             else:
@@ -264,13 +291,13 @@ class AsyncLock:
                 found = await self._turn(entry, wait_s, time_left)
         return True
 
-    async def _take_place(self, entry: _Entry) -> list[bytes]:
+    async def _take_place(self, entry: _Entry, veto: Veto) -> list[bytes]:
         """Join the queue, and keep the entry alive; return the reply of the step join()."""
         for _ in range(2):  # once, a pause of this process or of the disk may outlast the TTL
             entry.lease.end()
             entry.key = b""
             entry.fresh_s = countdown(self._ttl_s / 3)
-            found = await self._join(entry)
+            found = await self._join(entry, veto)
             entry.token = int(found[0])
             entry.key = entry_of(self._steps.root, entry.token)
             entry.lease.keep(entry.key)
@@ -295,7 +322,7 @@ class AsyncLock:
                 if FIRST in found and not (is_sure or await self._renew(entry)):
                     return []
                 return found
-            except (ConnectionLost, Locked, NotLeader, OutcomeUnknown):
+            except (Busy, ConnectionLost, Locked, NotLeader, OutcomeUnknown, ReadOnlyForNow):
                 left_s, wait_s = min(time_left(), ttl_left()), 0
                 if left_s <= 0:
                     raise
@@ -317,24 +344,24 @@ class AsyncLock:
             return FIRST not in await self._steps.run(GIVE_UP, (entry.owner, entry.token))
         return True
 
-    async def _join(self, entry: _Entry) -> list[bytes]:
+    async def _join(self, entry: _Entry, veto: Veto) -> list[bytes]:
         """On a full store, first delete the counters that may have filled it."""
         try:
-            return await self._append(entry)
+            return await self._append(entry, veto)
         except StoreFull:
             with suppress(Error):
                 await sweep(self._db, kept_names=0)
-            return await self._append(entry)
+            return await self._append(entry, veto)
 
-    async def _append(self, entry: _Entry) -> list[bytes]:
+    async def _append(self, entry: _Entry, veto: Veto) -> list[bytes]:
         """Return the reply of the step join(), or for a name without a counter that of begin()."""
         db, args = self._db, (entry.owner, check_seconds(self._ttl_s, "ttl"))
-        if found := await self._steps.run(JOIN, args):
+        if found := await self._steps.run(JOIN, args, veto=veto):
             return found
         entry.is_new_name = True
         if db._shard_of(FLOOR) == db._shard_of(self._steps.root):
             try:
-                return await self._steps.run(BEGIN, (*args, FLOOR))
+                return await self._steps.run(BEGIN, (*args, FLOOR), veto=veto)
             except (CrossSlot, ServerError) as error:
                 if isinstance(error, ServerError) and error.code != "NOPERM":
                     raise

@@ -121,6 +121,8 @@ class Claims:
 
     async def wait(self, timeout_s: float) -> bool:
         """Wait for a job to be ready, without claiming it; return whether one is."""
+        if not self._in_doubt and await self._steps.stays_idle(timeout_s):
+            return False
         look = partial(self._steps.run, steps.READY, ())
         return bool(await self._wait_for(look, timeout_s, is_patient=False))
 

@@ -23,7 +23,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from marram.api.handles.job_steps import JobSteps
 from marram.api.handles.writes import BatchWrites
 from marram.api.queues.outages import Outage, is_too_long, logger
-from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, pause
+from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, done, pause
 from marram.api.recipes.leases import Lease
 from marram.api.recipes.stepping import Stepper
 from marram.commands.queue_steps import (
@@ -65,7 +65,7 @@ _RELEASES_MAX: Final = 10  # by `with`, so that a handler that always exits runs
 class Terms(NamedTuple):
     """What the jobs of one queue object share.
 
-    sql: the store's own way to complete a job, if it has one.
+    sql: the store's own way to add and take jobs, if it has one. Its commit_if() is one round trip.
     attempts: as queue() was given them.
     """
 
@@ -182,11 +182,10 @@ class Delivery(Generic[V]):
 
     async def done(self, on: AnyTransaction | None = None) -> None:
         """See Job."""
-        steps, keys, sql = self.terms.steps, self.terms.keys, self.terms.sql
+        steps, sql = self.terms.steps, self.terms.sql
         step = SUCCEED if self.keep_ms else DONE
-        if on is None and sql is not None and step is DONE and b"-u" not in self.id_:
-            taken, value = keys.taken + self.id_, keys.job + self.id_
-            self.ended(await sql.complete(taken, self._lease_key, value, self._state), DONE_TEXT)
+        if on is None and sql is not None and b"-u" not in self.id_:
+            self.ended(await self._complete_unread(), DONE_TEXT)
         elif on is None:
             self.ended(await steps.run(step, self.completion()), DONE_TEXT)
         elif isinstance(on, BatchWrites):
@@ -300,6 +299,18 @@ class Delivery(Generic[V]):
         self.ending = ending
 
     # -- private -----------------------------------------------------------------------------------
+
+    async def _complete_unread(self) -> bool:
+        """Write what the step done() or succeed() would, if the job's state is as it was taken."""
+        db, keys = self.terms.db, self.terms.keys
+        taken, value = keys.taken + self.id_, keys.job + self.id_
+        writes: dict[bytes, bytes | None] = {taken: None, self._lease_key: None, value: None}
+        if self.keep_ms:
+            self.completion()  # raises if there is no result yet
+            writes[keys.result + self.id_] = self.record
+        return bool(
+            await done(db._commit_if({taken: self._state}, writes, None, self.keep_ms, 0, None))
+        )
 
     async def _end_or_bury(self, end: Callable[[], Awaitable[T]]) -> T | None:
         """Call end(). Make the job dead if the store refuses its result, but takes other writes."""

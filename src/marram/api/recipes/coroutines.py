@@ -94,6 +94,12 @@ async def pause(db: AnyHandle, seconds: float) -> None:
         posix_env().wait(seconds)
 
 
+class JustRead(Position):
+    """A position at which this handle has just read. A feed may start there without a check."""
+
+    __slots__ = ()
+
+
 async def changed(
     db: AnyHandle,
     prefix: bytes,
@@ -101,12 +107,13 @@ async def changed(
     wait_s: float,
     matters: Callable[[Event], bool] = lambda _: True,
     poll_s: float = POLL_S,
-) -> None:
+) -> bool:
     """Wait until a key with `prefix` changes after position `after`, for `wait_s` at most.
 
     matters: selects the changes that end the wait.
     poll_s: how long to sleep instead if the change feed is not available. So the caller must check
         its condition after every return.
+    Returns False if it is certain that no such change has come.
     """
     left_s = countdown(sleep_limit_s(db._clock, wait_s))
     try:
@@ -114,11 +121,13 @@ async def changed(
         try:
             while events := await done(source.more(max(0, left_s()))):
                 if any(map(matters, events)) or left_s() <= 0:
-                    return
+                    return True
+            return False
         finally:
             source.close()
     except (LogGone, Unsupported):
         await pause(db, min(wait_s, poll_s))
+        return True
 
 
 def finished(coroutine: Awaitable[T]) -> T:

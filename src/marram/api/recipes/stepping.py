@@ -18,7 +18,15 @@ from functools import partial
 from typing import Final, TypeVar
 
 from marram.api.handles.scans import Scan
-from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, changed, done, rows
+from marram.api.recipes.coroutines import (
+    AnyHandle,
+    AnyTransaction,
+    JustRead,
+    changed,
+    countdown,
+    done,
+    rows,
+)
 from marram.api.recipes.retry import run
 from marram.commands.fetching import fetched, run_fetching
 from marram.commands.steps import FOR_EVER_MS, Argument, Keys, Result, Row, Step, Wait, end_of
@@ -29,8 +37,11 @@ from marram.foundation.coding.queue_keys import QUEUES, key_to_wake
 from marram.foundation.env import posix_env
 
 T = TypeVar("T")
+Veto = Callable[[Keys, Result], None]
+"""Sees each attempt of a step in a transaction, before the commit, and may end it by raising."""
 
 _FOR_EVER: Final = 2**62
+_IDLE_MAX_S: Final = 30.0  # then a queue is examined again, even if its feed has shown nothing
 _CHUNK: Final = 1000
 _CANDIDATES: Final = 8  # after a conflict, transactions spread over this many of the oldest keys
 
@@ -43,22 +54,28 @@ class Stepper:
     fallbacks: how many steps the handle has declined.
     """
 
-    __slots__ = ("db", "fallbacks", "first", "root")
+    __slots__ = ("_idle", "db", "fallbacks", "first", "root")
 
     def __init__(self, db: AnyHandle, root: bytes) -> None:
         self.db: AnyHandle = db
         self.root: bytes = root
         self.first: bytes = b""
         self.fallbacks: int = 0
+        self._idle: tuple[Wait, Callable[[], float]] | None = None  # and for how long it holds
 
     async def run(
-        self, step: Step, args: Sequence[Argument], wait_s: float = 0, default: Sequence[bytes] = ()
+        self,
+        step: Step,
+        args: Sequence[Argument],
+        wait_s: float = 0,
+        default: Sequence[bytes] = (),
+        veto: Veto | None = None,
     ) -> list[bytes]:
         """Return a step's reply, or `default` if it has found nothing to do.
 
         wait_s: how long it may wait in that case. It can return sooner, so run it again.
         """
-        found = await self.run_once(step, args, wait_s)
+        found = await self.run_once(step, args, wait_s, veto)
         if not isinstance(found, Wait):
             return found
         if wait_s > 0 and found.ms:
@@ -67,7 +84,9 @@ class Stepper:
             await changed(self.db, prefix, found.after, wait_s, partial(_ends, found))
         return list(default)
 
-    async def run_once(self, step: Step, args: Sequence[Argument], wait_s: float) -> Result:
+    async def run_once(
+        self, step: Step, args: Sequence[Argument], wait_s: float, veto: Veto | None = None
+    ) -> Result:
         """Return a step's result. A server may park it for `wait_s`; else the caller waits."""
         wait_ms = int(wait_s * 1000) + 1 if wait_s > 0 else 0
         result = self.db._step(step, self.root, args, self.db._wall_ms(), wait_ms)
@@ -76,8 +95,25 @@ class Stepper:
         found = await done(result)
         if found is None:
             self.fallbacks += 1
-            return await self.in_transaction(lambda t: self._noting(step, t, args))
+            reads = step.reads(self.root, *args) if step.reads else ()
+            return await self.in_transaction(partial(self._noting, step, args, veto), reads)
         return found
+
+    async def stays_idle(self, wait_s: float) -> bool:
+        """If a transaction has found no job, wait on the feed; return whether there is still none.
+
+        That saves an idle worker the round trips of its steps.
+        """
+        idle, self._idle = self._idle, None
+        if idle is None:
+            return False
+        wait, left_s = idle
+        if left_s() < wait_s or await changed(
+            self.db, self.root, wait.after, wait_s, partial(_ends, wait)
+        ):
+            return False
+        self._idle = idle
+        return True
 
     async def run_pages(self, step: Step, *args: Argument) -> None:
         """Run a step whose last argument is where to start, until it has reached the end."""
@@ -98,7 +134,9 @@ class Stepper:
         assert not isinstance(found, Wait)
         return found
 
-    async def in_transaction(self, function: Callable[[_FetchedKeys], T]) -> T:
+    async def in_transaction(
+        self, function: Callable[[_FetchedKeys], T], reads: Sequence[bytes] = ()
+    ) -> T:
         """Return what a function of Keys returns, once its transaction has committed."""
         has_conflicted = False
 
@@ -107,14 +145,20 @@ class Stepper:
             keys, has_conflicted = _FetchedKeys(self, transaction, {}, has_conflicted), True
             return await keys.run(function)
 
-        found: T = await run(self.db, work, _FOR_EVER)
+        found: T = await run(self.db, work, _FOR_EVER, reads)
         return found
 
-    def _noting(self, step: Step, t: _FetchedKeys, args: Sequence[Argument]) -> list[bytes] | Wait:
+    def _noting(
+        self, step: Step, args: Sequence[Argument], veto: Veto | None, t: _FetchedKeys
+    ) -> list[bytes] | Wait:
         """Run a step, and note in a Wait which position it has seen."""
         found = step.run(t, self.root, *args)
         if isinstance(found, Wait):
             found.after = t.position
+            if found.key == self.root and found.after is not None:
+                self._idle = found, countdown(min(found.ms / 1000, _IDLE_MAX_S), self.db._clock)
+        if veto is not None:
+            veto(t, found)
         return found
 
 
@@ -155,7 +199,7 @@ class _FetchedKeys(Keys):
     def position(self) -> Position | None:
         """The position that the transaction reads; None if it has one for each shard."""
         try:
-            return self._reader.position
+            return JustRead(*self._reader.position)
         except CrossSlot:
             return None
 
