@@ -347,9 +347,10 @@ def queue(db: Any) -> Any:
 
 
 def test_each_step_of_a_queue_job_is_one_round_trip(db, queue):
-    with round_trips(db) as sent:
-        queue.put(b"job")
-        queue.take().done()
+    for _ in range(2):  # the first job also prepares the statements
+        with round_trips(db) as sent:
+            queue.put(b"job")
+            queue.take().done()
     assert len(sent) == 3
 
 

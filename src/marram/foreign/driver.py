@@ -280,6 +280,10 @@ class Driver(Protocol):
         """Return statistics of the driver; the names include units."""
         ...
 
+    def another(self) -> Driver | None:
+        """Return a driver for the same store with new connections; None if it needs none."""
+        return None
+
     def check_open(self) -> None:
         """Raise Closed or Forked if the driver can't be used."""
         ...

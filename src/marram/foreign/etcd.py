@@ -95,6 +95,7 @@ class EtcdDriver(Driver):
     )
 
     def __init__(self, target: ForeignTarget, timeout_s: float | None) -> None:
+        self._target, self._timeout_s = target, timeout_s
         self._channels = EtcdChannels(target, timeout_s)
         self._seen: Position | None = None  # that of a recent answer
         self._leases: dict[int, int] = {}  # by their end, in seconds of the monotonic clock
@@ -214,6 +215,9 @@ class EtcdDriver(Driver):
             "size_bytes": answer.db_size,
             "raft": {"term": answer.raft_term, "index": answer.raft_index, "leader": answer.leader},
         }
+
+    def another(self) -> EtcdDriver:
+        return EtcdDriver(self._target, self._timeout_s)
 
     def check_open(self) -> None:
         self._channels.check_open()

@@ -58,8 +58,7 @@ _OPTIONS: Final = [
     ("grpc.max_reconnect_backoff_ms", 1000),
     # A watch notices within 13 s that its peer has vanished. etcd allows a ping every 5 s.
     ("grpc.keepalive_time_ms", 8_000),
-    ("grpc.keepalive_timeout_ms", 5_000),
-    ("grpc.http2.ping_timeout_ms", 5_000),  # newer releases of gRPC use this timeout instead
+    ("grpc.http2.ping_timeout_ms", 5_000),  # older releases of gRPC use the keepalive timeout
     ("grpc.http2.max_pings_without_data", 0),  # else pings stop after two on a quiet watch
 ]
 
@@ -73,6 +72,7 @@ _NO_LOGINS: Final = "authentication is not enabled"
 _LEARNER: Final = "not supported for learner"  # its status code differs between releases of etcd
 _OVERLOADED: Final = "etcdserver: too many requests"
 _PAUSE_MAX_S: Final = 1.0
+_RANGE: Final = "/etcdserverpb.KV/Range"
 _PROBE: Final = messages.RangeRequest(key=b"\0", count_only=True).SerializeToString()
 """It is linearizable, so a member without a majority does not answer it."""
 _CALL_TIMEOUTS: Final = 30  # a call ends after so many, even if its member answers the probes
@@ -122,16 +122,6 @@ Source: grpc/grpc doc/PROTOCOL-HTTP2.md, "Errors".
 """
 
 
-class _Silence(grpc.RpcError):
-    """A member has answered neither a call nor the probe beside it."""
-
-    def code(self) -> grpc.StatusCode:
-        return grpc.StatusCode.DEADLINE_EXCEEDED
-
-    def details(self) -> str:
-        return "no answer within the timeout"
-
-
 def refusal(error: grpc.RpcError, *, writes: bool) -> Error:
     """Return the exception for a failed call. writes: whether it may have changed anything."""
     code, text = error.code(), error.details() or ""
@@ -171,6 +161,10 @@ class EtcdChannels:
         self._target = target
         self._timeout_s = timeout_s
         self._credentials = None if target.tls is None else _credentials(target.tls)
+        # gRPC makes this the socket's TCP_USER_TIMEOUT. So the kernel has stopped sending a write
+        # by the time that the caller gets OutcomeUnknown.
+        give_up_ms = int(max(1_000, min(500 * (timeout_s or 10), 5_000)))
+        self._options = [*_OPTIONS, ("grpc.keepalive_timeout_ms", give_up_ms)]
         self._forks = fork_count()
         self._member = 0
         self._channels: list[grpc.Channel | None] = [None] * len(target.hosts)
@@ -267,22 +261,22 @@ class EtcdChannels:
         shares, timeout_s = 1 if writes else len(self._channels), self._timeout_s
         limit_s = timeout_s and min(_CALL_TIMEOUTS * timeout_s, 2**31)
         call = self._begin(lambda: ask.future(request, limit_s, metadata))
-        probe = None
+        half_s, probe = timeout_s and timeout_s / shares / 2, None
         try:
             while True:
                 with suppress(TimeoutError, grpc.FutureTimeoutError):
-                    return await until(call, timeout_s and timeout_s / shares / 2)
-                if probe is not None and not probe.done():
-                    raise _Silence
+                    return await until(call, half_s)
+                try:
+                    if probe is not None:
+                        await until(probe)  # its time has just run out
+                except grpc.RpcError as error:
+                    if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:  # a refusal is an answer
+                        raise
                 probe = self._begin(
-                    lambda: channel.unary_unary("/etcdserverpb.KV/Range").future(
-                        _PROBE, limit_s, metadata
-                    )
+                    lambda: channel.unary_unary(_RANGE).future(_PROBE, half_s, metadata)
                 )
         finally:
-            # Else gRPC would still send them once it has connected.
-            for each in filter(None, (call, probe)):
-                each.cancel()
+            call.cancel()  # else gRPC would still send it once it has connected
 
     def _begin(self, ask: Callable[[], T]) -> T:
         """Start a call. Raises Closed if another thread has just closed the handle."""
@@ -317,9 +311,9 @@ class EtcdChannels:
         if channel is None:
             host = self._target.hosts[member]
             if self._credentials is None:
-                channel = grpc.insecure_channel(host, _OPTIONS)
+                channel = grpc.insecure_channel(host, self._options)
             else:
-                channel = grpc.secure_channel(host, self._credentials, _OPTIONS)
+                channel = grpc.secure_channel(host, self._credentials, self._options)
             # If two threads race here, one of their channels is simply not used again.
             self._channels[member] = channel
         return channel

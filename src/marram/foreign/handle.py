@@ -14,7 +14,7 @@ Threading: on any event loop; through BlockingDB from any thread.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from importlib import import_module
 from typing import Any, NoReturn
@@ -290,6 +290,15 @@ class AsyncForeignDB(AsyncRemoteDB):
                     await self._keys.commit(writes, unchanged, at=at)
                 found += [row is not None for row in rows]
         return found
+
+    async def _renew_leases(self, keys: list[bytes], ttl_ms: int, is_urgent: bool) -> list[bool]:
+        self._check_open()
+        if not is_urgent or (driver := self._keys.driver.another()) is None:
+            return await self._expire_many(keys, ttl_ms)
+        with closing(driver):
+            return await AsyncForeignDB(self._target, driver, self._timeout_s)._expire_many(
+                keys, ttl_ms
+            )
 
     async def _persist(self, key: bytes) -> bool:
         while True:

@@ -239,6 +239,12 @@ class PostgresDriver(Driver):
             "history": {"oldest_sequence": _number(result, 0), "kept_s": _number(result, 1)},
         }
 
+    def another(self) -> PostgresDriver:
+        driver = PostgresDriver(self._pool.target, self._pool.timeout_s)
+        driver._pool.hosts = self._pool.hosts
+        driver._upkeep_at_ns = _NEWEST  # that is left to this one
+        return driver
+
     def check_open(self) -> None:
         self._pool.check_open()
 

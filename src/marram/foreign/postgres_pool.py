@@ -38,7 +38,7 @@ class Pool:
     """At most target.max_connections connections; further calls wait for one."""
 
     def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
-        self._hosts = Hosts(target, timeout_s)
+        self.hosts = Hosts(target, timeout_s)
         self.target: PostgresTarget = target
         self.is_closed: bool = False
         self.version: str = ""
@@ -46,7 +46,7 @@ class Pool:
         self.is_distributed: bool = True
         self.has_sessions: bool = False
         """These two are as Connection has them, once a connection has been opened."""
-        self._timeout_s = timeout_s
+        self.timeout_s = timeout_s
         self._start_empty()
         reset_in_child(self, Pool._start_empty)
 
@@ -74,7 +74,7 @@ class Pool:
 
     def connect(self) -> Connection:
         """Open a connection that the caller owns. This blocks."""
-        connection = Connection(self._hosts, self.target, self._timeout_s)
+        connection = Connection(self.hosts, self.target, self.timeout_s)
         self.version, self.is_distributed = connection.version, connection.is_distributed
         self.has_sessions = connection.has_session
         return connection
@@ -100,7 +100,7 @@ class Pool:
             except Refused as refused:
                 if not refused.is_transient:
                     raise refused.error() from None
-                retries = retries or (Timeouts(self._timeout_s), backoff(0.002, 0.2))
+                retries = retries or (Timeouts(self.timeout_s), backoff(0.002, 0.2))
                 timeouts, pause_s = retries
                 timeouts.lost(refused.error())
             await pause(pause_s())
@@ -131,7 +131,7 @@ class Pool:
                     raise
                 except ConnectionLost as error:
                     self._close_idle()  # they lead to the same server
-                    self._hosts.try_last(used.address)
+                    self.hosts.try_last(used.address)
                     if writes:
                         raise OutcomeUnknown(
                             f"{error}; the write may or may not have happened"

@@ -404,6 +404,8 @@ def test_a_caller_that_gives_up_does_not_make_a_free_lock_look_taken(
         monkeypatch.setattr(Stepper, "run", run)
         if not has_steps:
             monkeypatch.setattr(Stepper, "run_once", in_transaction)
+            # The callers join, as if their time ran out only afterwards.
+            monkeypatch.setattr(aio_lock, "_unless_taken", lambda *_: None)
         answers.append(db.lock("x").acquire(False))
         assert (answers, db.count(ENTRIES)) == ([False, True], 1)
 

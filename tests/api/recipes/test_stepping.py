@@ -134,7 +134,7 @@ def test_a_step_whose_reply_was_lost_is_undone(tmp_path, face, monkeypatch):
         monkeypatch.setattr(Stepper, "run", lose_reply)
         for call in (jobs.take, db.lock("x").acquire):
             with pytest.raises(marram.OutcomeUnknown):
-                call(timeout=0)
+                call(timeout=60)
         assert [entry[1:4] for entry in jobs.entries()] == [
             ("ready", "in doubt", 0),
             ("taken", held.value, 1),

@@ -64,6 +64,7 @@ class _Entry:
     """One acquisition: a place in the lock's queue. key: b"" until the store has given it one.
 
     fresh_s: returns for how much longer the reply to a step proves that it has not expired.
+    joining: runs the step that gives it its place.
     is_lost: renew() has reported that it has expired.
     is_replaced: acquire() was called after that, so only its own thread or task still refers to it.
     is_disputed: a release() may have been meant for it, and has ended an earlier entry instead.
@@ -75,6 +76,7 @@ class _Entry:
         "is_lost",
         "is_new_name",
         "is_replaced",
+        "joining",
         "key",
         "lease",
         "owner",
@@ -82,6 +84,7 @@ class _Entry:
     )
 
     fresh_s: Callable[[], float]
+    joining: Stepper
 
     def __init__(self, lease: Lease) -> None:
         self.lease = lease
@@ -275,13 +278,12 @@ class AsyncLock:
     async def _wait_for_turn(self, entry: _Entry, time_left: Callable[[], float]) -> bool:
         """Join the queue, and wait until the entry is the first; False if the time is up before."""
         found: list[bytes] = []
-        wait_s = 1.0
+        wait_s, root = 1.0, self._steps.root
         while FIRST not in found:
             if not found:  # it has no place yet, or that has expired
+                entry.joining = Stepper(self._db, root, _unless_taken(root, time_left))
                 try:
-                    found = await self._take_place(
-                        entry, _unless_taken(self._steps.root, time_left)
-                    )
+                    found = await self._take_place(entry)
                 except _Taken:
                     return False
             elif wait_s <= 0 and await self._give_up(entry):
@@ -291,13 +293,13 @@ class AsyncLock:
                 found = await self._turn(entry, wait_s, time_left)
         return True
 
-    async def _take_place(self, entry: _Entry, veto: Veto) -> list[bytes]:
+    async def _take_place(self, entry: _Entry) -> list[bytes]:
         """Join the queue, and keep the entry alive; return the reply of the step join()."""
         for _ in range(2):  # once, a pause of this process or of the disk may outlast the TTL
             entry.lease.end()
             entry.key = b""
             entry.fresh_s = countdown(self._ttl_s / 3)
-            found = await self._join(entry, veto)
+            found = await self._join(entry)
             entry.token = int(found[0])
             entry.key = entry_of(self._steps.root, entry.token)
             entry.lease.keep(entry.key)
@@ -344,24 +346,24 @@ class AsyncLock:
             return FIRST not in await self._steps.run(GIVE_UP, (entry.owner, entry.token))
         return True
 
-    async def _join(self, entry: _Entry, veto: Veto) -> list[bytes]:
+    async def _join(self, entry: _Entry) -> list[bytes]:
         """On a full store, first delete the counters that may have filled it."""
         try:
-            return await self._append(entry, veto)
+            return await self._append(entry)
         except StoreFull:
             with suppress(Error):
                 await sweep(self._db, kept_names=0)
-            return await self._append(entry, veto)
+            return await self._append(entry)
 
-    async def _append(self, entry: _Entry, veto: Veto) -> list[bytes]:
+    async def _append(self, entry: _Entry) -> list[bytes]:
         """Return the reply of the step join(), or for a name without a counter that of begin()."""
         db, args = self._db, (entry.owner, check_seconds(self._ttl_s, "ttl"))
-        if found := await self._steps.run(JOIN, args, veto=veto):
+        if found := await entry.joining.run(JOIN, args):
             return found
         entry.is_new_name = True
         if db._shard_of(FLOOR) == db._shard_of(self._steps.root):
             try:
-                return await self._steps.run(BEGIN, (*args, FLOOR), veto=veto)
+                return await entry.joining.run(BEGIN, (*args, FLOOR))
             except (CrossSlot, ServerError) as error:
                 if isinstance(error, ServerError) and error.code != "NOPERM":
                     raise

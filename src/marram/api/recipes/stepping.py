@@ -54,9 +54,10 @@ class Stepper:
     fallbacks: how many steps the handle has declined.
     """
 
-    __slots__ = ("_idle", "db", "fallbacks", "first", "root")
+    __slots__ = ("_idle", "_veto", "db", "fallbacks", "first", "root")
 
-    def __init__(self, db: AnyHandle, root: bytes) -> None:
+    def __init__(self, db: AnyHandle, root: bytes, veto: Veto | None = None) -> None:
+        self._veto = veto
         self.db: AnyHandle = db
         self.root: bytes = root
         self.first: bytes = b""
@@ -64,18 +65,13 @@ class Stepper:
         self._idle: tuple[Wait, Callable[[], float]] | None = None  # and for how long it holds
 
     async def run(
-        self,
-        step: Step,
-        args: Sequence[Argument],
-        wait_s: float = 0,
-        default: Sequence[bytes] = (),
-        veto: Veto | None = None,
+        self, step: Step, args: Sequence[Argument], wait_s: float = 0, default: Sequence[bytes] = ()
     ) -> list[bytes]:
         """Return a step's reply, or `default` if it has found nothing to do.
 
         wait_s: how long it may wait in that case. It can return sooner, so run it again.
         """
-        found = await self.run_once(step, args, wait_s, veto)
+        found = await self.run_once(step, args, wait_s)
         if not isinstance(found, Wait):
             return found
         if wait_s > 0 and found.ms:
@@ -84,9 +80,7 @@ class Stepper:
             await changed(self.db, prefix, found.after, wait_s, partial(_ends, found))
         return list(default)
 
-    async def run_once(
-        self, step: Step, args: Sequence[Argument], wait_s: float, veto: Veto | None = None
-    ) -> Result:
+    async def run_once(self, step: Step, args: Sequence[Argument], wait_s: float) -> Result:
         """Return a step's result. A server may park it for `wait_s`; else the caller waits."""
         wait_ms = int(wait_s * 1000) + 1 if wait_s > 0 else 0
         result = self.db._step(step, self.root, args, self.db._wall_ms(), wait_ms)
@@ -96,7 +90,7 @@ class Stepper:
         if found is None:
             self.fallbacks += 1
             reads = step.reads(self.root, *args) if step.reads else ()
-            return await self.in_transaction(partial(self._noting, step, args, veto), reads)
+            return await self.in_transaction(lambda t: self._noting(step, t, args), reads)
         return found
 
     async def stays_idle(self, wait_s: float) -> bool:
@@ -148,17 +142,15 @@ class Stepper:
         found: T = await run(self.db, work, _FOR_EVER, reads)
         return found
 
-    def _noting(
-        self, step: Step, args: Sequence[Argument], veto: Veto | None, t: _FetchedKeys
-    ) -> list[bytes] | Wait:
+    def _noting(self, step: Step, t: _FetchedKeys, args: Sequence[Argument]) -> list[bytes] | Wait:
         """Run a step, and note in a Wait which position it has seen."""
         found = step.run(t, self.root, *args)
         if isinstance(found, Wait):
             found.after = t.position
             if found.key == self.root and found.after is not None:
                 self._idle = found, countdown(min(found.ms / 1000, _IDLE_MAX_S), self.db._clock)
-        if veto is not None:
-            veto(t, found)
+        if self._veto is not None:
+            self._veto(t, found)
         return found
 
 
