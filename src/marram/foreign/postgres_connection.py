@@ -15,8 +15,9 @@ Threading: a connection is used by one thread or task at a time.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+import socket
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from itertools import count
 from math import ceil
 from threading import local
@@ -41,6 +42,7 @@ from marram.foreign.postgres_sql import Statement
 from marram.foreign.postgres_url import PostgresTarget
 from marram.foundation.env import posix_env
 from marram.foundation.env.processes import shut_down
+from marram.foundation.env.tcp import abandon, delivery
 from marram.foundation.knobs import knob
 
 Make = Callable[[Any], Any]
@@ -80,6 +82,7 @@ _COCKROACH_SETTINGS: Final = {"enable_multiple_modifications_of_table": "on"}
 
 _NO_LOG: Final = "this server lacks PostgreSQL's log"
 _GRACE_S: Final = 1.0  # the server's own timeout comes first, because its outcome is known
+_LOOKS: Final = 10  # how often in a timeout the kernel is asked whether a request still flows
 _CREATE_TRIES: Final = 10
 _EPOCHS: Final = 2**31
 
@@ -197,8 +200,19 @@ class Connection:
             shut_down(self._libpq.socket)
 
     def close(self) -> None:
-        """Close the connection; idempotent."""
+        """Close the connection; idempotent. A request that is still in flight is not sent on."""
+        if self._libpq.transaction_status == pq.TransactionStatus.ACTIVE:
+            with suppress(OSError), self._borrowed_socket() as sock:
+                abandon(sock)
         self._session.close()
+
+    @contextmanager
+    def _borrowed_socket(self) -> Iterator[socket.socket]:
+        sock = socket.socket(fileno=self._libpq.socket)
+        try:
+            yield sock
+        finally:
+            sock.detach()
 
     async def _send(
         self,
@@ -308,8 +322,12 @@ class Connection:
 
     async def _receive(self, *, writes: bool = False) -> None:
         """Wait for input, or with `writes` also for room to send. Raises ConnectionLost."""
-        if not await self._socket.wait(self._wait_s, writes=writes):
-            raise ConnectionLost(f"PostgreSQL has not answered for {self._wait_s:g} s")
+        silent = 0
+        while not await self._socket.wait(self._wait_s and self._wait_s / _LOOKS, writes=writes):
+            with self._borrowed_socket() as sock:
+                silent = 0 if delivery(sock).is_flowing else silent + 1
+            if silent == _LOOKS:
+                raise ConnectionLost(f"PostgreSQL has not answered for {self._wait_s:g} s")
         self._libpq.consume_input()
 
     async def _rows(self, text: str, *parameters: bytes) -> list[Any]:
