@@ -23,6 +23,7 @@ The files, from the top down:
     rows.py         the store: reads, commits and transactions
     culling.py      expiry and eviction
     ends.py         the first and the last item, of a queue or of the cache
+    cleaned.py      starts a cache again that has lost files
     checking.py     check()
     importing.py    the first open of a directory that diskcache has used
     old_files.py    reads diskcache's files

@@ -23,6 +23,7 @@ from marram.diskcache.policy import Damaged, Policy
 from marram.errors import InvalidArgument
 from marram.foundation.env import posix_env
 from marram.foundation.env.current import system
+from marram.foundation.env.file_users import open_file
 
 _INT_LIMIT: Final = 1 << 63  # as in SQLite, larger integers are not raw
 _CHUNK_BYTES: Final = 1 << 22
@@ -191,6 +192,8 @@ class JSONDisk(Disk):
 
 
 def _private(path: str, flags: int) -> int:
+    if system.HAS_FILE_MODES:
+        return open_file(path, flags)
     return os.open(path, flags, 0o600)  # noqa: TID251 - callers get Python's file objects
 
 

@@ -67,7 +67,7 @@ class FanoutCache:
         return self._shards[0].import_report
 
     def __getattr__(self, name: str) -> Any:
-        if name not in DEFAULT_SETTINGS and name not in ("timeout", "disk"):
+        if name not in DEFAULT_SETTINGS and name not in ("timeout", "disk", "_keep_items"):
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
         return getattr(self._shards[0], name)
 

@@ -65,7 +65,7 @@ class Deque(Sequence[Any]):
     ) -> Self:
         """Return a deque of the items that were pushed to `cache`."""
         self = cls.__new__(cls)
-        self._begin(cache, iterable, maxlen)
+        self._begin(_kept(cache), iterable, maxlen)
         return self
 
     def _begin(self, cache: Cache, iterable: Iterable[Any], maxlen: int | None) -> None:
@@ -254,7 +254,7 @@ class Index(MutableMapping[Any, Any]):
     def fromcache(cls, cache: Cache, *args: Any, **kwargs: Any) -> Self:
         """Return an index of the items in `cache`, updated with what dict() takes."""
         self = cls.__new__(cls)
-        self._cache = cache
+        self._cache = _kept(cache)
         MutableMapping.update(self, *args, **kwargs)
         return self
 
@@ -360,3 +360,9 @@ def _value(pair: tuple[Any, Any], verb: str) -> Any:
     if pair[1] is ENOVAL:
         raise IndexError(f"{verb} from an empty deque")
     return pair[1]
+
+
+def _kept(cache: Cache) -> Cache:
+    if hasattr(cache, "_keep_items"):  # a program may pass its own stand-in
+        cache._keep_items()
+    return cache

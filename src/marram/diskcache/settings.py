@@ -16,7 +16,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final, Self
 
-from marram.diskcache import importing, policy
+from marram.diskcache import cleaned, importing, policy
 from marram.diskcache.culling import HANDS, Culler
 from marram.diskcache.disk import Disk
 from marram.diskcache.ends import Order
@@ -29,11 +29,13 @@ from marram.errors import Corruption, InvalidArgument, InvalidType, ReadOnly, St
 from marram.foundation.env import posix_env
 from marram.foundation.env.current import system
 from marram.foundation.env.paths import absolute, expand_home
+from marram.foundation.env.processes import owner_of
 from marram.storage.store.room.pace import LIMIT_KEY
 
 Directory = str | bytes | os.PathLike[str] | None
 
 _CREATED: Final = b"#format"
+_KEPT: Final = b"#kept"
 _FORMAT: Final = b"1"
 _MAX_SETTINGS: Final = 1000
 _ALL: Final = 1 << 20  # items to cull after one write
@@ -200,6 +202,8 @@ class Settings:
         given = {name: _checked(name, it) for name, it in given.items() if name not in METADATA}
         self._directory, self._policy, self._durability = _made(directory), allowed, durability
         path = absolute(self._directory)  # the process may change its directory later
+        if given.get("eviction_policy") == NO_EVICTION:
+            cleaned.mark(path, evicts=False)
         rows = self._rows = _opened(path, timeout, durability)
         self._culler = Culler(rows)
         self._ends = Order(rows, is_last=False), Order(rows, is_last=True)
@@ -233,7 +237,7 @@ class Settings:
             raise InvalidArgument(f"{self._directory} was written by a newer marram: upgrade")
         if found is None:
             change.expected[_CREATED], change.writes[_CREATED] = None, _FORMAT
-            if folders:
+            if folders and not cleaned.has_started_again(rows.directory):  # else they are stale
                 importing.begin_import(change)
                 for name, value in importing.imported_settings(folders).items():
                     change.writes[SETTINGS + name.encode()] = to_row(value)
@@ -268,9 +272,19 @@ class Settings:
         limit = settings["size_limit"] * settings.get("shards", 1)
         is_limited = limit < math.inf and settings["eviction_policy"] != NO_EVICTION
         row = b"%d" % max(1, limit) if is_limited else None
-        if self._rows.get(LIMIT_KEY) != row:
+        evicts = is_limited and settings["cull_limit"] > 0
+        cleaned.mark(self._rows.directory, evicts=evicts and self._rows.get(_KEPT) is None)
+        self._offer(LIMIT_KEY, row)
+
+    def _keep_items(self) -> None:
+        """Record that a Deque or an Index has these items, so that the cache never starts again."""
+        self._offer(_KEPT, b"1")
+        cleaned.mark(self._rows.directory, evicts=False)
+
+    def _offer(self, key: bytes, row: bytes | None) -> None:
+        if self._rows.get(key) != row:
             change = Change()
-            change.writes[LIMIT_KEY] = row
+            change.writes[key] = row
             with suppress(ReadOnly, StoreFull):  # the cache must open all the same
                 self._rows.offer(change)
 
@@ -328,8 +342,11 @@ def _made(directory: Directory) -> str:
 
         return mkdtemp(prefix="diskcache-")
     path = os.path.expandvars(expand_home(os.fsdecode(directory), keep_literal=False))
-    if system.HAS_FILE_MODES:
-        os.makedirs(path, 0o700, exist_ok=True)
+    above = absolute(path)
+    while system.HAS_FILE_MODES and not os.path.exists(above):
+        above = os.path.dirname(above)
+    if system.HAS_FILE_MODES and (system.this_user() or not owner_of(above)):
+        os.makedirs(path, 0o700, exist_ok=True)  # other users may need to pass through its parents
     else:
-        posix_env().make_dir(path)
+        posix_env().make_dir(path)  # what root makes in a user's directory belongs to that user
     return path

@@ -1,0 +1,74 @@
+"""Starts a cache again after a cleaner of old files, such as tmpreaper, has removed some of them.
+
+That loses all items, so it is done only to a cache that may evict them anyway. Its settings are in
+the store that no longer opens, so a mark beside the store says so:
+
+    marram.evicts/          the mark. A folder outlasts `find -type f`, and each open renews it
+    marram.damaged-RANDOM/  the files that were left of a store
+
+A cache without the mark raises Corruption, and so does one whose files are damaged but not missing.
+
+Not here: which caches get the mark (settings.py).
+Threading: any thread or process.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from contextlib import suppress
+from typing import Final
+
+from marram.api.embedded.db import open_db
+from marram.errors import Corruption, Locked, NotAStore
+from marram.foundation.env import posix_env
+from marram.foundation.env.layout import is_owners
+from marram.shared.connect import OwnerConnector, holder_of
+from marram.shared.waits import LINGER_S
+
+_MARK: Final = "marram.evicts"
+_DAMAGED: Final = "marram.damaged-"
+
+
+def mark(directory: str, *, evicts: bool) -> None:
+    """Set, renew or remove a cache's mark."""
+    path = os.path.join(directory, _MARK)
+    with suppress(OSError):  # the cache must open all the same, as on a full disk
+        if evicts:
+            posix_env().make_dir(path)
+            os.utime(path)
+        else:
+            posix_env().remove_dir(path)
+
+
+def has_started_again(directory: str) -> bool:
+    """Return whether a store of this cache was set aside."""
+    return any(name.startswith(_DAMAGED) for name in posix_env().list_dir(directory))
+
+
+def set_aside_if_cleaned(directory: str, store: str) -> None:
+    """Empty a marked cache's store, if that lacks a file and no process has it. Raises OSError."""
+    env = posix_env()
+    if not env.exists(os.path.join(directory, _MARK)):
+        return
+    with OwnerConnector(store, {}, LINGER_S, 0).locked():  # another process may have been first
+        if holder_of(store) is None and (missing := _missing_file(store)):
+            env.make_dir(aside := os.path.join(directory, _DAMAGED + env.random_bytes(4).hex()))
+            for name in env.list_dir(store):
+                if not is_owners(name):
+                    env.rename(os.path.join(store, name), os.path.join(aside, name))
+            logging.getLogger("marram.diskcache").warning(
+                "the cache starts empty, because %s was removed. Keep cleaners of old files away "
+                "from its directory. The other files are in %s, which can be deleted",
+                missing,
+                aside,
+            )
+
+
+def _missing_file(store: str) -> str | None:
+    try:
+        with suppress(Locked, NotAStore):
+            open_db(store, read_only=True).close()
+    except Corruption as error:
+        return None if error.path is None or os.path.exists(error.path) else error.path
+    return None
