@@ -9,6 +9,7 @@ import signal
 import time
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -143,19 +144,36 @@ def test_another_users_client_is_cut_off(tmp_path: Path, monkeypatch: pytest.Mon
     assert asyncio.run(ask()) == b""
 
 
-@pytest.mark.parametrize(
-    ("name", "code", "kind"),
-    [("LockFile", errno.EROFS, marram.ReadOnly), ("listen", errno.EPERM, marram.Unsupported)],
-)
-def test_a_directory_that_cannot_be_shared_says_what_to_do(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, code: int, kind: type[Exception]
-) -> None:
-    def fail(*about: object) -> None:
-        raise OSError(code, os.strerror(code))
-
-    monkeypatch.setattr(place, name, fail)
-    with pytest.raises(kind, match=r"read_only=True|marram serve"):
+def test_a_directory_that_is_not_writable_says_what_to_do(tmp_path, monkeypatch):
+    monkeypatch.setattr(place, "LockFile", Mock(side_effect=OSError(errno.EROFS, "read-only")))
+    with pytest.raises(marram.ReadOnly, match="read_only=True"):
         shared(tmp_path)
+
+
+def test_without_sockets_a_lone_process_works_and_a_second_one_is_told_why(tmp_path, monkeypatch):
+    monkeypatch.setattr(place, "listen", Mock(side_effect=OSError(errno.EPERM, "no sockets")))
+    with marram.open(tmp_path, shared=True) as db:
+        monkeypatch.setattr("marram.shared.sharing._directories", {})  # as in another process
+        with pytest.raises(marram.Unsupported, match=r"without Unix sockets.*marram serve"):
+            marram.open(tmp_path, shared=True)
+        assert db.increment(b"n") == 1
+
+
+@pytest.mark.skipif(os.name == "nt", reason="its pipes are sockets")
+def test_a_lone_process_works_in_a_test_suite_that_forbids_sockets(tmp_path, monkeypatch):
+    monkeypatch.setattr("socket.socket", Mock(side_effect=RuntimeError("no sockets")))
+    for number in (1, 2):
+        with marram.open(tmp_path, shared=True) as db:
+            assert db.increment(b"n") == number
+
+
+def test_a_user_whom_the_owner_sends_away_is_told_why(tmp_path, monkeypatch):
+    connector = place.OwnerConnector(str(tmp_path), {}, 1.0, 0)
+    connector._reach, connector._is_answered = Mock(), lambda sock: False
+    monkeypatch.setattr(place, "peer_of", lambda sock: (1, 61001))
+    monkeypatch.setattr(place.system, "this_user", lambda: 61002)
+    with pytest.raises(marram.Locked, match=r"another user \(uid 61001\)"):
+        connector.connect()
 
 
 def test_a_pipe_ends_at_once_although_gevent_puts_closing_off(

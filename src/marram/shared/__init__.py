@@ -23,6 +23,7 @@ store moves back to it. The handles stay the same throughout.
     waits.py           how long a call may wait for an owner
     owner.py           the background owner: how it starts, and when it exits
     connect.py         connects to the owner, and starts a background one if there is none
+    containers.py      an owner that ends, or is paused, with its container
     takeover.py        `marram serve` on a shared directory: takes it over, or waits
 
 Programs that speak Redis's protocol are always clients of a background owner:

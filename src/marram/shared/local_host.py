@@ -148,13 +148,14 @@ class LocalHost:
     def __init__(
         self,
         store: Store,
-        listener: Descriptor,
+        listener: Descriptor | None,
         linger_s: float,
         users: Users,
         backup: BackupPlan | None,
     ) -> None:
         """Take over the open store, and the socket that listens at owner.sock. Raises OSError.
 
+        listener: None where sockets are not available. No visitor can come then.
         linger_s: for the background owner (owner.py).
         backup: the plan that the store's backup follows, and that owner's will.
         """
@@ -166,7 +167,8 @@ class LocalHost:
         # Resolved now, because a symbolic link in the path may point elsewhere by the end.
         self._real_path = resolved(store.directory)
         self._listener = listener
-        listener.is_polled = True
+        if listener is not None:
+            listener.is_polled = True
         self._linger_s = linger_s
         self._users = users
         self._forks = fork_count()
@@ -242,7 +244,8 @@ class LocalHost:
             finally:
                 # Only now, so that a process which finds no socket finds the directory unlocked.
                 self._remove_socket()
-                self._listener.close()
+                if self._listener is not None:
+                    self._listener.close()
                 self._watcher.remove(self)
 
     def _remove_socket(self) -> None:
@@ -279,7 +282,8 @@ class LocalHost:
     @property
     def listener_fd(self) -> int:
         """See Watched."""
-        return NO_FD if self._moving.is_running or self.store is None else self._listener.fd
+        listener = None if self._moving.is_running or self.store is None else self._listener
+        return NO_FD if listener is None else listener.fd
 
     def look(self, *, is_visited: bool) -> None:
         """See Watched."""
@@ -313,19 +317,20 @@ class LocalHost:
             with self._lock:
                 self.check()
                 # Asked again: the watcher may have seen an earlier socket with the same number.
-                is_visited = self.store is not None and wait_readable([self._listener.fd], 0)
-            if is_visited:
-                self._let_visitors_in()
+                listener = None if self.store is None else self._listener
+                if listener is None or not wait_readable([listener.fd], 0):
+                    return
+            self._let_visitors_in(listener)
         except BaseException:  # a bug here: no visitor would be let in any more
             self.give_up()
             raise
 
-    def _let_visitors_in(self) -> None:
+    def _let_visitors_in(self, listener: Descriptor) -> None:
         """Hand the store over to a background owner; if none starts, send the visitors away."""
         hand_back_s = self._users.hand_back_s()
         for tries_left in reversed(range(START_TRIES)):
             try:
-                self._start_successor(hand_back_s)
+                self._start_successor(listener, hand_back_s)
             except (Error, OSError) as error:
                 with self._lock:
                     self._has_successor = False
@@ -333,10 +338,10 @@ class LocalHost:
                         if tries_left and isinstance(error, OWNER_ENDED):
                             continue
                         self._tell_visitors("")
-                        self._refuse_visitors(str(error))
+                        self._refuse_visitors(listener, str(error))
             return
 
-    def _start_successor(self, hand_back_s: float) -> None:
+    def _start_successor(self, listener: Descriptor, hand_back_s: float) -> None:
         self._tell_visitors(_STARTING)
         with ExitStack() as opened:
             status, tells = opened.enter_context(pipe())
@@ -350,7 +355,7 @@ class LocalHost:
                 arguments = {"waits_for": waits_for.fd, "hand_back_s": hand_back_s}
                 launch_owner(
                     self._real_path,
-                    self._listener,
+                    listener,
                     tells,
                     self._linger_s,
                     self.options,
@@ -407,14 +412,14 @@ class LocalHost:
                 store.checkpoint()
                 self._tell_visitors(_STARTING)
 
-    def _refuse_visitors(self, reason: str) -> None:
+    def _refuse_visitors(self, listener: Descriptor, reason: str) -> None:
         """Send an error reply to every connection in the socket's queue, and close it."""
         _logger.warning("%s cannot be shared with another process: %s", self._directory, reason)
         reply = b"-%s %s\r\n" % (CANNOT_SHARE, " ".join(reason.split()).encode(errors="replace"))
         visitors = []  # all are taken first, so that one which comes back gets a new attempt
-        with self._listener.socket() as listener:
-            listener.setblocking(False)
+        with listener.socket() as queue:
+            queue.setblocking(False)
             with suppress(OSError):  # the queue is empty, or there are no descriptors left
                 while True:
-                    visitors.append(listener.accept()[0])
-        refuse(self._listener, visitors, reply)
+                    visitors.append(queue.accept()[0])
+        refuse(listener, visitors, reply)

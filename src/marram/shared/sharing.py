@@ -69,6 +69,7 @@ from marram.shared.connect import (
 from marram.shared.local_host import LocalHost
 from marram.shared.preloading import load_client
 from marram.shared.uploads import NOT_UPLOADED, upload_at_owner, upload_here
+from marram.shared.waits import LINGER_S
 from marram.storage.bucket.plan import BackupPlan, lack_text
 from marram.storage.store.catch_up import catch_up
 from marram.storage.store.store import Store
@@ -434,7 +435,10 @@ class Sharing(OwnerConnector, Resource):
         return store
 
     def _open_here(self, options: dict[str, Any]) -> None:
-        listener = self._listen()  # first: other processes wait in its queue during the recovery
+        listener = None
+        # A lone process needs no socket. Test suites forbid them with a RuntimeError.
+        with suppress(Unsupported, RuntimeError):
+            listener = self._listen()  # first: others wait in its queue during the recovery
         try:
             store = self._open_store(options)
             try:
@@ -447,9 +451,9 @@ class Sharing(OwnerConnector, Resource):
                     store.close()
                 raise
         except BaseException:
-            with suppress(OSError):
-                posix_env().remove(f"{self.name}/{OWNER_SOCKET}")
-            listener.close()
+            if listener is not None:
+                with listener, suppress(OSError):
+                    posix_env().remove(f"{self.name}/{OWNER_SOCKET}")
             raise
 
 
@@ -484,9 +488,12 @@ def _forget_in_child() -> None:
 
 def _at_exit() -> None:
     notice_fork()
-    for directory in list(_directories.values()):
+    for path, directory in list(_directories.items()):
         if directory.host is not None:
             directory.host.at_exit()
+        if directory.presence.is_shown:  # its container may end with it
+            directory.presence.end()
+            OwnerConnector(path, {}, LINGER_S, 0).end_unused_owner()
 
 
 in_child(_forget_in_child)
