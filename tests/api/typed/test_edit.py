@@ -8,7 +8,6 @@ import warnings
 import pytest
 
 import marram
-from marram.api.recipes.warning import warn_once
 from marram.api.typed import coding
 from tests.depth import SEED, deep
 
@@ -47,7 +46,6 @@ def test_update_stores_the_result_or_the_argument_and_never_a_part_in_silence(us
     for change in draw.choices([*CHANGES, lambda user: {**user, "new": 1}], k=deep(500)):
         users["ada"] = before = dict(draw.sample([("token", "t"), ("tags", []), ("id", 1)], 2))
         result = change(after := copy.deepcopy(before))
-        warn_once.cache_clear()
         with warnings.catch_warnings(record=True, action="always") as warned:
             try:
                 users.update("ada", change)

@@ -38,7 +38,7 @@ from marram.api.codecs.values import (
 from marram.api.handles.copying import Copying
 from marram.api.handles.writes import BatchWrites
 from marram.api.recipes.coroutines import countdown
-from marram.api.recipes.warning import warn_once
+from marram.api.recipes.warning import warn
 from marram.errors import Conflict, InvalidArgument, InvalidType, ServerError
 from marram.former_names import former_module
 from marram.foundation.arguments import Duration, items_of, not_a_pair
@@ -214,7 +214,7 @@ class TypedBase(Copying, Generic[K, V]):
         # These two change the value only at times, so the check above may miss them.
         names = getattr(getattr(function, "__code__", None), "co_names", ())
         if is_part and ("pop" in names or "setdefault" in names):
-            warn_once(
+            warn(
                 f"update() replaces a whole value of {self._prefix!r} by its function's result, "
                 "which may be only what pop() or setdefault() has returned. To change a value in "
                 "place, use edit()"
