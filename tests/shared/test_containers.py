@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 UNSHARE = ["unshare", "--map-root-user", "--pid", "--fork", "--mount-proc", "--kill-child"]
 PROGRAM = """
-import sys, threading, marram, marram.shared.connect as connect
+import sys, threading, traceback, marram, marram.shared.connect as connect
 
 def opened():
     return marram.open(sys.argv[1], shared=True, durability="none")
@@ -39,8 +39,8 @@ def repeat(call):
         try:
             call()
             done.append(1)
-        except Exception as error:
-            errors.append(repr(error))
+        except Exception:
+            errors.append(traceback.print_exc() or "see stderr")
         if is_last:
             return
 

@@ -451,7 +451,9 @@ class Store(StoreAccess, Resource):
             if note is not None:
                 self._leave_note(note)
         except StoreFailed as error:
-            _logger.error("%s is handed over without a clean close: %s", self.directory, error)
+            # Removing the directory is how a program empties a cache.
+            log = _logger.info if isinstance(self.failure, FileNotFoundError) else _logger.error
+            log("%s is handed over without a clean close: %s", self.directory, error)
 
     @contextlib.contextmanager
     def until_closed(self) -> Iterator[None]:
