@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 UNSHARE = ["unshare", "--map-root-user", "--pid", "--fork", "--mount-proc", "--kill-child"]
 PROGRAM = """
-import sys, threading, traceback, marram, marram.shared.connect as connect
+import asyncio, sys, threading, traceback, marram, marram.shared.connect as connect
 
 def opened():
     return marram.open(sys.argv[1], shared=True, durability="none")
@@ -33,6 +33,12 @@ def locked():
     with db.lock("lock"):
         db.increment(b"n")
 
+async def awaited():
+    async with marram.open_async(sys.argv[1], shared=True) as handle:
+        async with handle.transaction(exclusive=True, timeout=60) as transaction:
+            await transaction.get(b"t")
+        await handle.increment(b"n")
+
 def repeat(call):
     for _ in range(10**6):
         is_last = stop.is_set()
@@ -46,6 +52,7 @@ def repeat(call):
 
 stop, done, errors = threading.Event(), [], []
 calls = [lambda: db.increment(b"n"), lambda: db.run(add, 1000), exclusive, locked]
+calls += [lambda: asyncio.run(awaited()), lambda: (list(db.scan()), db.increment(b"n"))]
 threads = [threading.Thread(target=repeat, args=(call,)) for call in calls]
 for line in sys.stdin:
     try:

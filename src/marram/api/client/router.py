@@ -352,8 +352,9 @@ class Router(Resource):
                 try:
                     found.append(await ask(self.transport(route, home.keyspace)))
                 except LOST as error:
-                    # Outside a cluster, Redirected comes from an owner that hands its store back.
-                    if not shards.is_clustered and not isinstance(error, Redirected):
+                    # Outside a cluster, only a directory's owner that stops has a successor.
+                    is_owner = isinstance(error, Redirected) or route.target.connector is not None
+                    if not (shards.is_clustered or is_owner):
                         raise
                     timeouts.lost(error)
                     if shards.is_clustered:
