@@ -8,7 +8,7 @@ import random
 import re
 import warnings
 from collections import deque, namedtuple
-from collections.abc import Iterable, MutableSet, Sequence
+from collections.abc import Hashable, Iterable, MutableSet, Sequence
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from fractions import Fraction
@@ -400,6 +400,8 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         (Timed, Timed("2026-01-02T03:04:05")),
         ("numpy", np.zeros(2).view(Quantity)),
         model_of(object, DAY),
+        model_of(Hashable, DAY),
+        model_of(Any, pydantic.RootModel[dict[str, int]]({"a": 1})),
         model_of(datetime, pd.Timestamp(7000)),
         model_of(complex, complex(math.nan, 1)),
         unchecked(float, Decimal("9.95")),

@@ -123,6 +123,8 @@ def _pairs(given: Any, fields: dict[str, Any] | None, found: Any) -> _Pairs | No
     found_fields = fields_of(found)
     if found_fields is not None and fields is not None:
         return _by_name(fields, found_fields)
+    if fields and getattr(given, "__pydantic_root_model__", False):  # its JSON is its root's
+        return [("root", given.root, found)]
     if found_fields is not None and isinstance(given, Mapping):
         return _by_name(given, _by_stored_name(found, found_fields))
     if isinstance(given, SEQUENCES) and isinstance(found, SEQUENCES):

@@ -9,7 +9,7 @@ Threading: frozen values.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Hashable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from types import UnionType
@@ -34,10 +34,10 @@ class Expected:
         self.is_undeclared = any(each is None for each in listed)
 
     def classes_of(self, value: object) -> set[type]:
-        """Return the members' classes of which a value is an instance, except Any and object."""
+        """Return the members' classes of which a value is an instance, but none as wide as Any."""
         classes = {dict if is_typed_dict(kind) else kind for kind, _ in self._members}
         # Not isinstance() for all: a protocol refuses it.
-        abstract = (kind for kind in classes if kind.__module__ == "collections.abc")
+        abstract = (kind for kind in classes - {Hashable} if kind.__module__ == "collections.abc")
         bases = classes.intersection(type(value).__mro__[:-1])
         return bases.union(kind for kind in abstract if isinstance(value, kind))
 
