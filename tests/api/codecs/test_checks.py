@@ -457,6 +457,15 @@ def test_a_change_that_the_program_may_mean_is_stored_with_a_warning(case):
     assert codec.decode(stored).model_dump_json(warnings=False).encode() == stored
 
 
+def test_a_set_that_comes_back_in_another_order_does_not_turn_a_warning_into_a_refusal():
+    warn_once.cache_clear()
+    kind, value = model_of(
+        tuple[Annotated[Any, pydantic.PlainSerializer(str)], set[int]], (5, {7, 15})
+    )
+    with pytest.warns(RuntimeWarning, match="a serializer changes it"):
+        encoded(value_codec(kind), value, "value")
+
+
 class Tracked:
     __slots__ = ("revision",)
 

@@ -49,6 +49,7 @@ _STARS: Final = "**********"
 _JSON: Final = (bool, float, int, str, NoneType, list, dict)
 _UNREADABLE: Final = (ValueError, TypeError, LookupError, AttributeError)
 _NO_FIELD: Final = "because the declared class has no such field: add it, or drop the key"
+_NOT_KEPT: Final = "because JSON does not keep it: convert it first"
 _RUNS_AGAIN: Final = (
     "because each read runs __post_init__(), __init__(), setters and validators again. Move that "
     "code to a function that creates the object"
@@ -88,9 +89,10 @@ def check_stored(
     if not (changes := [*differences(Part(value, found))]):
         return
     _check_names(data.decode())
+    is_stable = True  # writing it again gives the same JSON, but for the order of a set
     with suppress(*_UNREADABLE):
         if (rewritten := codec.encode(found)) != data:
-            again = codec.decode(rewritten)
+            is_stable, again = Counter(rewritten) == Counter(data), codec.decode(rewritten)
     for part in changes:
         if part.is_unread:
             _warn_of_unread(part)
@@ -99,10 +101,8 @@ def check_stored(
         elif not _is_conversion(part, expected := _expected(part, kind)):
             if cause := _cause_of(part, expected):
                 raise _changed(part, cause)
-            if again is not found:
-                raise _changed(part, _RUNS_AGAIN)
-            if not (has_serializer() or _may_be_meant(part, expected)):
-                raise _changed(part, "because JSON does not keep it: convert it first")
+            if not (is_stable and (has_serializer() or _may_be_meant(part, expected))):
+                raise _changed(part, _NOT_KEPT if again is found else _RUNS_AGAIN)
             warn_once(
                 f"{_field_of(part)} does not come back from the store as it was written, because "
                 "a serializer changes it, or nothing validates it. Give it as it is to come back"
