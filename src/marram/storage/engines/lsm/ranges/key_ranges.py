@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class KeyRanges:
-    """Half-open ranges that neither overlap nor touch. bounds: their starts and stops, ascending.
+    """Half-open ranges that do not overlap. bounds: their starts and stops, ascending.
 
     A key is in a range if an odd number of bounds are at or below it.
 
@@ -50,6 +50,18 @@ class KeyRanges:
             if low < stop and start < high:
                 _set(bounds, low, high, True)
         return KeyRanges(bounds)
+
+    def union(self, other: KeyRanges) -> KeyRanges:
+        """Return these ranges and the other ones."""
+        bounds = list(other.bounds)
+        for at in range(0, len(self.bounds), 2):
+            _set(bounds, self.bounds[at], self.bounds[at + 1], True)
+        return KeyRanges(bounds)
+
+    def bounds_over(self, start: bytes, stop: bytes) -> list[bytes]:
+        """Return the bounds of the ranges that overlap [start, stop)."""
+        first, end = bisect_right(self.bounds, start), bisect_left(self.bounds, stop)
+        return self.bounds[first - first % 2 : end + end % 2]
 
     def without(self, physical: int, key: bytes) -> KeyRanges:
         """Return these ranges without one key of a keyspace."""

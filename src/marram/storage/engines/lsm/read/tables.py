@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import logging
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -37,8 +38,8 @@ from marram.storage.engines.lsm.files.blobs import OpenBlobs
 from marram.storage.engines.lsm.files.large_collections import LargeCollections
 from marram.storage.engines.lsm.files.table_meta import check_table
 from marram.storage.engines.lsm.memtable.memtable import DELETED, stored_of
-from marram.storage.engines.lsm.ranges.coverage import clip
-from marram.storage.engines.lsm.ranges.key_ranges import KeyRanges
+from marram.storage.engines.lsm.ranges.coverage import Coverage, clip
+from marram.storage.engines.lsm.ranges.key_ranges import NO_KEYS, KeyRanges
 from marram.storage.engines.lsm.read.cache import (
     BlockCache,
     CacheStats,
@@ -47,11 +48,11 @@ from marram.storage.engines.lsm.read.cache import (
 )
 from marram.storage.engines.lsm.read.chain import Part
 from marram.storage.engines.lsm.read.kept_files import KeptFiles
+from marram.storage.engines.lsm.read.notes import TableNotes
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import Version, stop_after
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.filter import Probe, probe_of
-from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import Blocks, Table
 
 # The row cache gets this fraction of the block cache's memory.
@@ -63,6 +64,8 @@ _KEPT_AT_ONCE = knob("lsm.tables.kept_at_once", 256)
 _KEPT_SIZE = 1.5
 # The fewest rows that a short scan reads at first from each of several sources.
 _SHARE_MIN = 4
+# A scan skips the range deletions of so many sources by nested calls, and joins those of the rest.
+_NESTED_MAX = 8
 
 _logger = logging.getLogger("marram.lsm")
 
@@ -70,6 +73,7 @@ _logger = logging.getLogger("marram.lsm")
 class Tables:
     """All tables that live versions name, and the obsolete ones that are yet to be removed.
 
+    notes: by the table's number.
     passed_tombstones: about how many tombstones scans have stepped over, also in memtables.
     """
 
@@ -86,6 +90,7 @@ class Tables:
         "_row_cache",
         "_versions",
         "_written",
+        "notes",
         "passed_tombstones",
     )
 
@@ -101,6 +106,7 @@ class Tables:
     ) -> None:
         """max_open_tables: the most table files to keep open; as many blobs may be open too."""
         self.passed_tombstones: int = 0
+        self.notes: defaultdict[int, TableNotes] = defaultdict(TableNotes)
         self._env = env
         self._directory = directory
         self._metas: dict[int, TableMeta] = {}  # of all table files that exist
@@ -182,6 +188,7 @@ class Tables:
                     self._obsolete.discard(number)
                     self._written.pop(number, None)
                     self._metas.pop(number, None)
+                    self.notes.pop(number, None)
 
     def _removable(self) -> list[int]:
         with self._lock:
@@ -369,7 +376,7 @@ class Tables:
                 found = table.look(wanted, key, probe)
                 if found is not None:
                     return found if isinstance(found, bytes) else stored_of(found)
-                if has_ranges and _covering(table.ranges, keyspace, key) >= 0:
+                if has_ranges and self._deleted_at(table, wanted):
                     return DELETED
         return None
 
@@ -395,7 +402,7 @@ class Tables:
                 first = bisect_left(rows, meta.start)
                 end = bisect_left(rows, meta.stop, first)
                 if first < end:
-                    self._find_in(meta, keyspace, rows[first:end], probes[first:end], found)
+                    self._find_in(meta, rows[first:end], probes[first:end], found)
                     if not level.ordered:  # its tables overlap
                         rows, probes = _unfound(rows, probes, found)
             if level.ordered:
@@ -428,7 +435,6 @@ class Tables:
     def _find_in(
         self,
         meta: TableMeta,
-        keyspace: int,
         rows: list[bytes],
         probes: list[Probe],
         found: dict[bytes, Stored],
@@ -438,7 +444,7 @@ class Tables:
         for row, entry in zip(rows, table.look_many(rows, probes), strict=True):
             if entry is not None:
                 found[row[1:]] = entry if isinstance(entry, bytes) else stored_of(entry)
-            elif meta.range_deletions and _covering(table.ranges, keyspace, row[1:]) >= 0:
+            elif meta.range_deletions and self._deleted_at(table, row):
                 found[row[1:]] = DELETED
 
     def newest_sequence(self, version: Version, keyspace: int, key: bytes) -> int:
@@ -448,9 +454,9 @@ class Tables:
         for meta in version.holding(wanted):
             table = self._cache.get(meta.number)
             row = table.find(wanted, probe)
-            covering = _covering(table.ranges, keyspace, key) if meta.range_deletions else -1
-            if row is not None or covering >= 0:
-                return max(covering, -1 if row is None else row[5])
+            covering = self._deleted_at(table, wanted) if meta.range_deletions else 0
+            if row is not None or covering:
+                return max(covering, 0 if row is None else row[5])
         return -1
 
     def written_since(
@@ -477,7 +483,7 @@ class Tables:
         """Whether a table has a row of a stored key, or a range deletion over it."""
         keyspace, key = row[0], row[1:]
         table = self._cache.get(meta.number)
-        if meta.range_deletions and _covering(table.ranges, keyspace, key) >= 0:
+        if meta.range_deletions and self._deleted_at(table, row):
             return True
         return table.find(row, probe_of(keyspace, key)) is not None
 
@@ -499,25 +505,48 @@ class Tables:
         runs = version.runs(start, stop)
         whole = sum([rows for _, rows in runs]) or 1
         found: list[Iterator[Part]] = []
+        deleted = [hidden] if hidden.bounds else []  # by each of the newer sources
         for run, rows in runs:
             share = first
             if first and len(runs) > 1:
                 share = max(_SHARE_MIN, -(-first * rows // whole))
-            if hidden.bounds:
+            if deleted:
+                read: Callable[[bytes, bytes], Iterator[Part]]
                 read = partial(self._rows_within, version, run, reverse, share)
-                found.append(hidden.read_around(read, start, stop, reverse))
+                for ranges in deleted:
+                    read = partial(ranges.read_around, read, reverse=reverse)
+                found.append(read(start, stop))
             else:
                 rows_of_run = RunRows(self._cache, version, run, start, stop, reverse, share)
                 if first and len(runs) > 1:
                     rows_of_run.expect()
                 found.append(rows_of_run)
-            if version.has_ranges:
-                for meta in run:
-                    if meta.range_deletions:
-                        hidden = hidden.with_deletions(self.get(meta).ranges, start, stop)
+            if version.has_ranges and (bounds := self._deleted_bounds(run, start, stop)):
+                deleted.append(KeyRanges(bounds))
+                if len(deleted) > _NESTED_MAX:
+                    deleted.append(deleted.pop().union(deleted.pop()))
         return found
 
     # -- private ---------------------------------------------------------------------------------
+
+    def _deleted_at(self, table: Table, row: bytes) -> int:
+        """Return the sequence number of a table's newest range deletion over a stored key, or 0."""
+        notes = self.notes[table.number]
+        if notes.coverage is None:
+            notes.coverage = Coverage(table.ranges)
+        return notes.coverage.newest(row)
+
+    def _deleted_bounds(self, run: Sequence[TableMeta], start: bytes, stop: bytes) -> list[bytes]:
+        """Return the bounds of a run's range deletions that overlap [start, stop)."""
+        bounds: list[bytes] = []
+        for meta in run:
+            if meta.range_deletions:
+                notes = self.notes[meta.number]
+                if notes.deleted is None:
+                    ranges = self.get(meta).ranges
+                    notes.deleted = NO_KEYS.with_deletions(ranges, meta.start, meta.stop)
+                bounds += notes.deleted.bounds_over(start, stop)
+        return bounds
 
     def _rows_within(
         self,
@@ -621,17 +650,3 @@ def _unfound(
     """Return the stored keys that are not in `found`, and their probes."""
     left = [at for at, row in enumerate(rows) if row[1:] not in found]
     return [rows[at] for at in left], [probes[at] for at in left]
-
-
-def _covering(ranges: Iterable[RangeDeletion], keyspace: int, key: bytes) -> int:
-    """The sequence number of the newest range deletion over a key, -1 for none."""
-    return max(
-        (
-            deletion.sequence
-            for deletion in ranges
-            if deletion.keyspace == keyspace
-            and deletion.start <= key
-            and (deletion.stop is None or key < deletion.stop)
-        ),
-        default=-1,
-    )
