@@ -203,10 +203,9 @@ class OpenBlobs:
             self._blobs.clear()
         self.large.drop(None)
 
-    def reopen(self, env: FileSource) -> None:
-        """Drop all blobs, and open them through `env` from now on."""
+    def clear(self) -> None:
+        """Drop all blobs."""
         with self._lock:
-            self._env = env
             self._blobs.clear()
 
     def _open(self, ref: BlobRef) -> Blob:

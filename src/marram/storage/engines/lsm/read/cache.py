@@ -344,10 +344,9 @@ class TableCache:
             self._closed = True
             self._clock.remove(set(self._tables))
 
-    def reopen(self, env: FileSource) -> None:
-        """Drop all tables, and open them through `env` from now on. Reads in flight can finish."""
+    def clear(self) -> None:
+        """Drop all tables. Reads in flight can finish."""
         with self._lock:
-            self._env = env
             self._clock.remove(set(self._tables))
 
     def stats(self) -> CacheStats:

@@ -11,6 +11,7 @@ from marram.storage.engines.sstable.reader cimport Blocks, Table
 
 cdef class Tables:
     cdef object _env, _directory, _lock, _metas, _obsolete, _open_blobs, _removing, _versions, _written
+    cdef object _files
     cdef public Py_ssize_t passed_tombstones
     cdef readonly object notes
     cdef BlockCache _blocks

@@ -29,7 +29,7 @@ from weakref import WeakSet
 
 from marram.foundation.coding.entry import Stored, entry_of
 from marram.foundation.env import layout
-from marram.foundation.env.api import Env, FileSource
+from marram.foundation.env.api import Env
 from marram.foundation.env.forks import freed_lock
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import Rows
@@ -47,6 +47,7 @@ from marram.storage.engines.lsm.read.cache import (
     TableCache,
 )
 from marram.storage.engines.lsm.read.chain import Part
+from marram.storage.engines.lsm.read.descriptors import PooledFiles
 from marram.storage.engines.lsm.read.kept_files import KeptFiles
 from marram.storage.engines.lsm.read.notes import TableNotes
 from marram.storage.engines.lsm.versions.meta import TableMeta
@@ -82,6 +83,7 @@ class Tables:
         "_cache",
         "_directory",
         "_env",
+        "_files",
         "_lock",
         "_metas",
         "_obsolete",
@@ -109,12 +111,13 @@ class Tables:
         self.notes: defaultdict[int, TableNotes] = defaultdict(TableNotes)
         self._env = env
         self._directory = directory
+        self._files = PooledFiles(env)
         self._metas: dict[int, TableMeta] = {}  # of all table files that exist
         row_cache_bytes = block_cache_bytes // _ROW_CACHE_SHARE
         self._blocks = BlockCache(block_cache_bytes - row_cache_bytes)
         self._row_cache = RowCache(row_cache_bytes, None)
         self._cache = TableCache(
-            env,
+            self._files,
             lambda number: layout.table_path(directory, number),
             store_id,
             self._blocks,
@@ -123,7 +126,7 @@ class Tables:
             max_tables=max_open_tables,
         )
         self._open_blobs = OpenBlobs(
-            env, directory, store_id, max_open_tables, cache_bytes=block_cache_bytes // 3
+            self._files, directory, store_id, max_open_tables, cache_bytes=block_cache_bytes // 3
         )
         self._removing = freed_lock()  # one collect() at a time
         self._lock = freed_lock()
@@ -228,6 +231,7 @@ class Tables:
         """Close all files; idempotent."""
         self._cache.close()
         self._open_blobs.close()
+        self._files.switch(None)
 
     def hand_over(self, is_pinned: bool) -> None:
         """Stop using the directory. is_pinned: keep the files of live versions open, for snapshots.
@@ -242,12 +246,9 @@ class Tables:
             numbers.update(version.blobs)
             for level in version.levels:
                 numbers.update([table.number for table in level.tables])
-        self._reopen(self._env)  # first, to free their descriptors
-        self._reopen(KeptFiles(self._env, [self._path(number) for number in sorted(numbers)]))
-
-    def _reopen(self, env: FileSource) -> None:
-        self._cache.reopen(env)
-        self._open_blobs.reopen(env)
+        self._cache.clear()  # first, to free their descriptors
+        self._open_blobs.clear()
+        self._files.switch(KeptFiles(self._env, [self._path(number) for number in sorted(numbers)]))
 
     @property
     def blob_memory_bytes(self) -> int:
