@@ -270,8 +270,11 @@ class Engine:
     def weigh_more(self, size_bytes: int) -> None:
         """Measure this much more, on the way to is_weighed(). Needs the lock. Raises OSError."""
 
-    def throttle(self) -> float:
-        """Return how far its background work is behind: from 0.0, not at all, to 1.0, too far."""
+    def throttle(self, is_flushing: bool = False) -> float:
+        """Return how far its background work is behind: from 0.0, not at all, to 1.0, too far.
+
+        is_flushing: a new generation was started, though it may not have begun yet.
+        """
         return 0.0
 
     def stats(self) -> EngineStats:

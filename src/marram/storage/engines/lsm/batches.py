@@ -129,12 +129,18 @@ class BatchEngine(Engine):
         if shape is Put or shape is Puts or shape is FramedPuts or shape is Delete:
             return 0
         needed: dict[tuple[int, bytes], int] = {}  # by key; a change frees its memory for the next
+        entering: dict[tuple[int, bytes], int] = {}  # what the memtable gets, and the log does not
         spaces = self.spaces
         for kind, keyspace, key, value, number, type_ in changes_of(batch):
             if kind in (EXPIRE, PATCH, EDIT):
                 space = spaces[keyspace]
                 place = (space.number, key)
                 entry = self._prepared[place] = space.get(key)
+                old_bytes = 0 if entry is None else len(entry_of(entry).value)
+                if key not in self.map.tree.active.spaces[space.number].map:
+                    entering.setdefault(place, old_bytes)
+                if kind == PATCH and number > old_bytes:  # the gap is filled with zeros
+                    entering[place] = number
                 if kind != EXPIRE:
                     assert value is not None
                     size = self._change_bytes(entry, value, number, type_, kind == EDIT)
@@ -142,7 +148,7 @@ class BatchEngine(Engine):
                         needed[place] = max(size, needed.get(place, 0))
             elif kind == SWAP:
                 spaces = _swapped(spaces, keyspace, number)
-        return sum(needed.values())
+        return max(sum(needed.values()), sum(entering.values()))
 
     def _weigh(self, batch: Batch) -> None:
         """Have the keys weighed that a batch is about to change."""

@@ -329,9 +329,12 @@ class LsmEngine(BatchEngine):
         """See Engine."""
         self.weights.advance(size_bytes)
 
-    def throttle(self) -> float:
+    def throttle(self, is_flushing: bool = False) -> float:
         """Return how much to slow writers down; at 1.0 they wait for a flush or a compaction."""
         tree = self.map.tree
+        both_bytes = max(2 * self.budget.memtable_bytes, self.budget.total_bytes // 4)
+        if is_flushing and tree.active.filled_bytes() >= both_bytes:
+            return 1.0  # the flush syncs the log before it freezes the memtable
         if tree.frozen and (
             tree.active.filled_bytes() >= self.budget.memtable_bytes
             # Each flush that fails freezes one more memtable.

@@ -152,7 +152,7 @@ class Pace:
         is_late = checkpointer.is_started and not checkpointer.last_error
         if is_late and 0 < self._max_log_bytes <= self._logs.live_bytes():
             return 1.0
-        return 0.0 if checkpointer.is_resting() else checkpointer.engine.throttle()
+        return 0.0 if checkpointer.is_resting() else checkpointer.engine.throttle(is_late)
 
     def is_behind(self) -> bool:
         """Whether wait() may have something to wait for."""

@@ -19,12 +19,12 @@ cdef class Room:
     cdef readonly long long max_bytes, evicted_keys
     cdef readonly list planned
     cdef public object on_evict
-    cdef public bint is_behind, has_log_grown
+    cdef public bint is_behind, has_grown
     cdef object _env, _expiry, _now_ms, _reserve
     cdef GroupCommit _group_commit
     cdef LogWriter _probed_log
     cdef long long _credit_bytes, _unit_bytes, _probed_until, _exceeded_ms, _exceeded_since_ms
-    cdef long long _unweighed_bytes
+    cdef long long _unlogged_bytes, _unweighed_bytes
     cdef bint _is_weighed
 
     @cython.locals(size_bytes="long long")

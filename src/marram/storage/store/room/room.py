@@ -72,6 +72,7 @@ KEYS_MAX: Final = 1000
 
 _AT_ONCE: Final = knob("store.eviction.at_once", 100)  # the same for shrink()
 _DUE: Final = 200  # expired keys that are deleted in one batch
+_UNLOGGED_BYTES: Final = 128 * 1024  # an eighth of the smallest memtable
 # While a step is freeing space, new data may use the log's spare room for deletions, down to this.
 _OVERDRAWN_SPARE: Final = (RESERVE + LAST_RESERVE) // 2
 
@@ -118,7 +119,7 @@ class Room:
     planned: the deletions that follow the current write.
     on_evict: called with the deletions before they are written.
     is_behind: writers may have to wait, as of the last look at `pace`. Also used without the lock.
-    has_log_grown: since look_ahead(). Likewise.
+    has_grown: the log or the memtable has, since look_ahead(). Likewise.
     """
 
     __slots__ = (
@@ -134,10 +135,11 @@ class Room:
         "_probed_until",
         "_reserve",
         "_unit_bytes",
+        "_unlogged_bytes",
         "_unweighed_bytes",
         "evicted_keys",
         "eviction",
-        "has_log_grown",
+        "has_grown",
         "is_behind",
         "max_bytes",
         "on_evict",
@@ -165,7 +167,7 @@ class Room:
         self.evicted_keys: int = 0
         self.on_evict: Callable[[list[Change]], None] | None = None
         self.is_behind: bool = False
-        self.has_log_grown: bool = False
+        self.has_grown: bool = False
         self._env = env
         self._group_commit = group_commit
         self._now_ms = now_ms
@@ -173,6 +175,7 @@ class Room:
         self._reserve = reserve
         self._credit_bytes = 0  # what may be added before a batch is judged again
         self._unit_bytes = 0  # the most that the parts of the current unit have added
+        self._unlogged_bytes = 0  # see note_unlogged()
         self._probed_log: LogWriter | None = None  # there was memory for the batches of this log
         self._probed_until = 0  # up to this offset
         self._is_weighed = False  # the store's exact size has been known since it was opened
@@ -394,6 +397,12 @@ class Room:
         if not self._env.has_memory(size_bytes + left_bytes):
             raise OutOfMemory(f"not enough memory for a write that needs about {size_bytes} bytes")
 
+    def note_unlogged(self, size_bytes: int) -> None:
+        """Count bytes that enter the memtable but not the log, such as the value of an EXPIRE."""
+        self._unlogged_bytes += size_bytes
+        if self._unlogged_bytes >= _UNLOGGED_BYTES:
+            self._unlogged_bytes, self.has_grown = 0, True
+
     def _grow(self, log: LogWriter, size_bytes: int, pending: int, spare: int) -> OSError | None:
         """Let the log grow if it must; return the error if there is no room. Raises StoreFailed.
 
@@ -404,7 +413,7 @@ class Room:
             if missing_bytes:
                 is_data = spare == RESERVE
                 log.max_growth = self._reserve.claim(missing_bytes, size_bytes) if is_data else 0
-            self.has_log_grown = log.reserve(pending, spare) or self.has_log_grown
+            self.has_grown = log.reserve(pending, spare) or self.has_grown
         except OSError as error:
             if error.errno not in TRANSIENT_ERRORS:
                 self._group_commit.fail(error)
@@ -452,12 +461,12 @@ class Room:
     # -- keeping pace: without the lock ----------------------------------------------------------
 
     def look_ahead(self) -> None:
-        """If the log has grown, start the steps that are due, and see whether they keep up.
+        """If the store has grown, start the steps that are due, and see whether they keep up.
 
         A write that is part of a longer section under the lock leaves this to the wait after it.
         """
-        if self.has_log_grown and not self._group_commit.lock.is_mine():
-            self.has_log_grown = False
+        if self.has_grown and not self._group_commit.lock.is_mine():
+            self.has_grown = False
             self.pace.start_due()
             self.is_behind = self.pace.is_behind()
 

@@ -170,7 +170,7 @@ class Writer:
             self._clean_up(batch)
         finally:
             self.lock.leave()
-        if self.room.has_log_grown:
+        if self.room.has_grown:
             self.room.look_ahead()
         return sequence
 
@@ -220,6 +220,8 @@ class Writer:
         size_bytes = self.engine.prepare(batch)
         if size_bytes >= _LARGE_BYTES:  # reserve() covers small allocations
             self.room.check_memory(self.engine, judged, size_bytes)
+        if size_bytes and self._completes:  # only that engine has a memtable
+            self.room.note_unlogged(size_bytes)
 
     def _number_and_apply(self, batch: Batch, data: bytes) -> int:
         """Steps 3 and 4, for a batch and its encoding; return its sequence number."""
@@ -397,7 +399,7 @@ class Writer:
         A caller that reads under the store's lock and then writes calls this before it reads. If it
         has entered the lock twice, it is part of a longer section that has waited already.
         """
-        if self.room.is_behind or self.room.has_log_grown:
+        if self.room.is_behind or self.room.has_grown:
             self._keep_pace_unlocked()
         self.wait_if_locked(timeout_s)
 
