@@ -126,6 +126,13 @@ class Engine:
     def keep_expired(self, since_ms: int) -> None:
         """Forbid the engine to drop, on its own, rows whose deadline is later than since_ms."""
 
+    def find_expired(self, now_ms: int, wanted: int) -> list[tuple[int, bytes]]:
+        """Search a while for expired keys that Space.due() does not know, as (keyspace, key).
+
+        It stops at about `wanted` keys, which the caller deletes. Raises Corruption, OSError.
+        """
+        return []
+
     # -- snapshots and counts ----------------------------------------------------------------------
 
     def snapshot(self, position: int) -> Pin:

@@ -85,11 +85,18 @@ class Expiry:
         return min(self._now_ms(), self.began_ms())
 
     def delete_due(
-        self, writer: Deleter, limit: int, now_ms: int = 0, but: Collection[bytes] = ()
+        self,
+        writer: Deleter,
+        limit: int,
+        now_ms: int = 0,
+        but: Collection[bytes] = (),
+        *,
+        searches: bool = False,
     ) -> int:
         """Delete up to `limit` expired keys and fields in one batch; return how many.
 
         now_ms: only those that had expired by then; 0 for now. but: keys to leave alone.
+        searches: if none is known, search the disk a while; that may find some more than `limit`.
         Raises StoreFull, Corruption, OSError.
         """
         if writer.group_commit.closed is not None or writer.group_commit.failure is not None:
@@ -100,6 +107,9 @@ class Expiry:
             self.watch_clocks()
         now_ms = now_ms or self.passed_ms()
         keys, hashes = self._due(writer.engine.spaces, limit, now_ms, but)
+        if searches and not (keys or hashes):
+            found = dict.fromkeys(writer.engine.find_expired(now_ms, limit))
+            keys = [expire_delete(keyspace, key) for keyspace, key in found if key not in but]
         changes = self._announced(keys, hashes)
         if not changes:
             return 0

@@ -31,6 +31,7 @@ Changing the tables
     editor.py    installs the results of flushes, compactions and replacements
 
 The map
+    deadlines.py when the rows of a table expire
     weights.py   the size of the live data, in a store with a limit
     shrinkage.py how much smaller compression makes the live rows of the tables
     map.py       the memtables and tables, which all parts share; lookups

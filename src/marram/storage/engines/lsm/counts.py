@@ -192,6 +192,16 @@ def resolve_key(memtable: Memtable, keyspace: int, key: bytes, entry: Stored | N
             tally.correct(-1, -1 if deadline_of(entry) else 0)
 
 
+def forget(memtables: Sequence[Memtable], table_counts: list[Counts], keyspace: int) -> None:
+    """Account for tables that were dropped unread. A tally may have subtracted their keys."""
+    table_counts[keyspace] = None
+    for memtable in memtables:
+        tally = memtable.tallies[keyspace]
+        has_looked = memtable.ranges or tally.unsure_count < len(memtable.spaces[keyspace].map)
+        if has_looked and not tally.cleared:
+            tally.is_unknown = True
+
+
 def take_expired(memtables: Sequence[Memtable], table_counts: list[Counts], row: bytes) -> None:
     """Account for an expired row that a compaction removed, and that was the tables' newest.
 

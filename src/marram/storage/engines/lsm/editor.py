@@ -32,12 +32,18 @@ from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import Version, VersionEdit
 from marram.storage.engines.lsm.weights import Flushed, Weight, Weights
 
+_RECOUNTED_ROWS = 16  # counting so many rows costs as much as a merge that reports one expired key
+
 
 class Expired(NamedTuple):
-    """The stored keys of expired rows that counted as keys, and Weights.weigh_expired() of them."""
+    """The stored keys of expired rows that counted as keys, and Weights.weigh_expired() of them.
+
+    unread: expired tables that are dropped without a look at their keys.
+    """
 
     rows: list[bytes]
     weights: list[Weight]
+    unread: Sequence[TableMeta] = ()
 
 
 class TreeEditor:
@@ -111,6 +117,16 @@ class TreeEditor:
 
         options = table_options(self._options)
         return NewFiles(self._env, self._directory, store_id, options, allocate)
+
+    def needs_keys_of(self, expired: Sequence[TableMeta]) -> bool:
+        """Whether to read these expired tables, so that the other keys need no new count.
+
+        A store with a limit always does, because it cannot keep that without its exact size.
+        """
+        map_ = self._map
+        are_few = _RECOUNTED_ROWS * sum(table.rows for table in expired) < map_.tree.version.rows
+        is_counted = any(map_.table_counts[physical] for physical in _keyspaces_of(expired))
+        return self._weights.limit_bytes > 0 or (are_few and is_counted)
 
     # -- within editing() --------------------------------------------------------------------------
 
@@ -190,7 +206,8 @@ class TreeEditor:
         inputs = {number for _, number in edit.removed}
         # Counts that this edit changes are recorded as unknown. They are worked out below, under
         # the store's lock, and the next flush writes them to its manifest.
-        changed = {row[0] for row in counted}
+        unknown = _keyspaces_of(expired.unread)
+        changed = {row[0] for row in counted} | unknown
         known = tuple(
             None if n in changed else counts.plausible(count)
             for n, count in enumerate(map_.table_counts)
@@ -204,6 +221,10 @@ class TreeEditor:
                 counts.take_expired(map_.tree.memtables, map_.table_counts, row)
                 self.drifts[row[0]].add(-1, -1)
             self._weights.take_expired(counted, expired.weights)
+            for physical in unknown:
+                counts.forget(map_.tree.memtables, map_.table_counts, physical)
+                self.drifts[physical] = counts.Drift()
+                self._weights.forget()  # a limit may have been set since the job was picked
             map_.tree = Tree(active, frozen, version)
         map_.tables.retire(inputs - {table.number for table in added})
         map_.tables.retire(before.blobs.keys() - version.blobs.keys())
@@ -228,3 +249,8 @@ class TreeEditor:
             if self._map.tables.has_entry(meta, row):
                 return True
         return False
+
+
+def _keyspaces_of(tables: Sequence[TableMeta]) -> set[int]:
+    """Return the physical keyspaces that these tables may have rows of."""
+    return {n for table in tables for n in range(table.start[0], min(table.stop[0] + 1, KEYSPACES))}

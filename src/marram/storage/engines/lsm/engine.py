@@ -38,7 +38,7 @@ from marram.storage.engines.contract import (
     Sizes,
 )
 from marram.storage.engines.engine import GROWTH_BYTES, Engine
-from marram.storage.engines.lsm import counts, recount
+from marram.storage.engines.lsm import counts, deadlines, recount
 from marram.storage.engines.lsm.batches import BatchEngine
 from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compaction.compactor import Compactor
@@ -156,6 +156,12 @@ class LsmEngine(BatchEngine):
         entry = self.map.tree.active.spaces[self.spaces[keyspace].number].get(key)
         return None if entry is DELETED else entry
 
+    def find_expired(self, now_ms: int, wanted: int) -> list[tuple[int, bytes]]:
+        """See Engine. They are in the tables."""
+        logical = {space.number: keyspace for keyspace, space in enumerate(self.spaces)}
+        found = deadlines.find_expired(self.map, now_ms, wanted)
+        return [(logical[physical], key) for physical, key in found]
+
     # -- counts ------------------------------------------------------------------------------------
 
     def counts_at_once(self, keyspace: int, now_ms: int) -> bool:
@@ -214,6 +220,7 @@ class LsmEngine(BatchEngine):
         assert isinstance(earlier, LsmEngine)
         with self.map.counting:
             self.map.table_counts[:] = earlier.map.table_counts
+            self.map.tables.notes.clear()  # rows that were overwritten may be the newest again
             self.editor.forget_drifts()
             self.map.tree = Tree(earlier.map.tree.active, (), self.map.tree.version)
             self.begin_incarnation([space.number for space in earlier.spaces])

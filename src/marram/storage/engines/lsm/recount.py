@@ -45,11 +45,10 @@ def next_pass(
     """
     map_.count_asked = True  # so that flushes keep the counts known from now on
     with map_.counting:
-        tree = map_.tree
+        tree, drift = map_.tree, editor.drifts[physical]
         memtables = counts.visible(tree.memtables, physical)
         tallies = [memtable.tallies[physical] for memtable in memtables]
         if map_.table_counts[physical] is None and not tallies[-1].cleared:
-            drift = editor.drifts[physical]
             return partial(
                 count_tables, map_, editor, compactor, tree, physical, drift, drift.counts
             )
@@ -64,7 +63,7 @@ def next_pass(
         editor.recounting.add(physical)
         tallies[0].make_all_sure()
         assumed = older[0] + tallies[0].keys, older[1] + tallies[0].volatile
-        return partial(count_active, map_, editor, tree, pin, physical, assumed)
+        return partial(count_active, map_, editor, tree, pin, physical, assumed, drift)
 
 
 def count_tables(
@@ -136,18 +135,19 @@ def count_active(
     pin: LsmPin,
     physical: int,
     assumed: tuple[int, int],
+    drift: counts.Drift,
     lock: Lock,
     pause: Callable[[], None],
 ) -> None:
     """Count the keys of a snapshot, and correct the tally of the memtable that was active in it.
 
-    assumed: the sum of the tables' count and all tallies, at the snapshot.
+    assumed: the sum of the tables' count and all tallies, at the snapshot. drift: the editor's then.
     """
     try:
         found = count_rows(map_.tables, tree, physical, pin=pin, lock=lock, pause=pause)
         with lock, map_.counting:
             tally = pin.memtable.tallies[physical]
-            if tally.is_unknown and pin.has_newest_ranges():
+            if tally.is_unknown and pin.has_newest_ranges() and editor.drifts[physical] is drift:
                 tally.correct(found[0] - assumed[0], found[1] - assumed[1])
                 tally.is_unknown = False
     finally:

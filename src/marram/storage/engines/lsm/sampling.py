@@ -53,7 +53,7 @@ class _Places(NamedTuple):
         rows, place = self.places[number]
         row = rows[at - self.starts[number]]
         if isinstance(place, TableMeta):
-            return tables.get(place).key_at(row)[1:]
+            return tables.get(place).row_at(row)[1]
         return place.key_at(row)
 
 

@@ -17,6 +17,7 @@ from typing import Any
 from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.contract import DueFields, Rows
 from marram.storage.engines.lsm.counts import shares
+from marram.storage.engines.lsm.deadlines import soonest
 from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import DELETED
 from marram.storage.engines.lsm.read.snapshot import fill_from_older, newest_rows
@@ -141,8 +142,8 @@ class LsmSpace:
         return sample(self._map, self.number, count, random_below, among)
 
     def soonest(self, count: int) -> list[tuple[bytes, int]]:
-        """See contract.Space. Returns nothing, because it would take a scan of all tables."""
-        return []
+        """See contract.Space."""
+        return soonest(self._map, self.number, count)
 
     def weigh(self, key: bytes) -> tuple[int, int] | None:
         """See contract.Space."""

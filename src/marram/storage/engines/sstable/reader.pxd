@@ -42,8 +42,8 @@ cdef class Table(CacheEntry):
     @cython.locals(index=Index, block=DataBlock, found=list, number=Py_ssize_t,
                    current=Py_ssize_t, at=Py_ssize_t, row=bytes)
     cpdef list look_many(self, wanted, probes)
-    @cython.locals(index=Index, block=DataBlock, number=Py_ssize_t)
-    cpdef bytes key_at(self, Py_ssize_t row)
+    @cython.locals(index=Index, number=Py_ssize_t)
+    cpdef tuple row_at(self, Py_ssize_t row)
     cdef _check_open(self)
     @cython.locals(index=Index)
     cdef Py_ssize_t _group_stop(self, Py_ssize_t first, Py_ssize_t end, Py_ssize_t read_bytes) except -1

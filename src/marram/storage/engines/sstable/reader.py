@@ -334,16 +334,15 @@ class Table(CacheEntry):
         rows = index.rows
         return range(sum(rows[:low]), sum(rows[:high]))
 
-    def key_at(self, row: int) -> bytes:
-        """The stored key of a row by its number, in [0, row_count); for samples. One block read."""
+    def row_at(self, row: int) -> VersionRow:
+        """Return a row by its number, in [0, row_count); for samples. One block read."""
         self._check_open()
         if row < 0:
             raise IndexError(row)
         index = self._index
         for number in range(index.count):
             if row < index.row_count(number):
-                block = self._cached_block(number)
-                return stored_key(block.keyspace, block.key(row))
+                return self._cached_block(number).version(row)
             row -= index.row_count(number)
         raise IndexError(row)
 

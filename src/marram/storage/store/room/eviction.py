@@ -162,7 +162,6 @@ class Eviction:
         policy = self._policy
         tries = _TRIES if policy is not None else 0
         if policy is not None and policy.by_deadline:
-            self._pool.clear()  # a key that was written since may have an earlier deadline
             size_bytes = self._take_next(engine, chosen, size_bytes, most, own)
         sizes = _sizes_of(engine) if tries and size_bytes > 0 else []
         while tries > 0 and size_bytes > 0 and len(chosen) < most:
@@ -214,14 +213,14 @@ class Eviction:
         If the engine does not know them, or many may not be evicted, sampling finds the rest.
         """
         asked = _POOL
-        spaces = engine.spaces[:DATABASES]
+        spaces, sizes = engine.spaces, _sizes_of(engine)
         while (
             size_bytes > 0 and len(chosen) < most and asked <= _NEXT * (len(chosen) + _NEXT_AHEAD)
         ):
             found = [
                 (deadline_ms, keyspace, key)
-                for keyspace, space in enumerate(spaces)
-                for key, deadline_ms in space.soonest(asked)
+                for keyspace, _ in sizes
+                for key, deadline_ms in spaces[keyspace].soonest(asked)
             ]
             # Only the first `asked` are certain: a keyspace's next key may precede the later ones.
             for _, keyspace, key in sorted(found)[:asked]:

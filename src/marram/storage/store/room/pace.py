@@ -129,7 +129,7 @@ class Pace:
     def compact_expired(self) -> None:
         """At the store's limit, start the compactions that deadlines have made due.
 
-        Expired rows in tables count until then, and a refused write starts nothing else.
+        They remove more expired rows from the tables than the search of a refused write finds.
         """
         engine = self._checkpointer.engine
         if engine.compactor is not None and any(space.volatile for space in engine.spaces):

@@ -4,6 +4,7 @@ A batch needs room in three places, which the Writer asks for in this order:
 
     within max_bytes   admit() takes the batch's size from a credit, and has it judged only when
                        that is used up. Expired keys are deleted first, and then victims are chosen.
+                       Before a refusal, the tables are searched for more expired keys.
     in memory          reserve() probes for it, once in many small batches.
     in the log         reserve() lets the file grow, as far as the disk's reserve allows.
 
@@ -262,12 +263,14 @@ class Room:
         added_bytes, self._unit_bytes = self._unit_bytes, 0
         if self.max_bytes and added_bytes:
             self._scan_for(writer.engine, added_bytes)
-        if not self.max_bytes or self.rules.eviction == "none":
+        if not self.max_bytes:
             return False
         figures = self._figures(writer.engine)
         excess_bytes = figures.held_bytes - self.max_bytes
         if excess_bytes <= 0:
             return False
+        if self.rules.eviction == "none":
+            return self._expiry.delete_due(writer, _DUE, searches=True) > 0
         if not figures.is_exact:
             return True
         self._credit_bytes = 0
@@ -297,6 +300,8 @@ class Room:
         if isinstance(verdict, Wait) and writer.may_block:
             self._finish_scan(engine)
             verdict = self._plan(writer, batch)
+        while isinstance(verdict, Refuse) and self._search_expired(writer, batch):
+            verdict = self._plan(writer, batch)
         if isinstance(verdict, Refuse):
             self.pace.compact_expired()
             raise verdict.error
@@ -324,6 +329,14 @@ class Room:
             self.planned = victims
             figures = figures._replace(held_bytes=figures.held_bytes - size_bytes)
         return judge(rules, figures, added_bytes, may_exceed)
+
+    def _search_expired(self, writer: Deleter, batch: Batch) -> bool:
+        """Delete expired keys that only a search finds, for a batch; return whether it did."""
+        changes = changes_of(batch)
+        if _added(changes, writer.engine) > self.max_bytes:  # it will never fit
+            return False
+        spared = self.eviction.spared_by(writer.engine, changes)
+        return self._expiry.delete_due(writer, _DUE, 0, spared, searches=True) > 0
 
     def _scan_for(self, engine: Engine, added_bytes: int) -> None:
         """Keep the engine's scan for the exact size ahead of a batch that adds this much."""

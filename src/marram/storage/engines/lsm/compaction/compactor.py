@@ -11,6 +11,9 @@ Jobs are picked and run as if the time were LsmMap.purge_before_ms(), so they re
 row that a replay needs (rule keep-rows-for-replay). If a write comes to depend on such a row while
 the job runs, the job is cancelled.
 
+When nothing is due, a table is rewritten if half of its data has expired. An alarm is set for the
+next such table (alarm.py), so this needs no writes.
+
 When nothing is due and the store is idle (idle.py), a memtable that is not small is flushed and
 level 0 is compacted early. A burst of writes cancels that job. When the disk runs short, hurry()
 makes all of level 0 due, and blobs with less garbage than usual.
@@ -38,9 +41,11 @@ from marram.errors import (
     StoreFull,
     UnsupportedFormat,
 )
+from marram.foundation.coding.entry import NEVER_MS
 from marram.foundation.env.api import Task
 from marram.storage.engines.contract import TRANSIENT_ERRORS, EngineContext, Progress
 from marram.storage.engines.lsm.budget import Budget
+from marram.storage.engines.lsm.compaction.alarm import Alarm
 from marram.storage.engines.lsm.compaction.idle import IdleDetector
 from marram.storage.engines.lsm.compaction.job import MERGE, Job
 from marram.storage.engines.lsm.compaction.levels import Pressure, pressure
@@ -51,9 +56,16 @@ from marram.storage.engines.lsm.compaction.merge import (
     numbers_needed,
 )
 from marram.storage.engines.lsm.compaction.options import LevelOptions
-from marram.storage.engines.lsm.compaction.picker import pick, pick_in_range, pick_when_idle
+from marram.storage.engines.lsm.compaction.picker import (
+    pick,
+    pick_expired,
+    pick_in_range,
+    pick_when_idle,
+    rewrite,
+)
 from marram.storage.engines.lsm.compaction.worker import PROGRESS_MS, MergeRunner
-from marram.storage.engines.lsm.editor import TreeEditor
+from marram.storage.engines.lsm.deadlines import expirable_tables, half_expired_ms
+from marram.storage.engines.lsm.editor import Expired, TreeEditor
 from marram.storage.engines.lsm.files.new_files import remove_tables, table_options
 from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.versions.meta import TableMeta
@@ -114,6 +126,7 @@ class Compactor:
         self._runner = MergeRunner(context.env)
         self._idle = IdleDetector(context, self.poke)
         self._job_lock = threading.Lock()  # held while a job is picked and run
+        self._alarm = Alarm(context.env, self.poke)  # guarded by _job_lock
         self._state_lock = threading.RLock()  # reentrant: a finalizer may poke() during a poke()
         self._task: Task | None = None  # guarded by _state_lock
         self._pending = False  # guarded by _state_lock
@@ -234,6 +247,7 @@ class Compactor:
         if task is not None:
             task.join()
         with self._job_lock:
+            self._alarm.cancel()
             self._runner.close()
 
     def drop_map(self, absent: Any) -> None:
@@ -268,7 +282,7 @@ class Compactor:
             with self._job_lock:
                 self._check()
                 expired_ms = self._expired_ms()
-                job = pick_in_range(
+                job = self._pick_unread(expired_ms) or pick_in_range(
                     map_.tree.version,
                     self.options,
                     start,
@@ -299,6 +313,8 @@ class Compactor:
                     raise StoreFull(f"no room for a compaction: {error}") from error
                 finally:
                     map_.tables.collect()
+        if expirable_tables(map_.tree.version):
+            self.poke()  # to set the alarm for the new tables
         if progress is not None:
             progress(max(done, total), max(done, total))
 
@@ -365,7 +381,12 @@ class Compactor:
             try:
                 with self._job_lock:
                     expired_ms = self._expired_ms()
-                    job = self._pick(expired_ms) or self._pick_when_idle(expired_ms)
+                    job = (
+                        self._pick_unread(expired_ms)
+                        or self._pick(expired_ms)
+                        or self._pick_half_expired(expired_ms)
+                        or self._pick_when_idle(expired_ms)
+                    )
                     if job is None or self._is_stopped():
                         return
                     self._run_with_room(job, expired_ms, None)
@@ -381,6 +402,33 @@ class Compactor:
             except Exception as error:  # a bug too: without the delay it would recur in a loop
                 self._note_failure(error)
                 return
+
+    def _pick_unread(self, expired_ms: int) -> Job | None:
+        """Return a job that drops expired tables, unless it is better to learn their keys."""
+        version, kept_after = self._map.tree.version, self._map.kept_after()
+        expired = [table for table in expirable_tables(version) if table.is_expired(expired_ms)]
+        if not expired or self._editor.needs_keys_of(expired):
+            return None
+        return pick_expired(version, self.options, now_ms=expired_ms, kept_after=kept_after)
+
+    def _pick_half_expired(self, expired_ms: int) -> Job | None:
+        """Return a job for a table of which half has expired; else set the alarm for the next."""
+        map_, version, next_ms = self._map, self._map.tree.version, NEVER_MS
+        now_ms = min(self._now_ms(), map_.kept_since_ms)
+        for table in expirable_tables(version):
+            due_ms = table.earliest_deadline_ms
+            if due_ms <= now_ms and not self._is_stopped():
+                due_ms = half_expired_ms(map_.tables, table)
+            if due_ms <= expired_ms:
+                return rewrite(version, self.options, table, kept_after=map_.kept_after())
+            next_ms = min(next_ms, due_ms)
+        if map_.purge_before_ms(now_ms) < next_ms <= now_ms:
+            self._context.flush()  # after which no replay needs the rows
+        if next_ms < NEVER_MS:
+            self._alarm.set((next_ms - now_ms) / 1000)
+        else:
+            self._alarm.cancel()
+        return None
 
     def _pick(self, expired_ms: int) -> Job | None:
         version = self._map.tree.version
@@ -437,15 +485,19 @@ class Compactor:
         self.running = job
         try:
             if job.kind != MERGE:
+                unread = job.tables if job.reason == "expired" else ()
                 with self._editor.editing():
-                    self._install(job.edit(), (), expired_ms)
+                    self._install(job.edit(), Expired([], [], unread), expired_ms)
+                self.totals.expired_rows += sum(table.expirable_rows for table in unread)
             else:
                 task = self._task_of(job, expired_ms)
                 result = self._merge(task, progress)
                 added = tuple(self._with_covered_bytes(job, table) for table in result.tables)
                 try:
                     with self._editor.editing():
-                        self._install(job.edit(added), result.expired_keys, expired_ms)
+                        edit = job.edit(added)
+                        expired = self._editor.counted_keys(edit, result.expired_keys)
+                        self._install(edit, expired, expired_ms)
                 except (Cancelled, StoreFull, Corruption, UnsupportedFormat, OSError):
                     # The manifest is unchanged. If that were uncertain, it would be StoreFailed.
                     remove_tables(context.env, context.directory, task.outputs)
@@ -486,11 +538,10 @@ class Compactor:
         """Write the tables' counts to the manifest, if possible. Call it within editing()."""
         if not self._closing:
             with contextlib.suppress(StoreFull, StoreFailed):  # then they are counted again
-                self._install(VersionEdit(), (), 0)
+                self._install(VersionEdit(), Expired([], []), 0)
 
-    def _install(self, edit: VersionEdit, expired_keys: tuple[bytes, ...], expired_ms: int) -> None:
-        newest = self._editor.counted_keys(edit, expired_keys)
-        if newest.rows:
+    def _install(self, edit: VersionEdit, expired: Expired, expired_ms: int) -> None:
+        if expired.rows or expired.unread:
             # A writer that read the clock before the job did, but took the lock after it, may have
             # come to depend on an expired row. This assumes that no writer is so late that it
             # arrives after the whole merge, while the edit is being written.
@@ -498,7 +549,7 @@ class Compactor:
                 if self._map.purge_before_ms(expired_ms) < expired_ms:
                     raise Cancelled
         try:
-            self._editor.install_compaction(edit, newest, self._context.lock)
+            self._editor.install_compaction(edit, expired, self._context.lock)
         except OSError as error:
             # The edit may or may not survive a crash: no file may be removed, and no edit follow.
             self._fail(error)

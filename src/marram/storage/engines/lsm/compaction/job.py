@@ -14,8 +14,7 @@ Newer rows have to stay above older ones (rule newer-above-older). These conditi
 
 A merge drops the rows that a newer row or a range deletion among its inputs hides. It also drops
 tombstones that have nothing left to hide, either among the inputs or below. An expired row becomes
-a tombstone and its key is reported, which is why a DROP never takes one. survivors.py has the
-details.
+a tombstone and its key is reported. survivors.py has the details.
 
 Threading: frozen values; an OutputCuts belongs to one merge.
 """
@@ -41,7 +40,7 @@ MOVE: Kind = "move"
 """The inputs move to the output level as they are: nothing is read or written."""
 
 DROP: Kind = "drop"
-"""The inputs are deleted unread: each row is hidden, or is a tombstone with nothing to hide."""
+"""The inputs are deleted unread: each row is hidden, or hides nothing and has no live value."""
 
 EXPIRED_KEYS_LIMIT = knob("lsm.job.expired_keys_limit", 262_144)
 """The most expired rows that one merge turns into tombstones. It reports their keys, which have to

@@ -9,7 +9,8 @@ first of these that applies, so cheap work comes before expensive work:
     4. rewrite a table that is mostly garbage
     5. move the live values out of blobs that are mostly garbage
 
-An expired table can't be dropped unread: its rows count as keys until a merge has reported them.
+Step 2 reports the keys, so that their count and size stay known. Where that is not worth a merge,
+the compactor asks pick_expired() first, which drops such tables unread.
 
 Step 5 treats all such blobs at once, in every table that points into one of them, so that one pass
 over the tables serves many blobs. It starts only when the space to gain is worth that pass.
@@ -31,7 +32,7 @@ Threading: pure functions over immutable values.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from marram.errors import InvalidArgument
 from marram.foundation.knobs import knob
@@ -88,13 +89,27 @@ def pick(
     """
     picker = _Picker(version, options, now_ms, kept_after)
     return (
-        picker.dead()
+        picker.drop("dead", TableMeta.is_dead)
         or picker.covered(deletions)
         or picker.expired()
         or picker.due()
         or picker.garbage()
         or picker.blobs()
     )
+
+
+def pick_expired(
+    version: Version, options: LevelOptions, *, now_ms: int, kept_after: int
+) -> Job | None:
+    """Return a job that drops wholly expired tables unread. Arguments: as for pick()."""
+    picker = _Picker(version, options, now_ms, kept_after)
+    return picker.drop("expired", lambda table: table.is_expired(now_ms))
+
+
+def rewrite(version: Version, options: LevelOptions, table: TableMeta, *, kept_after: int) -> Job:
+    """Return a job that rewrites a table on its level, to remove its expired rows."""
+    n = next(n for n, level in enumerate(version.levels) if table in level.tables)
+    return _Picker(version, options, 0, kept_after)._merge(((n, (table,)),), n, "expired")
 
 
 def pick_when_idle(
@@ -149,20 +164,20 @@ class _Picker:
 
     # -- in the order of choice -------------------------------------------------------------------
 
-    def dead(self) -> Job | None:
-        """Drop the tables of one level that have only tombstones, and hide nothing."""
+    def drop(self, reason: Reason, is_garbage: Callable[[TableMeta], bool]) -> Job | None:
+        """Drop the tables of one level that have only garbage, and hide nothing."""
         for n, level in enumerate(self._version.levels):
-            if not (level.tombstones or level.range_deletions):
+            if not (level.tombstones or level.expirable_rows or level.range_deletions):
                 continue
             dead = tuple(
                 table
                 for table in level.tables
-                if table.is_dead()
+                if is_garbage(table)
                 and table.max_sequence <= self._kept_after
                 and self._hides_nothing(n, table)
             )
             if dead:
-                return Job(DROP, "dead", ((n, dead),), n)
+                return Job(DROP, reason, ((n, dead),), n)
         return None
 
     def covered(self, deletions: Iterable[RangeDeletion]) -> Job | None:

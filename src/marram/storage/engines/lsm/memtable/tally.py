@@ -23,7 +23,8 @@ class Tally:
     """The counts of one keyspace of a memtable.
 
     cleared: the keyspace was cleared, so the older data counts for nothing, and no key is unsure.
-    is_unknown: a range deletion hides an unknown number of older keys.
+    is_unknown: a range deletion hides an unknown number of older keys, or older keys that it has
+    subtracted may have been dropped.
     tombstone_bytes: the size of the keys that are DELETED in the map.
     """
 
