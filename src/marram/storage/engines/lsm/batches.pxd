@@ -36,7 +36,7 @@ cdef class BatchEngine(Engine):
     cpdef snapshot(self, position)
     @cython.locals(memtable=Memtable)
     cpdef release(self, LsmPin pin)
-    cdef _expect_fields(self, Py_ssize_t physical, bytes key, entry)
+    cpdef expect_fields(self, Py_ssize_t physical, bytes key, entry)
     @cython.locals(memtable=Memtable, space=Space, tally=Tally)
     cdef _put(self, Py_ssize_t physical, bytes key, entry, int64_t sequence)
     @cython.locals(memtable=Memtable, space=Space, tally=Tally, at=Py_ssize_t)

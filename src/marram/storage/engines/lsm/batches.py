@@ -335,9 +335,9 @@ class BatchEngine(Engine):
         tally.note(key, entry is DELETED)
         space.put(key, entry, sequence, memtable.pins.newest)
         if self.map.hashes or type(entry) is Entry:
-            self._expect_fields(physical, key, entry)
+            self.expect_fields(physical, key, entry)
 
-    def _expect_fields(self, physical: int, key: bytes, entry: Stored | None) -> None:
+    def expect_fields(self, physical: int, key: bytes, entry: Stored | None) -> None:
         """Note when the first field of a key's new entry expires, if it is a hash with any."""
         first_ms = first_due_of(entry.value, entry.type) if type(entry) is Entry else 0
         if first_ms and physical not in self.map.hashes:
@@ -357,7 +357,7 @@ class BatchEngine(Engine):
             if grown is not None:
                 own.map.grow(key, grown)
                 if before_ms != first_due_of(live, type_):
-                    self._expect_fields(space.number, key, entry)
+                    self.expect_fields(space.number, key, entry)
                 return
         self._put(space.number, key, edited(entry, type_, ops, sequence), sequence)
 
@@ -377,7 +377,7 @@ class BatchEngine(Engine):
         for at in range(len(keys)):
             entry = values[at]
             if self.map.hashes or type(entry) is Entry:
-                self._expect_fields(physical, keys[at], entry)
+                self.expect_fields(physical, keys[at], entry)
 
     def _delete_range(self, physical: int, start: bytes, stop: bytes | None, sequence: int) -> None:
         if stop is not None and start >= stop:
@@ -396,7 +396,7 @@ class BatchEngine(Engine):
         while keys := space.keys(start, stop, 1000, False):
             for key in keys:
                 if self.map.hashes:
-                    self._expect_fields(physical, key, DELETED)
+                    self.expect_fields(physical, key, DELETED)
                 tally.forget(key)
                 space.delete(key, sequence, memtable.pins.newest)
             start = keys[-1] + b"\0"

@@ -28,7 +28,7 @@ from marram.storage.engines.lsm.files.new_files import NewFiles, remove_tables, 
 from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import Tree
 from marram.storage.engines.lsm.versions.manifest import Listing, LoadedManifest, Manifest, Record
-from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.meta import TableMeta, keyspaces_of
 from marram.storage.engines.lsm.versions.version import Version, VersionEdit
 from marram.storage.engines.lsm.weights import Flushed, Weight, Weights
 
@@ -125,7 +125,7 @@ class TreeEditor:
         """
         map_ = self._map
         are_few = _RECOUNTED_ROWS * sum(table.rows for table in expired) < map_.tree.version.rows
-        is_counted = any(map_.table_counts[physical] for physical in _keyspaces_of(expired))
+        is_counted = any(map_.table_counts[physical] for physical in keyspaces_of(expired))
         return self._weights.limit_bytes > 0 or (are_few and is_counted)
 
     # -- within editing() --------------------------------------------------------------------------
@@ -206,7 +206,7 @@ class TreeEditor:
         inputs = {number for _, number in edit.removed}
         # Counts that this edit changes are recorded as unknown. They are worked out below, under
         # the store's lock, and the next flush writes them to its manifest.
-        unknown = _keyspaces_of(expired.unread)
+        unknown = keyspaces_of(expired.unread)
         changed = {row[0] for row in counted} | unknown
         known = tuple(
             None if n in changed else counts.plausible(count)
@@ -249,8 +249,3 @@ class TreeEditor:
             if self._map.tables.has_entry(meta, row):
                 return True
         return False
-
-
-def _keyspaces_of(tables: Sequence[TableMeta]) -> set[int]:
-    """Return the physical keyspaces that these tables may have rows of."""
-    return {n for table in tables for n in range(table.start[0], min(table.stop[0] + 1, KEYSPACES))}

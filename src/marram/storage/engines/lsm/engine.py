@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Set
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from marram.errors import Closed, Moved
@@ -48,6 +49,7 @@ from marram.storage.engines.lsm.memtable.memtable import DELETED, MAX_RANGES, Me
 from marram.storage.engines.lsm.ranges.key_ranges import stored_range
 from marram.storage.engines.lsm.read.snapshot import LsmPin
 from marram.storage.engines.lsm.read.tables import Tables
+from marram.storage.engines.lsm.space import LsmSpace
 from marram.storage.engines.lsm.stats import describe, memory_bytes
 from marram.storage.engines.lsm.versions import manifest
 from marram.storage.engines.lsm.versions.files import check_files, remove_orphans
@@ -167,6 +169,8 @@ class LsmEngine(BatchEngine):
     def counts_at_once(self, keyspace: int, now_ms: int) -> bool:
         """See Engine."""
         space = self.spaces[keyspace]
+        if now_ms and space.number in self.map.unindexed:
+            return False
         with self.map.counting:
             found, unsure = counts.provisional(
                 self.map.tree.memtables, self.map.table_counts, space.number
@@ -178,6 +182,8 @@ class LsmEngine(BatchEngine):
         space = self.spaces[keyspace]
         if space.has_expired(now_ms):
             return None  # only a scan can tell how many
+        if now_ms and space.number in self.map.unindexed:
+            return partial(recount.index_hashes, self, space.number)
         assert isinstance(snapshot, LsmPin)
         return recount.next_pass(self.map, self.editor, self.compactor, snapshot, space.number)
 
@@ -224,6 +230,10 @@ class LsmEngine(BatchEngine):
             self.editor.forget_drifts()
             self.map.tree = Tree(earlier.map.tree.active, (), self.map.tree.version)
             self.begin_incarnation([space.number for space in earlier.spaces])
+            self.map.forget_hashes()
+            for physical, hashes in earlier.map.hashes.items():
+                hashes.map = LsmSpace(self.map, self.weights, physical)
+                self.map.hashes[physical] = hashes
 
     def begin_replacement(
         self, context: EngineContext, number: int, origin: Origin
@@ -245,7 +255,7 @@ class LsmEngine(BatchEngine):
             self.map.table_counts[:] = listing.counts
             self.editor.forget_drifts()
             self.map.tree = Tree(Memtable(listing.origin.sequence), (), version)
-            self.map.hashes.clear()
+            self.map.forget_hashes()
             self.begin_incarnation(listing.spaces)
 
     @contextlib.contextmanager

@@ -34,6 +34,7 @@ from marram.storage.engines.lsm import counts
 from marram.storage.engines.lsm.memtable.memtable import DELETED, Memtable, Tree
 from marram.storage.engines.lsm.read.snapshot import count_rows
 from marram.storage.engines.lsm.read.tables import Tables
+from marram.storage.engines.lsm.versions.meta import keyspaces_of
 from marram.storage.engines.lsm.versions.version import Counts
 from marram.storage.engines.memory.hashes import Hashes
 from marram.storage.engines.memory.pins import Pins
@@ -46,6 +47,7 @@ class LsmMap:
     table_counts: how many keys the tables have, by keyspace (counts.py).
     count_asked: whether the count was asked for since the last flush.
     hashes: those with field deadlines, by keyspace.
+    unindexed: the keyspaces whose tables may have more of those (recount.index_hashes()).
     frozen_pins: (its last batch, its pins) of each memtable that had snapshots when it was frozen.
     kept_since_ms: see Engine.keep_expired().
     """
@@ -60,6 +62,7 @@ class LsmMap:
         "table_counts",
         "tables",
         "tree",
+        "unindexed",
     )
 
     def __init__(
@@ -72,8 +75,15 @@ class LsmMap:
         self.count_asked: bool = False
         self.counting: threading.Lock = freed_lock()
         self.hashes: dict[int, Hashes] = {}
+        self.unindexed: set[int] = set()
+        self.forget_hashes()
         self.frozen_pins: list[tuple[int, Pins]] = []
         self.kept_since_ms: int = NEVER_MS
+
+    def forget_hashes(self) -> None:
+        """Begin the index of hashes again, for tables that it has not seen being written."""
+        self.hashes.clear()
+        self.unindexed = keyspaces_of([t for n in self.tree.version.occupied for t in n.tables])
 
     # -- reading -----------------------------------------------------------------------------------
 

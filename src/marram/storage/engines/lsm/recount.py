@@ -7,6 +7,8 @@ causes, and next_pass() picks the one that is due:
     look_up_unsure()   a memtable has many keys that were counted as new without a lookup
     count_active()     a range deletion in the active memtable hides an unknown number of keys
 
+A hash whose fields have all expired is no key. index_hashes() finds those that may come to that.
+
 A scan counts an old state, so its result is corrected by what has changed since. If that is not
 known exactly, the result is dropped: a pass may have no effect, but it never stores a wrong number.
 
@@ -23,10 +25,13 @@ from typing import Final
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import CountingPass, Lock
 from marram.storage.engines.lsm import counts
+from marram.storage.engines.lsm.batches import BatchEngine
 from marram.storage.engines.lsm.compaction.compactor import Compactor
 from marram.storage.engines.lsm.editor import TreeEditor
+from marram.storage.engines.lsm.files.table_meta import may_have_field_deadlines, may_lose_fields
 from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import Memtable, Tree
+from marram.storage.engines.lsm.ranges.key_ranges import stored_range
 from marram.storage.engines.lsm.read.snapshot import LsmPin, count_rows
 
 FEW_UNSURE: Final = knob("lsm.census.few_unsure", 500)
@@ -34,6 +39,7 @@ FEW_UNSURE: Final = knob("lsm.census.few_unsure", 500)
 
 # Keys that look_up_unsure() examines between two pauses.
 _LOOKUPS: Final = knob("lsm.census.lookups", 256)
+_BLOCKS: Final = 32  # likewise, for index_hashes()
 
 
 def next_pass(
@@ -152,3 +158,20 @@ def count_active(
                 tally.is_unknown = False
     finally:
         editor.recounting.discard(physical)
+
+
+def index_hashes(engine: BatchEngine, physical: int, lock: Lock, pause: Callable[[], None]) -> None:
+    """Add the tables' hashes that have fields with deadlines to the map's index of those."""
+    map_, (start, stop) = engine.map, stored_range(physical, b"", None)
+    with lock:
+        unindexed, version = map_.unindexed, map_.tree.version
+    metas = [meta for level in version.occupied for meta in level.overlapping(start, stop)]
+    for table in filter(may_have_field_deadlines, map(map_.tables.get, metas)):
+        for number, (block, first, end) in enumerate(table.stretches(start, stop)):
+            for _, key, value, _, type_, _ in block.versions(first, end) if block.has_types else ():
+                if may_lose_fields(value, type_):
+                    with lock:
+                        engine.expect_fields(physical, key, map_.get(physical, key))
+            if number % _BLOCKS == 0:
+                pause()
+    unindexed.discard(physical)

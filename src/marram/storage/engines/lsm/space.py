@@ -56,7 +56,11 @@ class LsmSpace:
     @property
     def may_expire(self) -> bool:
         """See contract.Space."""
-        return self.volatile > 0 or self.number in self._map.hashes
+        return (
+            self.volatile > 0
+            or self.number in self._map.hashes
+            or self.number in self._map.unindexed
+        )
 
     @property
     def data_bytes(self) -> int:
@@ -159,7 +163,7 @@ class LsmSpace:
     def due_fields(self, now_ms: int, limit: int) -> list[DueFields]:
         """Up to `limit` fields that are due, of hashes written since the store was opened.
 
-        Tables are not searched for others. Those are hidden, and deleted when their hash is read.
+        The first count adds the others. Until then they are deleted only when their hash is read.
         """
         hashes = self._map.hashes.get(self.number)
         return [] if hashes is None else hashes.due_fields(now_ms, limit)

@@ -33,10 +33,10 @@ class KeyLookup(Protocol):
 class Hashes:
     """The index for one keyspace."""
 
-    __slots__ = ("_due", "_map")
+    __slots__ = ("_due", "map")
 
     def __init__(self, map_: KeyLookup) -> None:
-        self._map = map_
+        self.map = map_
         self._due = Packed(Entry)  # key -> an empty value with the earliest deadline
 
     def expect(self, key: bytes, first_ms: int) -> None:
@@ -66,7 +66,7 @@ class Hashes:
             keys, found = self._due.due(now_ms, asked), list[tuple[bytes, Entry]]()
             for key in keys:
                 try:
-                    stored = self._map.get(key)
+                    stored = self.map.get(key)
                 except Corruption:
                     self.expect(key, 0)  # or it would keep all other keys from expiring
                     raise

@@ -43,7 +43,7 @@ from marram.storage.engines.lsm.compaction.survivors import Retention, compact, 
 from marram.storage.engines.lsm.files.blob import BlobWriter
 from marram.storage.engines.lsm.files.blobs import BlobCollector, BlobReferences, OpenBlobs
 from marram.storage.engines.lsm.files.new_files import NewFiles, NewTable
-from marram.storage.engines.lsm.files.table_meta import check_table
+from marram.storage.engines.lsm.files.table_meta import check_table, may_have_field_deadlines
 from marram.storage.engines.lsm.files.window import CopiedWindow, RowWindow
 from marram.storage.engines.lsm.ranges.coverage import clip, stored_stop
 from marram.storage.engines.lsm.read.chain import Part
@@ -327,13 +327,14 @@ class _OutputFile(_MeteredFile):
 class _Merge:
     """Opens the inputs of a merge, and passes their merged rows to the outputs."""
 
-    __slots__ = ("_env", "_pace", "_ranges", "_task", "rows_read")
+    __slots__ = ("_env", "_has_field_deadlines", "_pace", "_ranges", "_task", "rows_read")
 
     def __init__(self, env: Env, task: MergeTask, pace: _Pacer) -> None:
         self._env = env
         self._task = task
         self._pace = pace
         self._ranges: list[RangeDeletion] = []
+        self._has_field_deadlines = False
         self.rows_read = 0
 
     def check_inputs(self) -> None:
@@ -342,13 +343,14 @@ class _Merge:
             self._pace.step()
             table = self._open(meta)
             self._ranges += table.ranges
+            self._has_field_deadlines |= may_have_field_deadlines(table)
             table.close()
 
     def write_to(self, outputs: _Outputs) -> tuple[bytes, ...]:
         """Merge everything into the outputs; return the keys of the expired rows it removed."""
         job = self._task.job
         retention = Retention(self._task.expired_ms, job.below, job.kept_after)
-        outputs.begin(kept_ranges(self._ranges, retention))
+        outputs.begin(kept_ranges(self._ranges, retention), self._has_field_deadlines)
         sources = [
             self._rows(tables)
             for level, all_tables in self._task.job.inputs
@@ -409,6 +411,7 @@ class _Outputs:
         self._pace = pace
         self._cuts = OutputCuts(task.job)
         self._ranges: list[RangeDeletion] = []
+        self._has_field_deadlines = False
         self._marks: list[bytes] = []
         self._next_mark = 0
         self._asked = b""  # the last key that _ask() got
@@ -428,9 +431,9 @@ class _Outputs:
         self._start = b""  # the key it begins at
         self._range_bytes = 0
 
-    def begin(self, ranges: list[RangeDeletion]) -> None:
-        """ranges: the range deletions that the outputs have to keep."""
-        self._ranges = ranges
+    def begin(self, ranges: list[RangeDeletion], has_field_deadlines: bool) -> None:
+        """ranges: the range deletions to keep. has_field_deadlines: the inputs may have some."""
+        self._ranges, self._has_field_deadlines = ranges, has_field_deadlines
         keys = [boundary.key for boundary in self._task.job.boundaries]
         marks: set[bytes] = set()
         for deletion in ranges:
@@ -461,6 +464,8 @@ class _Outputs:
             writer = self._table.writer
             stop = self._stretch(window, start, writer)
             window.write(writer, start, stop)
+            if self._has_field_deadlines and isinstance(window, RowWindow):
+                self._table.note_hashes(window)
             if self._blobs and not isinstance(window, CopiedWindow):  # that one has no pointers
                 self._references[-1].count(window.versions()[start:stop])
             start = stop

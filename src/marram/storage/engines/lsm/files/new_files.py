@@ -16,7 +16,7 @@ from marram.foundation.env.api import Env, File
 from marram.foundation.options import Options
 from marram.storage.engines.lsm.files.blob import BlobWriter
 from marram.storage.engines.lsm.files.blobs import BlobReferences, separated
-from marram.storage.engines.lsm.files.table_meta import finish_table
+from marram.storage.engines.lsm.files.table_meta import finish_table, may_lose_fields
 from marram.storage.engines.lsm.files.window import RowWindow
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.sstable.frozen import LARGE_BYTES
@@ -103,6 +103,7 @@ class NewTable(TableOutput):
         self._blob_bytes = blob_bytes
         self._blob = BlobWriter(env, directory, files.next_number, store_id, files.options)
         self._references = BlobReferences()
+        self._has_field_deadlines = False
         path = layout.table_path(directory, self.number)
         try:
             super().__init__(env, path, self.number, store_id, files.options, wrapped)
@@ -115,6 +116,7 @@ class NewTable(TableOutput):
 
         Raises InvalidArgument: they are out of order; OSError.
         """
+        self.note_hashes(window)
         if 0 < self._blob_bytes <= max(map(len, window.values)):
             rows = separated(window.versions(), self._blob, self._blob_bytes)
             self._references.count(rows)
@@ -129,13 +131,18 @@ class NewTable(TableOutput):
         )
         return window
 
+    def note_hashes(self, window: RowWindow) -> None:
+        """Note whether fields of these rows may expire. add() does that by itself."""
+        if window.types and any(map(may_lose_fields, window.values, window.types)):
+            self._has_field_deadlines = True
+
     def finish(self, ranges: Sequence[RangeDeletion] = ()) -> TableMeta | None:
         """Write the ends of both files, and describe the table; then call sync().
 
         A table that is empty is removed, and the result is None. Raises OSError.
         """
         env = self.files.env
-        table = finish_table(env, self.writer, self.number, ranges)
+        table = finish_table(env, self.writer, self.number, ranges, self._has_field_deadlines)
         if table is None:
             self.close()
             env.remove(layout.table_path(self.files.directory, self.number))

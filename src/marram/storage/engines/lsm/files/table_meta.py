@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from marram.errors import Corruption, InvalidArgument
+from marram.foundation.coding.collections import HASH, first_due_of
 from marram.foundation.env.api import Env
+from marram.storage.engines.lsm.files.blob import POINTER
 from marram.storage.engines.lsm.ranges.coverage import stored_stop
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import stop_after
@@ -21,11 +23,18 @@ from marram.storage.engines.sstable.writer import TableWriter
 STAMP = "stamp"
 """The property that holds a table's stamp: TableMeta.stamp, u64, little-endian."""
 
+FIELD_DEADLINES = "field_deadlines"
+"""The property that is 0 if no hash in the table has a field with a deadline."""
+
 _STAMP_BYTES = 8
 
 
 def finish_table(
-    env: Env, writer: TableWriter, number: int, ranges: Sequence[RangeDeletion]
+    env: Env,
+    writer: TableWriter,
+    number: int,
+    ranges: Sequence[RangeDeletion],
+    has_field_deadlines: bool = True,
 ) -> TableMeta | None:
     """Finish table `number` with a new stamp, and return its description; None if it is empty.
 
@@ -34,7 +43,9 @@ def finish_table(
     in the last keyspace, which no range of stored keys can cover.
     """
     stamp = env.random_bytes(_STAMP_BYTES)
-    info = writer.finish({STAMP: stamp}, ranges)
+    info = writer.finish(
+        {STAMP: stamp} if has_field_deadlines else {STAMP: stamp, FIELD_DEADLINES: 0}, ranges
+    )
     if not info.rows and not info.range_deletions:
         return None
     start, stop = _extent(info.smallest, info.largest, ranges)
@@ -58,6 +69,16 @@ def finish_table(
         range_deletions=info.range_deletions,
         stamp=int.from_bytes(stamp, "little"),
     )
+
+
+def may_have_field_deadlines(table: Table) -> bool:
+    """Whether a hash in a table may have a field with a deadline."""
+    return table.properties.get(FIELD_DEADLINES) != 0
+
+
+def may_lose_fields(value: bytes, type_: int) -> bool:
+    """Whether a row is a hash with such a field, or a hash in a blob."""
+    return type_ == HASH | POINTER or first_due_of(value, type_) > 0
 
 
 def check_table(table: Table, meta: TableMeta, path: str | None = None) -> None:

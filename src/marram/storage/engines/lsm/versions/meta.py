@@ -6,10 +6,12 @@ Threading: frozen values.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from marram.errors import InvalidArgument
+from marram.foundation.coding.batch import KEYSPACES
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT, U64_LIMIT
 from marram.storage.engines.sstable.format import HEADER_SIZE
 
@@ -163,3 +165,8 @@ class TableMeta:
         """
         is_all = self.tombstones + self.expirable_rows == self.rows
         return is_all and 0 < self.latest_deadline_ms <= now_ms
+
+
+def keyspaces_of(tables: Sequence[TableMeta]) -> set[int]:
+    """Return the physical keyspaces that these tables may have rows of."""
+    return {n for table in tables for n in range(table.start[0], min(table.stop[0] + 1, KEYSPACES))}
