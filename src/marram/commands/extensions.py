@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
+from itertools import chain
 from typing import Final, NamedTuple
 
 from marram.commands.call import MAX_ANSWER_BYTES as MAX_ANSWER_BYTES  # noqa: PLC0414
@@ -32,7 +33,7 @@ from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.entry import is_string, string_of
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader, Lookup
 
 DEFAULT_LIMIT: Final = 1000
 _MAX_LIMIT: Final = 100_000
@@ -59,31 +60,24 @@ def scanrange(reader: KeyspaceReader, args: Args) -> Reply:
     For the next page, start at the last key plus a zero byte; with REV, stop at the last key.
     """
     asked = _range(args)
+    make, wanted = partial(_page, asked), min(asked.limit, SLICE)
+    return reader.reply_from_keys(make, asked.start, asked.stop, wanted, reverse=asked.reverse)
+
+
+def _page(asked: _Range, slices: Iterator[list[bytes]], lookup: Lookup) -> list[bytes]:
     found: list[bytes] = []
-    start, stop = asked.start, asked.stop
-    left = asked.limit
-    size = 0
-    while left > 0 and size < MAX_ANSWER_BYTES:
-        keys, onward = reader.keys(start, stop, min(left, SLICE), reverse=asked.reverse)
-        for key in keys:
-            if size >= MAX_ANSWER_BYTES:
-                break
-            entry = None if asked.keys_only else reader.stored(key)
-            if entry is not None and not is_string(entry):
-                continue
+    left, size = asked.limit, 0
+    for key in chain.from_iterable(slices):
+        if asked.keys_only:
             found.append(key)
-            left -= 1
-            size += len(key)
-            if entry is not None:
-                value = string_of(entry)
-                found.append(value)
-                size += len(value)
-        if onward is None:
-            break
-        if asked.reverse:
-            stop = onward
+        elif (entry := lookup(key)) is not None and is_string(entry):
+            found += key, string_of(entry)
+            size += len(found[-1])
         else:
-            start = onward
+            continue
+        left, size = left - 1, size + len(key)
+        if not left or size >= MAX_ANSWER_BYTES:
+            break
     return found
 
 

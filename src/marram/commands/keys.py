@@ -9,6 +9,7 @@ Threading: pure handlers (spec.py).
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
@@ -31,7 +32,7 @@ from marram.foundation.coding.batch import (
 from marram.foundation.coding.entry import Entry, Pause, flat, is_large
 from marram.foundation.coding.live import TYPE_NAMES, live_in
 from marram.foundation.protocol.replies import OK, Reply, Simple
-from marram.storage.store.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader, Lookup
 
 SAME_OBJECT: Final = "ERR source and destination objects are the same"
 BAD_KEYSPACE: Final = "ERR DB index is out of range"
@@ -79,13 +80,14 @@ def keys(reader: KeyspaceReader, args: Args) -> Reply:
     pattern = Glob(args[1])
     if pattern.literal is not None:
         return [pattern.literal] if reader.exists(pattern.literal) else []
-    all_ = args[1] == b"*"
+    make = partial(_matching, None if args[1] == b"*" else pattern)
+    return reader.reply_from_keys(make, pattern.prefix, prefix_stop(pattern.prefix), 1000)
+
+
+def _matching(pattern: Glob | None, slices: Iterator[list[bytes]], _: Lookup) -> list[bytes]:
     found: list[bytes] = []
-    start: bytes | None = pattern.prefix
-    stop = prefix_stop(pattern.prefix)
-    while start is not None:
-        slice_, start = reader.keys(start, stop)
-        found += slice_ if all_ else filter(pattern.matches, slice_)
+    for slice_ in slices:
+        found += slice_ if pattern is None else filter(pattern.matches, slice_)
     return found
 
 

@@ -42,6 +42,7 @@ from marram.commands.subcommands import container
 from marram.foundation.coding.batch import Change, delete, delete_range, put
 from marram.foundation.coding.entry import (
     TYPE_STRING,
+    Pause,
     Stored,
     deadline_of,
     entry_of,
@@ -55,8 +56,9 @@ from marram.foundation.native.bulks import add_pairs
 from marram.foundation.protocol.replies import OK, Reply
 from marram.server.control.context import Context
 from marram.server.node.session import OpenSnapshot
+from marram.storage.engines.contract import Lock
 from marram.storage.store.clock import wall_time
-from marram.storage.store.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import PASSED_KEYS, KeyspaceReader
 from marram.storage.store.read.counting import Counted, key_rows, keys_among, type_number
 
 NO_SNAPSHOT: Final = "ERR no such snapshot"
@@ -64,6 +66,7 @@ CONFLICT: Final = "CONFLICT something that was read has been written or has expi
 
 # How many keys one SNAPSHOT COUNT or KEYS examines, in 1 to 2 ms.
 _COUNTED_KEYS: Final = knob("commands.snapshots.counted_keys", 8192)
+_PASSED_BYTES: Final = 1024  # reading so much of an expired value takes as long as passing a key
 
 Range = tuple[bytes, bytes | None]
 
@@ -130,20 +133,23 @@ def _scan(context: Context, args: Args) -> Reply:
     next call's start, with REV its stop; null at the end. DEADLINES: each value is followed by its
     deadline, in ms since 1970, or 0 for none. NOVALUES: all values are empty, and need not be read.
     """
-    snapshot = _find(context, args[2])
+    snapshot, reader = _find(context, args[2]), context.reader
+    work = partial(_slice, snapshot, args, context.node.store.lock, reader.ahead_ms)
+    return work(partial(reader.postpone_scan, work))
+
+
+def _slice(snapshot: OpenSnapshot, args: Args, lock: Lock, ahead_ms: int, pause: Pause) -> Reply:
+    """Make SNAPSHOT SCAN's reply, on any thread. pause: called after many expired keys."""
     limit, reverse, has_deadlines, keys_only = _scan_options(args)
-    served, left, room = snapshot.served, limit, MAX_ANSWER_BYTES
+    served, left, room, passed = snapshot.served, limit, MAX_ANSWER_BYTES, 0
     rows: list[bytes | int] = []
+    where = snapshot.keyspace, args[3], args[4] or None
     for found in snapshot.pin.scan(
-        snapshot.keyspace,
-        args[3],
-        args[4] or None,
-        snapshot.now_ms,
-        reverse=reverse,
-        chunk=min(limit, SLICE),
-        lock=context.node.store.lock,
-        keys_only=keys_only,
+        *where, 0, reverse=reverse, chunk=min(limit, SLICE), lock=lock, keys_only=keys_only
     ):
+        if passed > PASSED_KEYS:
+            pause()
+            passed = 0
         takes_all = served is None and not (has_deadlines or keys_only) and len(found) <= left
         size = add_pairs(rows, found, room) if takes_all else -1  # HOT: no loop in Python
         key = found[-1][0]
@@ -151,6 +157,9 @@ def _scan(context: Context, args: Args) -> Reply:
             left, room = left - len(found), room - size
         else:
             for key, stored in found:
+                if is_expired(stored, snapshot.now_ms):
+                    passed += 1 + len(entry_of(stored).value) // _PASSED_BYTES
+                    continue
                 if not is_string(stored) or (served is not None and not served[slot_of(key)]):
                     continue
                 value = _shown(snapshot, stored)
@@ -158,7 +167,7 @@ def _scan(context: Context, args: Args) -> Reply:
                     value = b""
                 rows += (key, value)
                 if has_deadlines:
-                    rows.append(wall_time(deadline_of(stored), context.reader.ahead_ms))
+                    rows.append(wall_time(deadline_of(stored), ahead_ms))
                 left, room = left - 1, room - len(key) - len(value)
                 if not left or room <= 0:
                     break

@@ -223,6 +223,10 @@ class Space(Protocol):
         """Like keys(), but with their values."""
         ...
 
+    def key_rows(self, start: bytes, stop: bytes | None, limit: int, reverse: bool) -> Rows:
+        """Like rows(), but only the keys and the deadlines may be used."""
+        ...
+
     def key_at(self, index: int) -> bytes:
         """Return a key whose rank in key order is roughly `index`, which is below estimate_count().
 

@@ -8,14 +8,15 @@ things for its caller:
     expired   the expired keys, and the hashes with expired fields, that the command found. The
               caller deletes them in the log (expiry.py), so that no clock can bring them back
 
-On an event loop, long work on a large collection is not done by the command: see Postponed.
+On an event loop, a command does no long work on a large collection, and does not pass many expired
+keys: see Postponed.
 
 Threading: under the store's lock, or on the one thread that also writes (the server's loop).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -34,7 +35,7 @@ from marram.foundation.coding.live import decoded
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.knobs import knob
 from marram.foundation.thresholds import DEFAULT_THRESHOLDS, Thresholds
-from marram.storage.engines.contract import Lock
+from marram.storage.engines.contract import COUNTED_KEYS, SLICE_KEYS, Lock, Range
 from marram.storage.engines.engine import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
@@ -47,11 +48,19 @@ _HASH = HASH  # a C constant when compiled: no look-up by name
 # Limit of the cache of decoded collections, by their encoded size.
 _LIVE_BYTES: Final = knob("store.keyspace_reader.live_bytes", 16 << 20)
 
+_NO_VALUE: Final = Entry(b"", 0, TYPE_STRING)  # Postponed.entry, for a reply from a range
+
+PASSED_KEYS: Final = knob("store.keyspace_reader.passed_keys", 4096)
+"""A command passes so many expired keys, in a few milliseconds, before it is postponed."""
+
 T = TypeVar("T")
+
+Lookup = Callable[[bytes], Stored | None]
+"""Returns the value of a key that KeyspaceReader.reply_from_keys() has listed."""
 
 
 class Postponed(Exception):
-    """A command needs long work on a large collection, which a background thread is to do.
+    """A command needs long work, which a background thread is to do.
 
     It is raised only on an event loop that does not hold the store's lock. The command has changed
     nothing, and is to run again after work(pause) (server/node/large_values.py).
@@ -268,6 +277,11 @@ class KeyspaceReader:
         if self._may_postpone():
             raise Postponed(job, keyspace, b"", work, None)
 
+    def postpone_scan(self, work: Callable[[Pause], object]) -> None:
+        """Like postpone(), for work that makes the command's reply from a snapshot."""
+        if self._may_postpone():
+            raise Postponed("scan", self.keyspace, b"", work, _NO_VALUE)
+
     def _may_postpone(self) -> bool:
         return not self._writer.may_block and not self._writer.lock.is_mine()
 
@@ -348,9 +362,42 @@ class KeyspaceReader:
             found = space.keys(start, stop, limit, reverse)
             onward = _onward(found[-1], reverse) if len(found) == limit else None
             return self._shown(found), onward
-        rows = space.rows(start, stop, limit, reverse)
+        rows = space.key_rows(start, stop, limit, reverse)
         found = [key for key, stored in rows if not is_expired(stored, self.now_ms)]
         return self._shown(found), _onward(rows[-1][0], reverse) if len(rows) == limit else None
+
+    def reply_from_keys(
+        self,
+        make: Callable[[Iterator[list[bytes]], Lookup], T],
+        start: bytes = b"",
+        stop: bytes | None = None,
+        wanted: int = SLICE_KEYS,
+        *,
+        reverse: bool = False,
+    ) -> T:
+        """Return make(slices, lookup): a command's reply from the keys of [start, stop), in order.
+
+        wanted: how many keys it probably needs. Raises Postponed if many have expired. So `make`
+        may run again on another thread, and not use a reader.
+        """
+
+        def slices() -> Iterator[list[bytes]]:
+            low, high, limit, passed = start, stop, wanted, 0
+            while True:
+                keys, onward = self.keys(low, high, limit, reverse=reverse)
+                yield keys
+                if onward is None:
+                    return
+                passed += limit - len(keys)
+                if passed > PASSED_KEYS:
+                    where = self.keyspace, start, stop
+                    self.postpone_scan(
+                        partial(_from_snapshot, self._writer, make, where, reverse, self.served)
+                    )
+                low, high = (low, onward) if reverse else (onward, high)
+                limit = max(wanted, min(2 * limit, SLICE_KEYS))
+
+        return make(slices(), self.stored)
 
     def random_key(self, draw: int) -> bytes | None:
         """Return a key that `draw`, any non-negative integer, picks; None if there are no keys."""
@@ -367,12 +414,7 @@ class KeyspaceReader:
             if self._shown([key]) and not is_expired(space.get(key) or b"", self.now_ms):
                 return key
         # No luck, as with a hundred expired keys in a row: search the keyspace for a live one.
-        start: bytes | None = b""
-        while start is not None:
-            found, start = self.keys(start)
-            if found:
-                return found[draw % len(found)]
-        return None
+        return self.reply_from_keys(partial(_one_of_first, draw))
 
     def at(self, keyspace: int) -> KeyspaceReader:
         """Return a reader of another keyspace at the same time. Its reads count as this one's."""
@@ -410,6 +452,40 @@ class KeyspaceReader:
     def _note_all(self) -> None:
         if self._has_uncommitted():
             self.reads_at = self._positions.last
+
+
+def _one_of_first(draw: int, slices: Iterator[list[bytes]], _: Lookup) -> bytes | None:
+    return next((keys[draw % len(keys)] for keys in slices if keys), None)
+
+
+def _from_snapshot(
+    writer: Writer,
+    make: Callable[[Iterator[list[bytes]], Lookup], T],
+    where: Range,
+    reverse: bool,
+    served: bytes | None,
+    pause: Pause,
+) -> T:
+    """KeyspaceReader.reply_from_keys(), in the background."""
+    with writer.lock:
+        writer.group_commit.check_open()
+        engine, now_ms = writer.engine, writer.expiry.passed_ms()
+        pin = engine.snapshot(writer.positions.last)
+
+    def slices() -> Iterator[list[bytes]]:
+        for rows in pin.scan(
+            *where, 0, reverse=reverse, chunk=COUNTED_KEYS, lock=writer.lock, keys_only=True
+        ):
+            keys = [key for key, stored in rows if not is_expired(stored, now_ms)]
+            yield [key for key in keys if served is None or served[slot_of(key)]]
+            writer.group_commit.check_open()
+            pause()
+
+    try:
+        return make(slices(), partial(pin.get, where[0]))
+    finally:
+        with writer.lock:
+            engine.release(pin)
 
 
 def _load(space: Any, key: bytes, pause: Pause) -> None:

@@ -56,11 +56,7 @@ class LsmSpace:
     @property
     def may_expire(self) -> bool:
         """See contract.Space."""
-        return (
-            self.volatile > 0
-            or self.number in self._map.hashes
-            or self.number in self._map.unindexed
-        )
+        return self.volatile > 0 or self.number in self._map.hashes
 
     @property
     def data_bytes(self) -> int:
@@ -118,20 +114,17 @@ class LsmSpace:
 
     def keys(self, start: bytes, stop: bytes | None, limit: int, reverse: bool) -> list[bytes]:
         """Up to `limit` keys of [start, stop) in order, expired ones included."""
-        rows = self._newest(start, stop, limit, reverse, keys_only=True)
-        return [key for key, _ in rows]
+        return [key for key, _ in self.key_rows(start, stop, limit, reverse)]
 
     def rows(self, start: bytes, stop: bytes | None, limit: int, reverse: bool) -> Rows:
         """Like keys(), with their entries."""
-        return self._newest(start, stop, limit, reverse)
-
-    def _newest(
-        self, start: bytes, stop: bytes | None, limit: int, reverse: bool, keys_only: bool = False
-    ) -> Rows:
         map_ = self._map
-        return newest_rows(
-            map_.tables, map_.tree, self.number, start, stop, limit, reverse, keys_only
-        )
+        return newest_rows(map_.tables, map_.tree, self.number, start, stop, limit, reverse, False)
+
+    def key_rows(self, start: bytes, stop: bytes | None, limit: int, reverse: bool) -> Rows:
+        """See contract.Space. No blob is read."""
+        map_ = self._map
+        return newest_rows(map_.tables, map_.tree, self.number, start, stop, limit, reverse, True)
 
     def key_at(self, index: int) -> bytes:
         """Return a key near the rank `index`, which is in [0, len)."""

@@ -111,6 +111,12 @@ class Space(Keyspace):
         """Like keys(), but with their values."""
         return self.map.rows(start, stop, limit, reverse)
 
+    def key_rows(
+        self, start: bytes, stop: bytes | None, limit: int, reverse: bool
+    ) -> list[tuple[bytes, Stored]]:
+        """See contract.Space."""
+        return self.rows(start, stop, limit, reverse)
+
     def key_at(self, index: int) -> bytes:
         """Return a key whose rank in key order is roughly `index`, which is in [0, len)."""
         return self.map.near((index + 0.5) / max(1, self.map.count))

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from marram.errors import InvalidArgument
 from marram.foundation.coding.collections import HASH
-from marram.foundation.coding.entry import TYPE_STRING, Entry
+from marram.foundation.coding.entry import TYPE_STRING, Entry, is_expired
 from marram.foundation.coding.live import TYPE_NUMBERS, is_gone
 from marram.foundation.coding.slots import slot_of
 from marram.storage.engines.contract import Pin, Range, Rows
@@ -83,11 +83,13 @@ def key_rows(
 
     Large values are left out. But if hashes are wanted, each is read, because its fields may all
     have expired. Its row then gets a deadline that has passed.
+    Expired rows are included, so that the caller can pause or stop among many of them.
     """
-    for rows in store.engine.scan_keys(pin, where, now_ms, store.lock):
+    for rows in store.engine.scan_keys(pin, where, 0, store.lock):
         if now_ms and type_ in (None, HASH) and not are_plain(rows):
             for at, (key, entry) in enumerate(rows):
-                if type(entry) is Entry and entry.type == HASH and entry.value == b"":
+                is_unread = type(entry) is Entry and entry.type == HASH and entry.value == b""
+                if is_unread and not is_expired(entry, now_ms):
                     stored = pin.get(where[0], key)
                     if stored is not None and is_gone(stored, now_ms):
                         rows[at] = key, Entry(b"", now_ms, HASH)

@@ -9,4 +9,5 @@ merge.py      runs one merge, from table files to table files
 survivors.py  decides which rows of a merge survive
 worker.py     the helper process in which it runs
 idle.py       detects that the store is idle, to compact early
+alarm.py      wakes the compactor when rows have expired
 """

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 from marram.errors import InvalidArgument
-from marram.foundation.coding.entry import Entry, Stored
+from marram.foundation.coding.entry import Entry, Stored, is_expired
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import COUNTED_KEYS, SLICE_KEYS, Lock, Rows
 from marram.storage.engines.lsm.files.blob import POINTER
@@ -133,15 +133,18 @@ class LsmPin:
         *,
         reverse: bool = False,
     ) -> tuple[Rows, bytes | None]:
-        """Return up to `limit` unexpired rows of a range, and the key to go on from, or None."""
-        scan = self.scan(keyspace, start, stop, now_ms, reverse=reverse, chunk=limit, lock=_NO_LOCK)
+        """Examine `limit` rows of a range; return the unexpired ones, and where to go on."""
         found: Rows = []
-        for rows in scan:
+        onward = None
+        for rows in self.scan(
+            keyspace, start, stop, 0, reverse=reverse, chunk=limit, lock=_NO_LOCK
+        ):
             found += rows
             if len(found) >= limit:
                 del found[limit:]
-                return found, found[-1][0] if reverse else found[-1][0] + b"\0"
-        return found, None
+                onward = found[-1][0] if reverse else found[-1][0] + b"\0"
+                break
+        return [row for row in found if not is_expired(row[1], now_ms)], onward
 
     def scan(
         self,
