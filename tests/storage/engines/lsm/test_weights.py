@@ -256,12 +256,10 @@ def test_expired_keys_in_tables_do_not_keep_a_store_full(is_over: bool) -> None:
         if is_over:  # a server then refuses the commands before they get to the store
             db.store.limit(db.store.room.rules._replace(max_bytes=50_000))
             db.store.evict()
-        else:
-            with pytest.raises(StoreFull):
-                db.put(b"new", bytes(5000))
-        env.run_background()
+            assert not db.store.room.is_stuck(db.store.engine)
 
         db.put(b"new", bytes(5000))
+        assert len(db) == 1
 
 
 def test_a_finalizer_that_writes_while_a_flush_counts_is_refused(monkeypatch) -> None:

@@ -4,6 +4,10 @@ There can be two full memtables: one is flushed while the next fills, and writer
 when that one is full too. What the shares leave over is for memory that no cache accounts for: the
 rows in flight in flushes and scans, and the helper process that compacts.
 
+Indexes and filters come before blocks, because a lookup that has to load an index takes as long as
+thirty that read a block. So the table cache may take half, and lends the block cache what it does
+not need (cache.py).
+
 In a store with a limit, a memtable is at most a sixteenth of that. The log, the tables and the
 levels follow the memtable's size, so this keeps what they add on disk in proportion to the limit.
 
@@ -46,4 +50,4 @@ class Budget(NamedTuple):
         if not memtable:
             most = min(limit_bytes // _MEMTABLES_PER_LIMIT or _MEMTABLE_MAX, _MEMTABLE_MAX)
             memtable = max(_MEMTABLE_MIN, min(total // 8, most))
-        return cls(total, memtable, total * 3 // 8, total // 4, limit_bytes)
+        return cls(total, memtable, total * 3 // 16, total // 2, limit_bytes)

@@ -17,7 +17,7 @@ Blocks are cached decoded: a lookup then takes 1.8 us instead of 15 us, for 1.4 
 (rows of 16 + 100 bytes). A block's keys are listed at its first hit, so that blocks which are read
 only once don't pay for it.
 
-Single rows are cached too, in a quarter of the blocks' memory, because hot keys are scattered: a
+Single rows are cached too, in a tenth of the memory limit, because hot keys are scattered: a
 block would be cached for one of its 66 rows. The table has the microseconds of CPU for a DB.get,
 with 1000000 keys of 16 + 100 bytes in one level, 200000 lookups, one run each. The runs with the
 row cache also had a faster lookup below it. That explains the least of the difference for hot keys,
@@ -295,6 +295,7 @@ class TableCache:
         self._closed = False  # guarded by _lock
         self._hits = 0
         self._misses = 0
+        self._lend()
 
     def get(self, number: int) -> Table:
         """Return the table, opening it if needed. Do not close it.

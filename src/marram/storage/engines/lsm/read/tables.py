@@ -57,7 +57,7 @@ from marram.storage.engines.sstable.filter import Probe, probe_of
 from marram.storage.engines.sstable.reader import Blocks, Table
 
 # The row cache gets this fraction of the block cache's memory.
-_ROW_CACHE_SHARE = 4
+_ROW_CACHE_SHARE = 2
 # How many blocks warm() loads before it lets other threads run. That takes half of the
 # interpreter's switch interval.
 _KEPT_AT_ONCE = knob("lsm.tables.kept_at_once", 256)
@@ -126,7 +126,7 @@ class Tables:
             max_tables=max_open_tables,
         )
         self._open_blobs = OpenBlobs(
-            self._files, directory, store_id, max_open_tables, cache_bytes=block_cache_bytes // 3
+            self._files, directory, store_id, max_open_tables, cache_bytes=table_cache_bytes // 4
         )
         self._removing = freed_lock()  # one collect() at a time
         self._lock = freed_lock()
