@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from marram.foundation.coding.batch import Batch, put
-from marram.foundation.protocol.replies import loose
 from marram.storage.store import keyspace_reader
 from tests.server.node.harness import World
 from tests.server.node.test_large_values import begin
@@ -43,7 +42,7 @@ def test_other_clients_are_served_while_a_command_passes_expired_keys(expired):
         waiting = begin(client, *words)
         assert expired.node.execute(other.session, [b"GET", b"z"]) == b"last"
         expired.settle()
-        assert loose(waiting.reply) == reply
+        assert waiting.reply == reply
 
     cursor, count = client("SNAPSHOT", "COUNT", snapshot, "", "")
     assert (cursor[:1], count) == (b"m", 0)
@@ -63,7 +62,7 @@ def test_a_transaction_passes_expired_keys_by_itself(expired):
     client = expired.client()
     client("MULTI")
     client("SCANRANGE", "", "", "LIMIT", 1)
-    assert loose(client("EXEC")) == [[b"z", b"last"]]
+    assert client("EXEC") == [[b"z", b"last"]]
 
 
 def test_scanrange_leaves_out_a_hash_whose_fields_have_expired(expired):
@@ -71,4 +70,4 @@ def test_scanrange_leaves_out_a_hash_whose_fields_have_expired(expired):
     client("HSET", "y", "field", "v")
     client("HPEXPIRE", "y", 10, "FIELDS", 1, "field")
     expired.advance(1000)
-    assert loose(client("SCANRANGE", "y", "")) == [b"z", b"last"]
+    assert client("SCANRANGE", "y", "") == [b"z", b"last"]

@@ -147,7 +147,8 @@ def count_active(
 ) -> None:
     """Count the keys of a snapshot, and correct the tally of the memtable that was active in it.
 
-    assumed: the sum of the tables' count and all tallies, at the snapshot. drift: the editor's then.
+    assumed: the sum of the tables' count and all tallies, at the snapshot.
+    drift: the editor's at that time.
     """
     try:
         found = count_rows(map_.tables, tree, physical, pin=pin, lock=lock, pause=pause)
