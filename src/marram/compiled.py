@@ -142,6 +142,7 @@ MODULES: Final = (
     "marram.storage.engines.lsm.ranges.key_ranges",
     "marram.storage.engines.lsm.read.cache",
     "marram.storage.engines.lsm.read.chain",
+    "marram.storage.engines.lsm.read.descriptors",
     "marram.storage.engines.lsm.read.emptied",
     "marram.storage.engines.lsm.read.snapshot",
     "marram.storage.engines.lsm.read.tables",

@@ -6,7 +6,8 @@ from marram.foundation.coding.raw cimport first_of, joined, order, u32, u32_list
 
 cpdef bytes stored_key(unsigned char keyspace, bytes key)
 
-cdef Py_ssize_t _END_LIMIT
+cdef Py_ssize_t _END_LIMIT, _DATA_SIZE, _ENDS_SIZE, _BLOCK_MEMORY
+cdef int _HAS_TYPES, _HAS_DEADLINES, _HAS_SEQUENCES, _KNOWN_FLAGS
 
 @cython.locals(ends="unsigned int[::1]", end=Py_ssize_t, at=Py_ssize_t)
 cdef bytes _packed_ends(items)
@@ -31,6 +32,9 @@ cdef class DataBlock(CacheEntry):
     cdef const u64* deadlines
     cdef const u64* _sequences
 
+    @cython.locals(head="const unsigned char*", count=Py_ssize_t, keyspace=int, flags=int, zero=int)
+    cdef _take_header(self, payload)
+    cdef _check_tombstones(self)
     @cython.locals(count=Py_ssize_t, types=Py_ssize_t, deadlines=Py_ssize_t, sequences=Py_ssize_t,
                    data="const unsigned char*", at=Py_ssize_t, key_at=Py_ssize_t,
                    value_at=Py_ssize_t)

@@ -66,12 +66,14 @@ SEQUENCE_LIMIT = 2**63
 
 # rows u32, keyspace u8, flags u8, zero u16
 _DATA = struct.Struct("<IBBH")
+_DATA_SIZE = _DATA.size
 _HAS_TYPES = 1
 _HAS_DEADLINES = 2
 _HAS_SEQUENCES = 4
 _KNOWN_FLAGS = _HAS_TYPES | _HAS_DEADLINES | _HAS_SEQUENCES
 # The columns' bytes a row: key end u32, value end u32; type u8, deadline u64, sequence u64.
 ENDS_SIZE = 8
+_ENDS_SIZE = ENDS_SIZE  # a C constant when compiled
 NUMBERED_SIZE = ENDS_SIZE + 8
 """The bytes that a string with a sequence number adds to a block, besides its key and value."""
 MAX_ROW_OVERHEAD = _DATA.size + 17
@@ -197,7 +199,16 @@ class DataBlock(CacheEntry):
     )
 
     def __init__(self, payload: bytes | memoryview) -> None:
-        if len(payload) < _DATA.size:
+        self.recent = False
+        self._is_ordered = False  # True once check_order() has checked all rows
+        self._key_list: list[bytes] | None = None
+        self._take_header(payload)
+        self._take_columns(payload)
+        self._check_tombstones()
+
+    def _take_header(self, payload: bytes | memoryview) -> None:
+        """Read the number of rows and the flags. Raises ValueError, LaterFormat."""
+        if len(payload) < _DATA_SIZE:
             raise ValueError("a data block is cut short")
         if cython.compiled:
             head = first_of(payload)
@@ -207,7 +218,7 @@ class DataBlock(CacheEntry):
             count, keyspace, flags, zero = _DATA.unpack_from(payload)
         if flags & ~_KNOWN_FLAGS or zero:
             raise LaterFormat(f"a data block with flags {flags:#x}")
-        if not 1 <= count <= len(payload) // ENDS_SIZE:
+        if not 1 <= count <= len(payload) // _ENDS_SIZE:
             raise ValueError(f"a data block of {len(payload)} bytes cannot have {count} rows")
         self.count: int = count
         self.keyspace: int = keyspace
@@ -215,26 +226,21 @@ class DataBlock(CacheEntry):
         self.has_deadlines = bool(flags & _HAS_DEADLINES)
         self._has_sequences = bool(flags & _HAS_SEQUENCES)
         self.is_plain: bool = not flags & (_HAS_TYPES | _HAS_DEADLINES)
-        self.recent = False
-        self._is_ordered = False  # True once check_order() has checked all rows
-        self._key_list: list[bytes] | None = None
-        self._take_columns(payload)
-        self._check_tombstones()
 
     def _take_columns(self, payload: bytes | memoryview) -> None:
         """Find the columns, and check that they fill the payload. Raises ValueError."""
         count = self.count
         types, deadlines, sequences = self.has_types, self.has_deadlines, self._has_sequences
         # Where the keys start: checked first, so that no column passes the end.
-        key_at = _DATA.size + count * (ENDS_SIZE + types + 8 * deadlines + 8 * sequences)
+        key_at = _DATA_SIZE + count * (_ENDS_SIZE + types + 8 * deadlines + 8 * sequences)
         if key_at > len(payload):
             raise ValueError(f"the columns of {count} rows pass the end of their data block")
-        data, at = first_of(payload), _DATA.size
+        data, at = first_of(payload), _DATA_SIZE
         self.key_ends: array[int] = u32s(data, at, count)
         self.value_ends: array[int] = u32s(data, at + 4 * count, count)
         _check_ends(self.key_ends, count)
         _check_ends(self.value_ends, count)
-        at += ENDS_SIZE * count
+        at += _ENDS_SIZE * count
         self._types = view(data, at, at + count * types)
         at += count * types
         self.deadlines = u64s(data, at, count * deadlines)

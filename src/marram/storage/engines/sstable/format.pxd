@@ -6,7 +6,7 @@ from marram.foundation.coding.checksum cimport crc32_run
 from marram.foundation.coding.folding cimport can_fold
 from marram.foundation.coding.raw cimport first_of, u32, u32s
 
-cdef Py_ssize_t _CHECKSUM_SIZE
+cdef Py_ssize_t _CHECKSUM_SIZE, _HEAD_SIZE
 cdef int NONE
 
 @cython.locals(size=Py_ssize_t, body_end=Py_ssize_t, head="const unsigned char*", checksum=u32,

@@ -53,6 +53,7 @@ FOOTER_SIZE = _FOOTER.size
 _BLOCK = struct.Struct("<BBII")
 _U32 = struct.Struct("<I")
 _CHECKSUM_SIZE = _U32.size
+_HEAD_SIZE = _BLOCK.size
 BLOCK_OVERHEAD = _BLOCK.size + _CHECKSUM_SIZE
 MAX_PAYLOAD = 2**32 - 1 - BLOCK_OVERHEAD
 """The most a block can hold, bytes: its whole size has to fit a u32."""
@@ -224,7 +225,7 @@ def unseal_block(data: memoryview, kind: int | None, seed: int) -> memoryview:
     that is not installed.
     """
     size = len(data)
-    if size < BLOCK_OVERHEAD:
+    if size < _HEAD_SIZE + _CHECKSUM_SIZE:
         raise ValueError(f"{size} bytes are too few for a block")
     body_end = size - _CHECKSUM_SIZE
     if cython.compiled:
@@ -244,9 +245,9 @@ def unseal_block(data: memoryview, kind: int | None, seed: int) -> memoryview:
         raise ValueError("wrong checksum of a block")
     if kind is not None and found != kind:
         raise ValueError(f"a block of kind {found}, not {kind}")
-    if stored_size != size - BLOCK_OVERHEAD:
+    if stored_size != body_end - _HEAD_SIZE:
         raise ValueError(f"a block of {size} bytes says that it stores {stored_size}")
-    body = data[_BLOCK.size : body_end]
+    body = data[_HEAD_SIZE:body_end]
     if compression == NONE:
         if raw_size != stored_size:
             raise ValueError(f"{stored_size} plain bytes cannot stand for {raw_size}")

@@ -7,6 +7,8 @@ from marram.storage.engines.sstable.block cimport DataBlock, Index, CacheEntry, 
 from marram.storage.engines.sstable.filter cimport Filter
 from marram.storage.engines.sstable.format cimport unseal_block
 
+cpdef table_of(block)
+
 cdef class BlockStore:
     cpdef DataBlock get(self, block_id)
     cpdef put(self, block_id, DataBlock block)
@@ -54,7 +56,7 @@ cdef class Table(CacheEntry):
     @cython.locals(offset=Py_ssize_t, size=Py_ssize_t)
     cdef DataBlock _read_block(self, Py_ssize_t number)
     cdef DataBlock _decode_block(self, Py_ssize_t number, data, bint is_copied)
-    @cython.locals(block=DataBlock, index=Index)
+    @cython.locals(block=DataBlock, seed="unsigned int")
     cdef DataBlock _checked_block(
         self, Py_ssize_t number, data, Py_ssize_t offset, bint is_copied
     )

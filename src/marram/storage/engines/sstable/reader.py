@@ -66,7 +66,7 @@ _FIRST_READ_BYTES = knob("sstable.reader.first_read_bytes", 64 * 1024)
 # What opening reads first, from the end: footer, directory, properties, and a small index.
 _TAIL_BYTES = knob("sstable.reader.tail_bytes", 64 * 1024)
 # A short scan caches its first blocks, this many, because it is likely to be repeated.
-_SHORT_BLOCKS = 8
+_SHORT_BLOCKS = 16
 
 # Memory estimates, in bytes: a range deletion without its keys, and a Table object.
 _RANGE_MEMORY = 240
@@ -429,7 +429,7 @@ class Table(CacheEntry):
         """Like _decode_block(), but raise ValueError if it is damaged or contradicts the index."""
         seed = number_seed(offset, self._file_seed)  # place.seed(offset)
         payload = unseal_block(data, DATA, seed)
-        block = DataBlock(bytes(payload) if is_copied else payload)
+        block = DataBlock(payload.tobytes() if is_copied else payload)
         self._index.check(number, block)
         return block
 

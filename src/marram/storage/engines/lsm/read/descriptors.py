@@ -75,6 +75,10 @@ class _PooledFile(FileWrapper):
             raise AttributeError(name)
         return self._pool.uninterrupted(partial(self._pool.attach, self))
 
+    def read(self, size: int, offset: int) -> bytes:
+        """As FileWrapper's, but compiled: no signal handler runs in the middle of a lookup."""
+        return self._file.read(size, offset)
+
     def close(self) -> None:
         """Drop the descriptor, which is closed with its last reference."""
         with suppress(AttributeError):
