@@ -23,12 +23,13 @@ from marram.foundation.env.api import MappedRange
 from marram.foundation.env.descriptors import would_be_standard
 from marram.foundation.env.uninterrupted import own_threads
 from marram.foundation.knobs import knob
-from marram.foundation.native.pages import cached, expect, write_back
+from marram.foundation.native.pages import cached, expect, read_ahead, write_back
 
 NO_FD: Final = 2**31 - 1  # no descriptor has this number: use of a closed file fails with EBADF
 _ZEROS = bytes(1 << 20)  # takes no physical memory, because it is never written to
 # The most that a read copies while holding the GIL: some microseconds.
 _QUICK_BYTES = knob("env.file.quick_bytes", 1 << 16)
+_NEAR_BYTES = 1 << 15  # a read that skips no more than this continues the one before it
 # Without this argument, mmap keeps a copy of the descriptor.
 _NO_COPY: dict[str, Any] = {"trackfd": False} if sys.version_info >= (3, 13) else {}
 _PIECES = knob("env.file.pieces", 1024)  # the most that one pwritev() takes: IOV_MAX
@@ -51,7 +52,16 @@ class PosixFile:
     """An open descriptor. It is closed at the latest when the object is freed."""
 
     # Hot: write and sync_data run once a commit group, read once a block.
-    __slots__ = ("_has_windows", "_place", "_sync_from", "_unsynced", "fd", "path")
+    __slots__ = (
+        "_has_windows",
+        "_place",
+        "_read_until",
+        "_reads_ahead",
+        "_sync_from",
+        "_unsynced",
+        "fd",
+        "path",
+    )
 
     def __init__(self, path: str, fd: int) -> None:
         self.path: str = path
@@ -60,6 +70,8 @@ class PosixFile:
         # integers, and Python runs signal handlers during that.
         self._has_windows = writes_in_place(os.fstat(fd).st_dev)
         self._place = place_of(fd)
+        self._reads_ahead = True
+        self._read_until = 0  # where the last read from the disk ended
         self._unsynced = 0  # bytes that write_back() has sent since its last sync
         self._sync_from = 0.0  # write_back() does not sync before this time, in monotonic seconds
 
@@ -77,6 +89,7 @@ class PosixFile:
             found = cached(self.fd, size, offset)
             if found:
                 return found
+        self._advise(size, offset)
         parts: list[bytes] = []
         while True:
             try:
@@ -90,6 +103,17 @@ class PosixFile:
             offset += len(part)
             if not part or not size:
                 return b"".join(parts)
+
+    def _advise(self, size: int, offset: int) -> None:
+        """Let the kernel read ahead only while reads from the disk are long or follow each other.
+
+        By itself it also does so beside any cached page, which adds a fifth to random reads.
+        """
+        is_sequential = size > _QUICK_BYTES or 0 <= offset - self._read_until <= _NEAR_BYTES
+        self._read_until = offset + size
+        if is_sequential != self._reads_ahead:
+            self._reads_ahead = is_sequential
+            read_ahead(self.fd, is_sequential)
 
     def expect(self, size: int, offset: int) -> bytes:
         found = cached(self.fd, size, offset) if 0 < size <= _QUICK_BYTES else b""

@@ -1,6 +1,6 @@
 """The page cache: reading without blocking, prefetching, and starting write-back.
 
-All three are optimizations, and the fallback does nothing. The interpreter's own calls always
+All of these are optimizations, and the fallback does nothing. The interpreter's own calls always
 release the GIL, and getting it back takes longer than the disk does. Data that must be durable is
 synced in the end anyway.
 
@@ -20,6 +20,10 @@ def cached(fd: int, size: int, offset: int) -> bytes:
 
 def expect(fd: int, size: int, offset: int) -> None:
     """Ask the kernel to prefetch these bytes, without waiting for them."""
+
+
+def read_ahead(fd: int, is_on: bool) -> None:
+    """Tell the kernel whether to read more than it is asked for, as it does at first."""
 
 
 def write_back(fd: int, size: int, offset: int) -> None:

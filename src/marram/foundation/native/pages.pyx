@@ -22,7 +22,10 @@ cdef extern from *:
     }
     #define marram_expect(fd, size, offset) \
         ((void)posix_fadvise(fd, offset, size, POSIX_FADV_WILLNEED))
+    #define marram_read_ahead(fd, is_on) \
+        ((void)posix_fadvise(fd, 0, 0, (is_on) ? POSIX_FADV_NORMAL : POSIX_FADV_RANDOM))
     #else
+    #define marram_read_ahead(fd, is_on) ((void)0)
     #define marram_cached(fd, place, size, offset) (-1)
     #define marram_expect(fd, size, offset) ((void)0)
     #endif
@@ -42,6 +45,7 @@ cdef extern from *:
     #endif
     """
     void _expect "marram_expect"(int fd, Py_ssize_t size, long long offset) noexcept
+    void _read_ahead "marram_read_ahead"(int fd, bint is_on) noexcept
     int _write_back "marram_write_back"(int fd, long long size, long long offset) noexcept nogil
     Py_ssize_t _cached "marram_cached"(int fd, void* place, size_t size, long long offset) noexcept
 
@@ -53,6 +57,10 @@ cpdef bytes cached(int fd, Py_ssize_t size, long long offset):
 
 cpdef void expect(int fd, Py_ssize_t size, long long offset) noexcept:
     _expect(fd, size, offset)
+
+
+cpdef void read_ahead(int fd, bint is_on) noexcept:
+    _read_ahead(fd, is_on)
 
 
 cpdef write_back(int fd, Py_ssize_t size, long long offset):

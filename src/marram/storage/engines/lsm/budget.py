@@ -28,6 +28,8 @@ DEFAULT_BYTES = 512 * MIB
 _MEMTABLE_MAX = 64 * MIB
 _MEMTABLE_MIN = 1 * MIB
 _MEMTABLES_PER_LIMIT = 16
+_BLOCK_MIN, _BLOCK_MAX = 4 * 1024, 64 * 1024
+_SMALL_BLOCKS_UNTIL = 16  # times the memory limit
 
 
 class Budget(NamedTuple):
@@ -51,3 +53,12 @@ class Budget(NamedTuple):
             most = min(limit_bytes // _MEMTABLES_PER_LIMIT or _MEMTABLE_MAX, _MEMTABLE_MAX)
             memtable = max(_MEMTABLE_MIN, min(total // 8, most))
         return cls(total, memtable, total * 3 // 16, total // 2, limit_bytes)
+
+    def block_bytes(self, table_bytes: int) -> int:
+        """Return the size of the blocks of new tables, in a store whose tables have this size.
+
+        A lookup reads one block, so small ones are best. But their indexes must fit in memory. The
+        size grows faster than the store, because the older tables keep their small blocks.
+        """
+        growth = max(1.0, table_bytes / (_SMALL_BLOCKS_UNTIL * self.total_bytes))
+        return min(int(_BLOCK_MIN * growth**2), _BLOCK_MAX)

@@ -115,7 +115,7 @@ class TreeEditor:
             remove_tables(self._env, self._directory, [number])
             return number
 
-        options = table_options(self._options)
+        options = table_options(self._options, self._map.tree.version.size_bytes)
         return NewFiles(self._env, self._directory, store_id, options, allocate)
 
     def needs_keys_of(self, expired: Sequence[TableMeta]) -> bool:

@@ -521,7 +521,7 @@ class Compactor:
             first,
             count,
             expired_ms,
-            table_options(options),
+            table_options(options, self._map.tree.version.size_bytes),
             options.compaction_rate,
         )
 

@@ -14,6 +14,7 @@ from dataclasses import replace
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.options import Options
+from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.files.blob import BlobWriter
 from marram.storage.engines.lsm.files.blobs import BlobReferences, separated
 from marram.storage.engines.lsm.files.table_meta import finish_table, may_lose_fields
@@ -25,9 +26,12 @@ from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.writer import TableOptions
 
 
-def table_options(options: Options) -> TableOptions:
-    """Return the options with which a store's tables are written."""
+def table_options(options: Options, table_bytes: int = 0) -> TableOptions:
+    """Return the options for new tables. table_bytes: the size of those that the store has."""
+    block_bytes = Budget.of(options).block_bytes(table_bytes)
     return TableOptions(
+        # Small blocks compress badly, and a compressed one takes less on disk.
+        block_bytes=block_bytes if options.compression == "none" else 2 * block_bytes,
         compression=options.compression,
         filter_bits_per_key=options.filter_bits_per_key,
     )

@@ -64,7 +64,7 @@ class BulkLoader:
         """sequence: the rows' sequence number."""
         self.counts: list[tuple[int, int]] = [(0, 0)] * KEYSPACES
         self._files = files
-        self._blob_bytes = options.blob_bytes
+        self._options = options
         self._sequence = sequence
         self._tables: list[TableMeta] = []
         self._table: NewTable | None = None
@@ -79,7 +79,7 @@ class BulkLoader:
         """
         for _, group in groupby(rows, itemgetter(0)):
             if self._table is None:
-                self._table, self._size_bytes = NewTable(self._files, self._blob_bytes), 0
+                self._table, self._size_bytes = NewTable(self._files, self._options.blob_bytes), 0
             self._table.add(RowWindow.of([(*row, self._sequence) for row in group]))
         for keyspace, key, value, deadline_ms, _ in rows:
             keys, volatile = self.counts[keyspace]
@@ -104,4 +104,6 @@ class BulkLoader:
         if self._table is not None and (meta := self._table.finish()) is not None:
             self._table.sync()
             self._tables.append(meta)
+            table_bytes = sum(table.size_bytes for table in self._tables)
+            self._files.options = table_options(self._options, table_bytes)
         self._table = None
