@@ -336,7 +336,14 @@ def test_short_scans_keep_their_first_blocks_and_long_ones_do_not() -> None:
         with no_reads(disk):
             assert next(short_scan(table, MIDDLE, None, reverse)) == first
     assert sum(map(len, short_scan(table, None, None, False))) == len(ROWS)
-    assert blocks.stats().entries <= 2 * 4 + 2
+    assert blocks.stats().entries <= 16 + 2
+
+
+def test_a_full_cache_admits_one_short_scan_in_four() -> None:
+    empty, full = BlockCache(MIB), BlockCache(0)
+    assert all(empty.admits_scan() for _ in range(100))
+    admitted = [full.admits_scan() for _ in range(1600)]
+    assert all(70 < sum(admitted[source::4]) < 130 for source in range(4))
 
 
 @pytest.mark.parametrize("reverse", [False, True])

@@ -17,9 +17,9 @@ from marram.errors import InvalidType
 from marram.foundation.coding.batch import Batch, delete_range, put
 from marram.storage.engines.lsm.editor import Expired
 from marram.storage.engines.lsm.engine import LsmEngine
+from marram.storage.engines.lsm.files.new_files import table_options
 from marram.storage.engines.lsm.read.tables import Tables
 from marram.storage.engines.lsm.versions.version import VersionEdit
-from marram.storage.engines.sstable.writer import TableOptions
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.stores import freeze
 
@@ -165,7 +165,7 @@ def test_get_many_reads_each_block_once(db: DB) -> None:
     assert db.get_many(wanted) == [bytes(100)] * len(wanted)
 
     after = tables_of(db).stats()[0]
-    blocks = -(-len(KEYS) * 116 // TableOptions().block_bytes)
+    blocks = -(-len(KEYS) * 116 // table_options(db.store.options).block_bytes)
     assert after.misses - before.misses <= blocks + 1
     assert after.hits == before.hits
 

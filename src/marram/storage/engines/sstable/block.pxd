@@ -50,9 +50,9 @@ cdef class DataBlock(CacheEntry):
     cpdef look(self, bytes key)
     cpdef list versions(self, Py_ssize_t start, Py_ssize_t stop)
     cpdef tuple columns(self, Py_ssize_t start, Py_ssize_t stop)
-    @cython.locals(found=list, row=Py_ssize_t, key_at=Py_ssize_t, value_at=Py_ssize_t,
+    @cython.locals(row=Py_ssize_t, key_at=Py_ssize_t, value_at=Py_ssize_t,
                    key_stop=Py_ssize_t, value_stop=Py_ssize_t)
-    cpdef list pairs(self, Py_ssize_t start, Py_ssize_t stop)
+    cpdef add_pairs(self, list found, Py_ssize_t start, Py_ssize_t stop)
     cpdef check_order(self, Py_ssize_t start, Py_ssize_t stop)
     cpdef Py_ssize_t seek(self, bytes bound) except -1
     @cython.locals(row=Py_ssize_t, last=u64)

@@ -31,6 +31,7 @@ from itertools import accumulate, islice, pairwise, repeat
 from operator import le, lt
 
 from marram.errors import LaterFormat
+from marram.foundation.coding.entry import Stored
 
 if False:  # seen by the compiler only
     import cython
@@ -339,13 +340,13 @@ class DataBlock(CacheEntry):
             types if self.has_types else None,
         )
 
-    def pairs(self, start: int, stop: int) -> list[tuple[bytes, bytes]]:
-        """Return (key, value) of the rows [start, stop), at least one. Their order is unchecked."""
+    def add_pairs(self, found: list[tuple[bytes, Stored]], start: int, stop: int) -> None:
+        """Append (key, value) of the rows [start, stop), at least one. Their order is unchecked."""
         assert 0 <= start < stop <= self.count
         if not cython.compiled:
             keys = _slices(self.keys, self.key_ends, start, stop)
-            return list(zip(keys, _slices(self.values, self.value_ends, start, stop), strict=True))
-        found = []
+            found += zip(keys, _slices(self.values, self.value_ends, start, stop), strict=True)
+            return
         key_ends, value_ends = self.key_ends, self.value_ends
         key_at = key_ends[start - 1] if start else 0
         value_at = value_ends[start - 1] if start else 0
@@ -353,7 +354,6 @@ class DataBlock(CacheEntry):
             key_stop, value_stop = key_ends[row], value_ends[row]
             found.append((self.keys[key_at:key_stop], self.values[value_at:value_stop]))
             key_at, value_at = key_stop, value_stop
-        return found
 
     def check_order(self, start: int, stop: int) -> None:
         """Check that the rows [start, stop), 0 <= start < stop <= count, are in order.

@@ -13,6 +13,7 @@ cdef class BlockStore:
     cpdef DataBlock get(self, block_id)
     cpdef put(self, block_id, DataBlock block)
     cpdef bint has_room(self, size_bytes) except -1
+    cpdef bint admits_scan(self) except -1
 
 cdef class _Source:
     cdef object _file, _tail
@@ -64,7 +65,7 @@ cdef class Table(CacheEntry):
 cdef class Blocks:
     cdef Table _table
     cdef bytes _start, _stop
-    cdef bint _reverse
+    cdef bint _is_admitted, _reverse
     cdef Py_ssize_t _low, _high, _cached_left, _ahead, _read_bytes, _at, _read_low, _read_high
     cdef object _data
     cdef readonly DataBlock block
@@ -75,7 +76,7 @@ cdef class Blocks:
     @cython.locals(block=DataBlock, table=Table)
     cpdef tuple stretch(self)
     @cython.locals(block=DataBlock, table=Table, index=Index, number=Py_ssize_t, start=Py_ssize_t,
-                   stop=Py_ssize_t, uses_cache=bint, is_shared=bint)
+                   stop=Py_ssize_t, uses_cache=bint, is_shared=bint, is_kept=bint)
     cdef DataBlock _next(self)
     cdef DataBlock _find_cached(self, Py_ssize_t number)
     @cython.locals(low=Py_ssize_t, high=Py_ssize_t, at=Py_ssize_t, size=Py_ssize_t)

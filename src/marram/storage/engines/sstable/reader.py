@@ -58,7 +58,7 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-READ_BYTES = knob("sstable.reader.read_bytes", 1024 * 1024)
+READ_BYTES = knob("sstable.reader.read_bytes", 256 * 1024)
 """How much a long scan reads at a time, bytes."""
 
 # A scan may end early, so its first read is small. Each further read is four times as large.
@@ -100,6 +100,10 @@ class BlockStore:
     def has_room(self, size_bytes: int) -> bool:
         """Whether a block of about this size can be cached without evicting another."""
         return False
+
+    def admits_scan(self) -> bool:
+        """Whether a short scan that begins now should offer its blocks."""
+        return True
 
 
 def block_id(table: int, block: int) -> int:
@@ -448,6 +452,7 @@ class Blocks:
         "_cached_left",
         "_data",
         "_high",
+        "_is_admitted",
         "_low",
         "_read_bytes",
         "_read_high",
@@ -481,6 +486,9 @@ class Blocks:
             self._high = min(index.count, index.find(stop, self._low) + 1)
         uses_cache = wanted and index.count and self._table._cache is not None
         self._cached_left = _SHORT_BLOCKS if uses_cache else 0
+        self._is_admitted = False
+        if uses_cache and self._table._cache is not None:
+            self._is_admitted = self._table._cache.admits_scan()
         # About how many blocks the wanted rows span, if they start in the middle of the first.
         self._ahead = 1 + wanted * index.count // table.row_count if self._cached_left else 0
         self._read_bytes = _FIRST_READ_BYTES
@@ -550,10 +558,12 @@ class Blocks:
         start, stop = index.offset(number) - self._at, index.offset(number + 1) - self._at
         assert self._data is not None
         is_shared = self._read_high - self._read_low > 1
-        block = table._decode_block(number, self._data[start:stop], uses_cache and is_shared)
+        is_kept = uses_cache and self._is_admitted
+        block = table._decode_block(number, self._data[start:stop], is_kept and is_shared)
         if uses_cache:
             self._cached_left -= 1
             self._ahead -= 1
+        if is_kept:
             assert table._cache is not None
             table._cache.put(table._first_id + number, block)
         return block

@@ -29,12 +29,13 @@ cdef class BlockCache(BlockStore):
     cdef object _lock
     cdef _Clock _clock
     cdef dict _blocks, _ends
-    cdef Py_ssize_t _hits, _misses, _own_bytes
+    cdef Py_ssize_t _hits, _misses, _own_bytes, _draw
 
     @cython.locals(block=DataBlock)
     cpdef DataBlock get(self, block_id)
     cpdef put(self, block_id, DataBlock block)
     cpdef bint has_room(self, size_bytes) except -1
+    cpdef bint admits_scan(self) except -1
 
 cdef class RowCache:
     cdef readonly object capacity_bytes, levels

@@ -79,6 +79,7 @@ class BlockCache(BlockStore):
     __slots__ = (
         "_blocks",
         "_clock",
+        "_draw",
         "_ends",
         "_hits",
         "_lock",
@@ -97,6 +98,7 @@ class BlockCache(BlockStore):
         self._clock = _Clock()  # guarded by _lock
         self._blocks: dict[int, DataBlock] = self._clock.entries  # for get(), without the lock
         self._ends: dict[int, int] = {}  # by table: the id after its highest cached block
+        self._draw = 1  # a pseudo-random number; a counter could keep step with the workload
         self._hits = 0
         self._misses = 0
 
@@ -136,6 +138,11 @@ class BlockCache(BlockStore):
         """Whether a block of about this size can be cached without evicting another."""
         most = self.capacity_bytes // 8
         return size_bytes < most and self._clock.bytes + most < self.capacity_bytes
+
+    def admits_scan(self) -> bool:
+        """Once the cache is full, admit one scan in four. A hot range still gets in soon."""
+        self._draw = self._draw * 75 % 65537
+        return not self._draw & _OFFER_MASK or self.has_room(0)
 
     def drop_some(self, number: int) -> bool:
         """Drop some blocks of a table that is being removed; return whether there may be more.

@@ -146,7 +146,7 @@ class SourceCursor:
         """show() and advance() `count` times, in a plain part; False at the end."""
         block = self._block
         if block is not None:
-            rows += block.pairs(self._row, self._row + count)
+            block.add_pairs(rows, self._row, self._row + count)
         else:
             assert self._rows is not None
             rows += self._rows[self._row : self._row + count]

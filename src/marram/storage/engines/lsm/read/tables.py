@@ -9,7 +9,8 @@ reader keeps its files simply by holding a reference to the version.
 
 New tables are loaded into the block cache ahead of time, while it has room. Otherwise reads of the
 latest writes would be the slowest. Tables of the last level are loaded only if all tables fit: a
-scan needs a block of each level, and the other levels are small.
+scan needs a block of each level, and the other levels are small. If not all fit, none is loaded
+until the store is read.
 
 Not here: which tables make up a version (version.py), and the memtables (memtable.py).
 
@@ -158,6 +159,9 @@ class Tables:
         if not self._written:
             return
         fits = _KEPT_SIZE * version.size_bytes < self._blocks.capacity_bytes
+        hits, misses, *_ = self._blocks.stats()
+        if not (fits or hits or misses):
+            return
         levels = version.levels if fits else version.levels[:-1]
         for number in [table.number for level in levels for table in level.tables]:
             while not is_over():
