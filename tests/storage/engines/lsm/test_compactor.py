@@ -457,3 +457,19 @@ def test_the_cached_pressure_keeps_no_version_alive() -> None:
 
     assert env.list_dir(TABLES) == listed(db) == ["3.sst"]
     assert compactor_of(db).pressure().level0_depth == 0
+
+
+@pytest.mark.parametrize(("use", "depth"), [("written", 8), ("scanned", 4), ("bounded", 4)])
+def test_level_0_of_a_large_store_gets_deeper_unless_it_is_scanned_or_bounded(
+    use: str, depth: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("marram.storage.engines.lsm.compaction.compactor._LARGE_BYTES", 0)
+    env = MemoryEnv()
+    with open_lsm(env, max_bytes=10**8 if use == "bounded" else 0) as db:
+        for _ in range(depth):
+            assert compactor_of(db).totals.merges == 0
+            flush(db, a=b"1", z=b"1")
+            if use == "scanned":
+                assert len(list(db.scan())) == 2
+            env.run_background()
+        assert compactor_of(db).totals.merges == 1

@@ -43,6 +43,7 @@ from marram.errors import (
 )
 from marram.foundation.coding.entry import NEVER_MS
 from marram.foundation.env.api import Task
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import TRANSIENT_ERRORS, EngineContext, Progress
 from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compaction.alarm import Alarm
@@ -78,6 +79,9 @@ _RETRY_NS = 10 * 10**9  # the delay after a job failed, for example on a full di
 _TIDY_NS = PROGRESS_MS * 10**6 // 2  # how long to tidy between two of the helper's messages
 _FLUSHED_SHARE = 8  # an idle store flushes a memtable that has this fraction of its budget
 _CATCH_UP_BYTES = 256 << 20  # what catch_up() lets compactions read: a few seconds' worth
+
+# From this size of its tables on, a store without a limit spends disk space to save writes.
+_LARGE_BYTES = knob("lsm.compaction.large_bytes", 32 << 20)
 
 _HURRIED_BLOB_GARBAGE = 0.1  # LevelOptions.blob_garbage_ratio after hurry()
 
@@ -284,7 +288,7 @@ class Compactor:
                 expired_ms = self._expired_ms()
                 job = self._pick_unread(expired_ms) or pick_in_range(
                     map_.tree.version,
-                    self.options,
+                    self._policy(),
                     start,
                     stop,
                     now_ms=expired_ms,
@@ -324,7 +328,7 @@ class Compactor:
         if cached is None or cached[0]() is not version:
             # Weakly, or the cache would keep obsolete files (rule files-outlive-versions).
             expired_ms = self._map.purge_before_ms(self._now_ms())
-            cached = self._pressure = (ref(version), pressure(version, self.options, expired_ms))
+            cached = self._pressure = (ref(version), pressure(version, self._policy(), expired_ms))
         return cached[1]
 
     def throttle(self) -> float:
@@ -403,6 +407,12 @@ class Compactor:
                 self._note_failure(error)
                 return
 
+    def _policy(self) -> LevelOptions:
+        """Return `options`, as they apply to the store now."""
+        if self._budget.limit_bytes or self._map.tree.version.size_bytes < _LARGE_BYTES:
+            return self.options
+        return self.options.for_fewer_writes(is_scanned=self._map.tables.was_scanned)
+
     def _pick_unread(self, expired_ms: int) -> Job | None:
         """Return a job that drops expired tables, unless it is better to learn their keys."""
         version, kept_after = self._map.tree.version, self._map.kept_after()
@@ -440,11 +450,15 @@ class Compactor:
             if table.range_deletions
             for deletion in self._map.tables.get(table).ranges
         ]
-        options, is_hurried = self.options, self._is_hurried
+        options, is_hurried = self._policy(), self._is_hurried
         if is_hurried:
-            options = options._replace(level0_trigger=1, blob_garbage_ratio=_HURRIED_BLOB_GARBAGE)
+            options = self.options._replace(
+                level0_trigger=1, blob_garbage_ratio=_HURRIED_BLOB_GARBAGE
+            )
         kept_after = self._map.kept_after()
         job = pick(version, options, now_ms=expired_ms, deletions=deletions, kept_after=kept_after)
+        if job is not None and job.reason == "level0":
+            self._map.tables.was_scanned = False
         if is_hurried and job is None:
             self._is_hurried, self._tight = False, ref(version)
         return job
@@ -455,7 +469,7 @@ class Compactor:
         active_bytes = map_.tree.active.memory_bytes()
         is_flush = active_bytes >= max(1, self._budget.memtable_bytes // _FLUSHED_SHARE)
         job = pick_when_idle(
-            map_.tree.version, self.options, now_ms=expired_ms, kept_after=map_.kept_after()
+            map_.tree.version, self._policy(), now_ms=expired_ms, kept_after=map_.kept_after()
         )
         if job is None and not is_flush:
             return None

@@ -74,3 +74,15 @@ class LevelOptions(NamedTuple):
             debt_soft_bytes=scaled(defaults.debt_soft_bytes),
             debt_stop_bytes=scaled(defaults.debt_stop_bytes),
         )
+
+    def for_fewer_writes(self, *, is_scanned: bool) -> Self:
+        """Return a policy that merges twice as much at a time. It needs more disk space.
+
+        is_scanned: keep level 0 as shallow as before, because a scan reads each of its tables.
+        """
+        return self._replace(
+            level0_trigger=self.level0_trigger * (1 if is_scanned else 2),
+            level0_soft=2 * self.level0_soft,
+            level0_stop=self.level0_stop + self.level0_soft,
+            base_bytes=2 * self.base_bytes,
+        )

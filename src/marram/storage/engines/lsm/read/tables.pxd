@@ -13,6 +13,7 @@ cdef class Tables:
     cdef object _env, _directory, _lock, _metas, _obsolete, _open_blobs, _removing, _versions, _written
     cdef object _files
     cdef public Py_ssize_t passed_tombstones
+    cdef public bint was_scanned
     cdef readonly object notes
     cdef BlockCache _blocks
     cdef TableCache _cache

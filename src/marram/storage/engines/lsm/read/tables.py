@@ -75,6 +75,7 @@ _logger = logging.getLogger("marram.lsm")
 class Tables:
     """All tables that live versions name, and the obsolete ones that are yet to be removed.
 
+    was_scanned: a scan has read tables since the compactor last reset this.
     notes: by the table's number.
     passed_tombstones: about how many tombstones scans have stepped over, also in memtables.
     """
@@ -95,6 +96,7 @@ class Tables:
         "_written",
         "notes",
         "passed_tombstones",
+        "was_scanned",
     )
 
     def __init__(
@@ -109,6 +111,7 @@ class Tables:
     ) -> None:
         """max_open_tables: the most table files to keep open; as many blobs may be open too."""
         self.passed_tombstones: int = 0
+        self.was_scanned: bool = False
         self.notes: defaultdict[int, TableNotes] = defaultdict(TableNotes)
         self._env = env
         self._directory = directory
@@ -507,6 +510,7 @@ class Tables:
         them are requested from the disk for all sources at once, so an uncached scan waits once.
         hidden: the keys that the range deletions of the memtables hide.
         """
+        self.was_scanned = True
         runs = version.runs(start, stop)
         whole = sum([rows for _, rows in runs]) or 1
         found: list[Iterator[Part]] = []
