@@ -18,6 +18,7 @@ from marram.storage.store.store import Store
 from tests.crash.history import VARIANTS
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
+from tests.storage.engines.lsm.stores import open_lsm
 from tests.storage.store.replicas import State, batches_of, open_store, put, read_all, state_of
 
 KEPT = 12  # the position of the checkpoint
@@ -179,3 +180,19 @@ def test_a_rollback_that_fails_changes_nothing_or_stops_the_store(
         if not fault.fired:
             break
     assert nth > 1
+
+
+def test_a_hash_that_a_rollback_brings_back_is_not_counted_once_its_fields_expire() -> None:
+    env = MemoryEnv()
+    with open_lsm(env) as db:
+        for key in (b"in a table", b"in the log"):
+            db.checkpoint()
+            db.hash(key)[b"f"] = b"v"
+            db.hash(key).expire(b"f", 10)
+        kept = db.store.last
+        db.clear()
+        db.store.follow()
+        truncate(db.store, kept)
+        assert len(db) == 2
+        db.store.clock.hear(db.store.now_ms() + 20_000)
+        assert len(db) == 0
