@@ -183,7 +183,7 @@ class LsmEngine(BatchEngine):
         if space.has_expired(now_ms):
             return None  # only a scan can tell how many
         if now_ms and space.number in self.map.unindexed:
-            return partial(recount.index_hashes, self, space.number)
+            return partial(recount.index_hashes, self.map, self.expect_fields, space.number)
         assert isinstance(snapshot, LsmPin)
         return recount.next_pass(self.map, self.editor, self.compactor, snapshot, space.number)
 

@@ -22,10 +22,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from marram.foundation.coding.entry import Stored
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import CountingPass, Lock
 from marram.storage.engines.lsm import counts
-from marram.storage.engines.lsm.batches import BatchEngine
 from marram.storage.engines.lsm.compaction.compactor import Compactor
 from marram.storage.engines.lsm.editor import TreeEditor
 from marram.storage.engines.lsm.files.table_meta import may_have_field_deadlines, may_lose_fields
@@ -161,9 +161,15 @@ def count_active(
         editor.recounting.discard(physical)
 
 
-def index_hashes(engine: BatchEngine, physical: int, lock: Lock, pause: Callable[[], None]) -> None:
+def index_hashes(
+    map_: LsmMap,
+    expect_fields: Callable[[int, bytes, Stored | None], None],
+    physical: int,
+    lock: Lock,
+    pause: Callable[[], None],
+) -> None:
     """Add the tables' hashes that have fields with deadlines to the map's index of those."""
-    map_, (start, stop) = engine.map, stored_range(physical, b"", None)
+    start, stop = stored_range(physical, b"", None)
     with lock:
         unindexed, version = map_.unindexed, map_.tree.version
     metas = [meta for level in version.occupied for meta in level.overlapping(start, stop)]
@@ -172,7 +178,7 @@ def index_hashes(engine: BatchEngine, physical: int, lock: Lock, pause: Callable
             for _, key, value, _, type_, _ in block.versions(first, end) if block.has_types else ():
                 if may_lose_fields(value, type_):
                     with lock:
-                        engine.expect_fields(physical, key, map_.get(physical, key))
+                        expect_fields(physical, key, map_.get(physical, key))
             if number % _BLOCKS == 0:
                 pause()
     unindexed.discard(physical)
