@@ -408,7 +408,7 @@ def test_a_scan_that_ends_early_reads_little() -> None:
 
     file.reads.clear()
     assert sum(map(len, chunks(table))) == 4000
-    assert len(file.reads) <= 8
+    assert len(file.reads) <= 2 + table.size_bytes // READ_BYTES
     assert max(file.reads) <= READ_BYTES
 
 
