@@ -362,3 +362,30 @@ def test_much_lies_in_huge_pages_and_its_memory_comes_back() -> None:
     if not _HUGE_PAGES.exists() or "[never]" in _HUGE_PAGES.read_text():
         pytest.skip("the kernel has no huge pages for anybody")
     assert huge > 30
+
+
+def test_removing_ranges_leaves_what_removing_their_keys_does() -> None:
+    draw, large = random.Random(1), bytes(5000)
+    packed, model = Packed(Held), Packed(Held)
+    references = sys.getrefcount(large)
+    for _ in range(8):
+        for _ in range(4000):
+            key, value = b"%d" % draw.randrange(10**5), draw.choice([b"", bytes(200), large])
+            deadline_ms = draw.choice([0, 1 + draw.randrange(1000)])
+            packed.put(key, value, deadline_ms)
+            model.put(key, value, deadline_ms)
+        del value
+        known = model.keys(b"", None, 10**6, False)
+        start = draw.choice(known)
+        for stop in (start, start + b"5", draw.choice(known), draw.choice([b"8", None])):
+            packed.remove_range(start, stop)
+            for key in known:
+                if start <= key and (stop is None or key < stop):
+                    model.remove(key)
+            assert packed.keys(b"", None, 10**6, True) == model.keys(b"", None, 10**6, True)
+        assert list(map(packed.weigh, known)) == list(map(model.weigh, known))
+        assert sorted(packed.due(500, 10**6)) == sorted(model.due(500, 10**6))
+        assert (len(packed), packed.data_bytes) == (len(model), model.data_bytes)
+    packed.remove_range(b"", None)
+    del model
+    assert (len(packed), sys.getrefcount(large)) == (0, references)

@@ -102,12 +102,12 @@ cdef inline void give(Map* map, Item* item) noexcept:
     cdef Slab* sparse = free_item(&map.slabs, item)
     map.recent = NULL
     if sparse != NULL:
-        _empty(map, sparse)
+        empty_slab(map, sparse)
     if stored != NULL:
         Py_DECREF(<object>stored)
 
 
-cdef inline void _empty(Map* map, Slab* slab) noexcept:
+cdef inline void empty_slab(Map* map, Slab* slab) noexcept:
     """Move a slab's items to other slabs, update the indexes, and give its memory back."""
     cdef Py_ssize_t at, size
     cdef Item* item

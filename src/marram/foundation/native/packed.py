@@ -180,6 +180,11 @@ class Packed:
             self._order.remove(key)
             self._hidden.discard(key)
 
+    def remove_range(self, start: bytes, stop: bytes | None) -> None:
+        """Remove the keys of [start, stop). stop: None for no bound."""
+        for key in list(self._order.between(start, stop, False)):
+            self.remove(key)
+
     def grow(self, key: bytes, size: int) -> None:
         """Record that the key's live collection has grown by `size` bytes, or shrunk."""
         self.data_bytes += size

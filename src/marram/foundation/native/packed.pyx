@@ -14,6 +14,7 @@ from cpython.bytearray cimport (
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.list cimport PyList_GET_SIZE
 from cpython.object cimport PyObject
+from cpython.ref cimport Py_DECREF
 from libc.stdint cimport int64_t, uint64_t
 from libc.string cimport memcpy
 
@@ -26,15 +27,17 @@ from marram.foundation.native.items cimport (
     compare, deadline_of, external_of, fetch, fetch_line, key_bytes, key_of, key_size_of, size_of,
     value_of, words, words_of,
 )
-from marram.foundation.native.map cimport Map, find_again, find_item, free_map, give, new_map, show
-from marram.foundation.native.slabs cimport made
+from marram.foundation.native.map cimport (
+    Map, empty_slab, find_again, find_item, free_map, give, new_map, show,
+)
+from marram.foundation.native.slabs cimport Slab, free_item, is_sparse, made
 from marram.foundation.native.table cimport (
     SLOTS, Table, begin_loading, end_loading, enter, enter_soon, hash_of, hash_of_key, home_of,
     item_of, leave, likely, room_in, slot_of, slots_in, with_item,
 )
 from marram.foundation.native.tree cimport (
     Node, add_late, count_less, descend, fetch_entries, find, insert, insert_late, outermost,
-    take_out,
+    take_out, take_out_many,
 )
 
 cdef extern from *:
@@ -90,6 +93,26 @@ cdef inline void _fetch_ahead(Node* leaf, Py_ssize_t at, Py_ssize_t step) noexce
         at += step
     if following != NULL:
         fetch_entries(following)
+
+
+cdef Py_ssize_t _take_first(Map* map, bytes start, bytes stop, Item** items) noexcept:
+    """Move up to _TURN of the first items of a range from the tree to `items`; return how many."""
+    cdef bint is_there
+    cdef Node* leaf = descend(&map.tree, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start))
+    cdef Py_ssize_t at = find(leaf, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start), &is_there)
+    cdef Py_ssize_t count
+    while at == leaf.count:
+        leaf, at = leaf.after, 0
+        if leaf == NULL:
+            return 0
+    count = min(_TURN, (leaf.count if stop is None else count_less(leaf, stop)) - at)
+    if count <= 0:
+        return 0
+    memcpy(items, leaf.items + at, count * sizeof(Item*))
+    _fetch_ahead(leaf, at, 1)
+    descend(&map.tree, key_of(items[0]), key_size_of(items[0]))  # for the path to this leaf
+    take_out_many(&map.tree, at, count)
+    return count
 
 
 cdef class Packed:
@@ -305,6 +328,41 @@ cdef class Packed:
             cut_due(&map.heap, item)
         self._count(item, -1)
         give(map, item)
+
+    def remove_range(self, bytes start not None, bytes stop):
+        cdef Map* map = <Map*>self._map
+        cdef Item* items[_TURN]
+        cdef uint64_t numbers[_TURN]
+        cdef Py_ssize_t at, count
+        cdef Item* item
+        cdef Slab* slab
+        cdef list values = []  # freed last, because that may run Python code
+        cdef set sparse = set()  # emptied last, or items would be moved only to be removed
+        map.recent = NULL
+        while count := _take_first(map, start, stop, items):
+            for at in range(count):
+                numbers[at] = hash_of(&map.table, key_of(items[at]), key_size_of(items[at]))
+                fetch_line(home_of(&map.table, numbers[at]))
+            start = key_bytes(items[count - 1])
+            for at in range(count):
+                item = items[at]
+                leave(
+                    &map.table, numbers[at],
+                    slot_of(&map.table, key_of(item), key_size_of(item), numbers[at]),
+                )
+                if item.flags & HAS_DEADLINE:
+                    cut_due(&map.heap, item)
+                self._count(item, -1)
+                if item.flags & IS_EXTERNAL:
+                    values.append(<object>external_of(item).value)
+                    Py_DECREF(<object>external_of(item).value)
+                slab = free_item(&map.slabs, item)
+                if slab != NULL:
+                    sparse.add(<size_t>slab)
+        for address in sparse:
+            slab = <Slab*><size_t>address
+            if is_sparse(&map.slabs, slab):
+                empty_slab(map, slab)
 
     cpdef grow(self, bytes key, int64_t size):
         cdef Item* item = find_again(<Map*>self._map, key)

@@ -138,7 +138,7 @@ cdef inline Item* made(
 cdef inline Slab* free_item(Slabs* slabs, Item* item) noexcept:
     """Free an item. Returns its slab if the caller should empty that with moved(), or NULL."""
     cdef Slab* slab
-    cdef Py_ssize_t size = words_of(item), elsewhere
+    cdef Py_ssize_t size = words_of(item)
     slabs.external -= (item.flags & IS_EXTERNAL) != 0 or size > _LARGEST
     if size > _LARGEST:
         PyMem_Free(item)
@@ -151,11 +151,16 @@ cdef inline Slab* free_item(Slabs* slabs, Item* item) noexcept:
         _open(slabs, slab)
     slab.count -= 1
     slabs.sizes[size].free += 1
-    if 4 * slab.count < slab.room:
-        elsewhere = slabs.sizes[size].free - (slab.room - slab.count)
-        if elsewhere > slab.room // 2:  # with a margin, so the slab is not needed again at once
-            return slab
-    return NULL
+    return slab if is_sparse(slabs, slab) else NULL
+
+
+cdef inline bint is_sparse(Slabs* slabs, Slab* slab) noexcept:
+    """Whether a slab has few items, for which the other slabs have room."""
+    cdef Py_ssize_t elsewhere
+    if 4 * slab.count >= slab.room:
+        return False
+    elsewhere = slabs.sizes[slab.words].free - (slab.room - slab.count)
+    return elsewhere > slab.room // 2  # with a margin, so the slab is not needed again at once
 
 
 cdef inline void close_slab(Slabs* slabs, Slab* slab) noexcept:
@@ -170,7 +175,7 @@ cdef inline Item* moved(Slabs* slabs, Slab* slab, Py_ssize_t at) noexcept:
     cdef Item* copy
     if item.flags & IS_FREE:
         return NULL
-    copy = take(slabs, slab.words)  # cannot fail: free_item() checked that there is room
+    copy = take(slabs, slab.words)  # cannot fail: is_sparse() checked that there is room
     memcpy(copy, item, 8 * slab.words)
     return copy
 

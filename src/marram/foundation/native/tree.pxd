@@ -453,6 +453,16 @@ cdef inline void _split(Tree* tree, int level, bint is_last) noexcept:
     tree.root = root
 
 
+cdef inline void take_out_many(Tree* tree, Py_ssize_t at, Py_ssize_t count) noexcept:
+    """Remove `count` >= 1 items of the path's leaf, from index `at` on."""
+    cdef Node* leaf = tree.path[tree.depth]
+    cdef Py_ssize_t last = at + count - 1
+    memmove(leaf.items + at, leaf.items + last, (leaf.count - last) * sizeof(void*))
+    memmove(leaf.heads + at, leaf.heads + last, (leaf.count - last) * sizeof(int))
+    leaf.count -= count - 1
+    take_out(tree, tree.depth, at)
+
+
 cdef inline void take_out(Tree* tree, int level, Py_ssize_t at) noexcept:
     """Remove the item, or child node, at index `at` of the path's node at `level`."""
     cdef Node* node = tree.path[level]

@@ -172,6 +172,11 @@ class MemoryEngine(Engine):
             # Snapshots hold the old Space itself, so clearing costs nothing.
             self.spaces[keyspace] = Space()
             return
+        if self.pinned < 0 and not space.ghosts:  # no snapshot needs the old values
+            space.map.remove_range(start, stop)
+            if space.hashes is not None:
+                space.hashes.forget(start, stop)
+            return
         while keys := space.keys(start, stop, 1000, False):
             for key in keys:
                 space.delete(key, sequence, self.pinned)

@@ -46,6 +46,10 @@ class Hashes:
         else:
             self._due.remove(key)
 
+    def forget(self, start: bytes, stop: bytes | None) -> None:
+        """Record that the keys of [start, stop) were deleted."""
+        self._due.remove_range(start, stop)
+
     def due_fields(self, now_ms: int, limit: int) -> list[DueFields]:
         """Return up to `limit` expired fields, grouped by hash. It does not remove them."""
         found = []
