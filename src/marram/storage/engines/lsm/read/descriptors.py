@@ -46,9 +46,11 @@ class PooledFiles:
 
     def attach(self, file: _PooledFile) -> File:
         """Give a file its descriptor, and return that. Raises like open()."""
-        while len(_opened) > min(max_descriptors() // _SHARE, _OPEN_MAX):
-            if (oldest := _opened.popleft()()) is not None:
-                oldest.close()
+        most = min(max_descriptors() // _SHARE, _OPEN_MAX)
+        with suppress(IndexError):  # other threads have emptied it
+            while len(_opened) > most:
+                if (oldest := _opened.popleft()()) is not None:
+                    oldest.close()
         with self._lock:
             if self._source is None:
                 raise Closed("the tables were closed")
