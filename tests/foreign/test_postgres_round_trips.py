@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
@@ -30,6 +31,10 @@ def test_update_memoize_and_lock(db):
     def double(number: int) -> int:
         return 2 * number
 
+    @db.memoize(ttl=300, name="triple")
+    async def triple(number: int) -> int:
+        return 3 * number
+
     def lock(_):
         with db.lock("nightly"):
             pass
@@ -39,6 +44,7 @@ def test_update_memoize_and_lock(db):
     assert trips_of(db, lambda _: counts.update("a", lambda count: count + 1)) == 2
     assert (counts["a"], 0 < counts.ttl("a") <= 300) == (3, True)
     assert trips_of(db, double) == 3
+    assert trips_of(db, lambda number: asyncio.run(triple(number))) == 3
     assert trips_of(db, lock) == 4
     assert trips_of(db, lambda _: db.setdefault(b"k", b"")) == 1
 

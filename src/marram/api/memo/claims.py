@@ -31,6 +31,8 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar
 from weakref import WeakValueDictionary
 
+from marram.api.handles.conditional import Values
+from marram.api.handles.writes import ttl_ms_of
 from marram.api.memo.waits import Pulse, is_blocked, is_deadlocked, pulses
 from marram.api.recipes.coroutines import (
     AnyHandle,
@@ -42,7 +44,8 @@ from marram.api.recipes.coroutines import (
 )
 from marram.api.recipes.leases import Lease
 from marram.api.recipes.retry import run
-from marram.errors import Error, InvalidArgument, StoreFull
+from marram.errors import Error, InvalidArgument, ServerError, StoreFull
+from marram.foundation.arguments import LOCK_WAIT_S
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import in_child, notice_fork
@@ -258,11 +261,9 @@ def stored_at(db: AnyHandle, key: bytes) -> Awaitable[bytes | None]:
 
 async def _claim(db: AnyHandle, key: bytes, owner: bytes, hold_s: float) -> _ClaimOutcome:
     """Return the result, or else the claim's owner. If there is no claim, claim it for `owner`."""
-    if await done(db.compare_and_set(key + CLAIM, None, owner, ttl=hold_s)):
-        result = await stored_at(db, key)  # another caller may have finished just now
-        if result is not None:
-            await _release_claim(db, key, owner)
-        return _ClaimOutcome(result, owner if result is None else b"", None)
+    with suppress(ServerError):  # a server of release 0.2 lacks the command
+        if await _committed(db, {key: None, key + CLAIM: None}, {key + CLAIM: owner}, hold_s):
+            return _ClaimOutcome(None, owner, None)
 
     async def work(transaction: AnyTransaction) -> _ClaimOutcome:
         result = await done(transaction.get(key))
@@ -300,7 +301,17 @@ async def _store_result(
             transaction.put(key, result, ttl)
             transaction.delete(key + CLAIM)
 
-    await run(db, work, FOR_EVER)
+    try:
+        await _committed(db, {key + CLAIM: owner}, {key: result, key + CLAIM: None}, ttl)
+    except ServerError:  # as in _claim()
+        await run(db, work, FOR_EVER)
+
+
+async def _committed(db: AnyHandle, expected: Values, writes: Values, ttl: float | None) -> bool:
+    """commit_if(), with a time to live for the keys that it puts."""
+    return bool(
+        await done(db._commit_if(expected, writes, None, ttl_ms_of(ttl), LOCK_WAIT_S, None))
+    )
 
 
 async def _release_claim(db: AnyHandle, key: bytes, owner: bytes) -> None:
