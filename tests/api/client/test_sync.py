@@ -28,7 +28,7 @@ from marram.api.client.router import Router
 from marram.api.client.run_sync import Timeouts
 from marram.api.client.shards import Shards
 from marram.api.client.sync import RemoteDB, handle
-from marram.api.client.thread_transport import Pool
+from marram.api.client.thread_transport import ThreadTransport
 from marram.api.client.url import Target
 from marram.api.handles.aio_readers import AsyncSnapshot
 from marram.api.recipes.coroutines import finished, rows, with_snapshot
@@ -419,7 +419,7 @@ def test_threads_wait_for_one_of_the_connections(running):
 
 def test_threads_get_connections_in_the_order_of_asking(running):
     shards = Shards(Target(*running.address()))
-    pool = Pool(shards, shards.home, 0, DEADLINE_S, 1)
+    pool = ThreadTransport(shards, shards.home, 0, DEADLINE_S, 1)
     found: list[str] = []
 
     def work() -> None:
@@ -619,7 +619,7 @@ def test_a_closed_router_makes_no_transport():
     made = []
 
     def make(*arguments):
-        made.append(Pool(*arguments, size=1))
+        made.append(ThreadTransport(*arguments, size=1))
         return made[-1]
 
     router = Router(Target("localhost"), 1, make)
@@ -630,7 +630,7 @@ def test_a_closed_router_makes_no_transport():
 
 
 def test_a_pool_that_a_finalizer_shuts_is_collected_without_an_error(monkeypatch):
-    class Forgotten(Pool):
+    class Forgotten(ThreadTransport):
         def __del__(self):
             self.shut()
 

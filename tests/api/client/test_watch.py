@@ -12,7 +12,7 @@ import marram
 from marram.api.client.aio_transport import DedicatedStream, SharedConnection
 from marram.api.client.feeds import Feeds
 from marram.api.client.run_sync import block_on
-from marram.api.client.thread_transport import DedicatedSocket, Pool
+from marram.api.client.thread_transport import DedicatedSocket, ThreadTransport
 from marram.storage.store.commit.wait_queue import ThreadListener
 from marram.storage.store.read.feed import Feed
 from tests.api.client.faces import FACES, awaited, documented_rules, opened, url_of_user
@@ -168,7 +168,9 @@ def test_an_event_interrupted_by_a_signal_handler_is_delivered_later(tmp_path, m
 def test_an_interrupted_request_for_events_is_repeated(face, where, tmp_path, monkeypatch):
     # Once: it waited for the answer to a question that it had never sent.
     transport, connection = (
-        (Pool, DedicatedSocket) if face == "RemoteDB" else (SharedConnection, DedicatedStream)
+        (ThreadTransport, DedicatedSocket)
+        if face == "RemoteDB"
+        else (SharedConnection, DedicatedStream)
     )
 
     async def interrupted(*_: Any) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 import marram
 from marram.api.client.aio_connection import Stream
-from marram.api.client.thread_transport import DedicatedSocket, Pool
+from marram.api.client.thread_transport import DedicatedSocket, ThreadTransport
 from marram.server.control import changes
 from tests.api.client.faces import url_of
 from tests.server.serving import DEADLINE_S, serving
@@ -71,7 +71,7 @@ def test_closing_ends_a_task_s_connect(url, closed, monkeypatch):
 
 
 def test_a_watch_that_is_closed_while_a_thread_connects_frees_the_socket(url, monkeypatch):
-    dedicated, made = Pool.dedicated, []
+    dedicated, made = ThreadTransport.dedicated, []
 
     async def closed_meanwhile(pool):
         watch.close()
@@ -80,7 +80,7 @@ def test_a_watch_that_is_closed_while_a_thread_connects_frees_the_socket(url, mo
 
     with marram.connect(url) as db:
         watch = db.watch(snapshot=True)
-        monkeypatch.setattr(Pool, "dedicated", closed_meanwhile)
+        monkeypatch.setattr(ThreadTransport, "dedicated", closed_meanwhile)
         assert list(watch) == []
         assert made[0].guard.connection.fileno() == -1
 

@@ -6,8 +6,8 @@ One call, `db.expire(key, 60)` on a RemoteDB, from the method to the socket and 
        builds a Call: the command PEXPIRE, and a function that reads the reply.
     2  PooledDB._send() passes the Call to the Router, which looks up the shard that owns the key
        in Shards, and takes that shard's Transport. With only one shard, it skips the Router.
-    3  The Transport is a Pool. It takes an idle Connection, or opens one to the node that the
-       shard's Route names as the leader.
+    3  The Transport is a ThreadTransport, which is a Pool. It takes an idle Connection, or opens
+       one to the node that the shard's Route names as the leader.
     4  Connection.exchange() writes the command to the socket, and parses the reply.
     5  The connection returns to the pool, and the Call's function turns the reply into True or
        False. For an error reply it raises the matching exception (refusals.py).
@@ -17,12 +17,19 @@ One call, `db.expire(key, 60)` on a RemoteDB, from the method to the socket and 
 On an AsyncRemoteDB the Transport is a SharedConnection, and its Stream pipelines the calls of all
 tasks. Everything else is the same code.
 
+A thread has three ways to the Pool. The shorter ones save processor time:
+
+    blocking.py   serves every call, also on etcd and PostgreSQL, by running the coroutines of the
+                  asynchronous handle. Scans, batches and transactions go this way.
+    key_calls.py  serves the calls on a single key at marram's servers, without coroutines.
+    direct.py     serves a shared directory's most frequent calls at its owner, in compiled code.
+
 The handles:
 
     aio_remote.py        AsyncRemoteDB: the type of all handles that may talk to a server
     remote.py            RemoteDB, its generated twin for threads
     aio.py               connect_async()
-    aio_server.py        the handle on marram's servers
+    aio_server.py        the handle on marram's servers, whose coroutines threads run too
     aio_key_calls.py     its primitives on a single key
     key_calls.py         their generated twin for threads
     elements.py          the calls of hashes, lists, sets and sorted sets
@@ -54,7 +61,7 @@ Routing and connections:
     shards.py            the slot map; answers that are combined from all shards
     leader.py            finds the leader of one shard
     thread_transport.py  the transport for threads
-    pool.py              its connections and permits
+    pool.py              Pool: its connections and permits
     connection.py        a blocking socket, and the handshake
     aio_transport.py     the transport for an event loop
     aio_connection.py    an asyncio socket with pipelining

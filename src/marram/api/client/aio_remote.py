@@ -1,7 +1,7 @@
 """AsyncRemoteDB: the type of every handle whose store may be in another process, for asyncio.
 
 It adds the methods that only make sense with a server. Its subclasses are the handles on marram's
-servers (aio.py, sync.py), on a shared directory (marram.shared) and on foreign stores
+servers (aio_server.py, pooled.py), on a shared directory (marram.shared) and on foreign stores
 (marram.foreign).
 
 Threading: as the subclass.

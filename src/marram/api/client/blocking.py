@@ -1,7 +1,7 @@
 """BlockingDB: a handle for threads that runs the primitives of an asynchronous one.
 
 The coroutines run on the calling thread, without an event loop (run_sync.py). A handle on etcd or
-PostgreSQL is just this; one on marram's servers has shorter ways for single keys (sync.py).
+PostgreSQL is just this; one on marram's servers has shorter ways for single keys (pooled.py).
 
 Threading: a handle from any thread; a reader by one thread at a time.
 """

@@ -4,14 +4,14 @@ from marram.api.client.conditional cimport batch_call, call_of, commit_if_call
 from marram.api.client.connection cimport Connection, request_of
 from marram.api.client.near_cache cimport NearCache
 from marram.api.client.owner_calls cimport OwnerCalls
-from marram.api.client.pool cimport Connections
+from marram.api.client.pool cimport Pool
 from marram.foundation.arguments cimport check_key, check_value
 from marram.foundation.native.digits cimport decimal
 from marram.foundation.protocol.resp_client cimport encode_command
 
 cdef class DirectCalls(OwnerCalls):
     cdef object _remote
-    cdef Connections _pool
+    cdef Pool _pool
     cdef tuple _last_wait
 
     @cython.locals(near=NearCache)
@@ -25,7 +25,7 @@ cdef class DirectCalls(OwnerCalls):
 
 @cython.final
 cdef class OwnerLock:
-    cdef Connections _pool
+    cdef Pool _pool
     cdef Connection _connection
     cdef bytes snapshot_id
 

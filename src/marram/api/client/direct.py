@@ -24,7 +24,7 @@ from marram.api.client.connection import Connection, Unsent, in_doubt, request_o
 from marram.api.client.leader import LOST
 from marram.api.client.near_cache import BATCH_KEYS, UNKNOWN
 from marram.api.client.owner_calls import OwnerCalls
-from marram.api.client.pool import Connections
+from marram.api.client.pool import Pool
 from marram.api.client.pooled import PooledDB
 from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import Timeouts
@@ -65,7 +65,7 @@ class DirectCalls(OwnerCalls):
 
     def __init__(self, remote: PooledDB) -> None:
         self._remote = remote
-        self._pool: Connections = remote._home
+        self._pool: Pool = remote._home
         self._last_wait: tuple[Duration | None, LockWait] = LOCK_WAIT_S, _USUAL_WAIT
 
     def cached(self, key: bytes) -> bytes | None:
@@ -223,7 +223,7 @@ class OwnerLock:
 
     __slots__ = ("_connection", "_pool", "snapshot_id")
 
-    def __init__(self, pool: Connections, connection: Connection) -> None:
+    def __init__(self, pool: Pool, connection: Connection) -> None:
         """Use DirectCalls.lock()."""
         self._pool = pool
         self._connection: Connection | None = connection

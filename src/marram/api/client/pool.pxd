@@ -4,7 +4,7 @@ from marram.api.client.connection cimport Connection, answer_of, request_of
 from marram.api.client.near_cache cimport NearCache
 from marram.foundation.native.stack cimport check_stack
 
-cdef class Connections:
+cdef class Pool:
     cdef readonly object shards, route, keyspace, forks, permits, waiting
     cdef public object timeout_s
     cdef readonly Py_ssize_t size

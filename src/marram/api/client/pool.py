@@ -51,7 +51,7 @@ class _Permit:
 
     __slots__ = ("_forks", "_pool")
 
-    def __init__(self, pool: weakref.ref[Connections], forks: int) -> None:
+    def __init__(self, pool: weakref.ref[Pool], forks: int) -> None:
         self._pool = pool
         self._forks = forks
 
@@ -61,7 +61,7 @@ class _Permit:
             pool.free(_Permit(self._pool, self._forks))
 
 
-class Connections:
+class Pool:
     """The connections to one shard and keyspace, of which at most `size` run calls at once.
 
     Waiting threads get permits in FIFO order. Otherwise a thread that returns a permit would take

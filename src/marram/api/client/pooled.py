@@ -23,7 +23,7 @@ from marram.api.client.leader import LOST_OR_READ_ONLY
 from marram.api.client.router import Router
 from marram.api.client.run_sync import block_on
 from marram.api.client.target import Target
-from marram.api.client.thread_transport import Pool
+from marram.api.client.thread_transport import ThreadTransport
 from marram.foundation.coding.position import Position
 
 T = TypeVar("T")
@@ -33,17 +33,17 @@ class PooledDB(KeyCalls, BlockingDB):
     """A handle on one of the sixteen keyspaces of a server or cluster."""
 
     __slots__ = ("_home",)
-    _home: Pool
+    _home: ThreadTransport
 
     def __init__(self, db: AsyncServerDB, max_connections: int) -> None:
         super().__init__(db, max_connections)
-        assert isinstance(db._home, Pool)
+        assert isinstance(db._home, ThreadTransport)
         self._home = db._home
 
     @classmethod
     def at(cls, target: Target, timeout_s: float | None, max_connections: int) -> Self:
         """Return a handle that connects on first use."""
-        router = Router(target, timeout_s, partial(Pool, size=max_connections))
+        router = Router(target, timeout_s, partial(ThreadTransport, size=max_connections))
         return cls(AsyncServerDB(router, target.keyspace), max_connections)
 
     def _send(self, call: Call[T]) -> T:

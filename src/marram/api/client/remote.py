@@ -2,7 +2,7 @@
 """RemoteDB: the type of every handle whose store may be in another process, for threads.
 
 It adds the methods that only make sense with a server. Its subclasses are the handles on marram's
-servers (aio.py, sync.py), on a shared directory (marram.shared) and on foreign stores
+servers (server.py, pooled.py), on a shared directory (marram.shared) and on foreign stores
 (marram.foreign).
 
 Threading: as the subclass.

@@ -1,7 +1,7 @@
 """The router: sends each call to the leader of the shard that owns its key.
 
 The router keeps one Transport for each shard and keyspace in use. A transport holds the
-connections: it is a Pool for threads (thread_transport.py), or a SharedConnection for an event loop
+connections: it is a ThreadTransport (thread_transport.py), or a SharedConnection for an event loop
 (aio_transport.py). The router's coroutines serve both kinds (run_sync.py). When a call fails
 because the leader has changed or a slot has moved, the router finds the new leader and retries,
 until the timeout.

@@ -22,7 +22,7 @@ from marram.api.client.calls import Call, LockWait, Opened
 from marram.api.client.connection import Connection, Unsent, answer_of, in_doubt, request_of
 from marram.api.client.leader import LOST, Route, Topology, part_of
 from marram.api.client.patience import CHECK_S
-from marram.api.client.pool import Connections
+from marram.api.client.pool import Pool
 from marram.api.client.shards import Shards, with_slots
 from marram.api.client.target import Target
 from marram.errors import Closed, Conflict, ConnectionLost, InvalidArgument
@@ -35,7 +35,7 @@ from marram.foundation.env.polling import READABLE, new_poll
 T = TypeVar("T")
 
 
-class Pool(Connections):
+class ThreadTransport(Pool):
     """The connections to one shard and keyspace, as a Transport."""
 
     def __init__(
@@ -108,7 +108,7 @@ class Pool(Connections):
         self.shards.learn(connection.topology)
 
     def shut(self) -> None:
-        """See Connections. Threads that wait on a dedicated connection are woken, too."""
+        """See Pool. Threads that wait on a dedicated connection are woken, too."""
         super().shut()
         for guard in list(self.dedicated_connections):
             guard.hang_up()
@@ -157,7 +157,7 @@ class DedicatedSocket:
 
     __slots__ = ("_call", "_pool", "_sent_ns", "guard")
 
-    def __init__(self, pool: Pool, guard: Guard) -> None:
+    def __init__(self, pool: ThreadTransport, guard: Guard) -> None:
         self._pool = pool
         self.guard: Guard = guard
         self._call: Call[Any] = calls.ping()
@@ -213,7 +213,7 @@ class LeasedConnection:
 
     __slots__ = ("_connection", "_pool", "_turn", "topology", "was_used")
 
-    def __init__(self, pool: Pool) -> None:
+    def __init__(self, pool: ThreadTransport) -> None:
         """Raises ConnectionLost, Closed."""
         self._pool = pool
         self._turn = threading.RLock()
@@ -304,7 +304,7 @@ class PoolSnapshot(LeasedConnection):
             self._pool.adopt(connection)
 
 
-_pools: weakref.WeakSet[Pool] = weakref.WeakSet()
+_pools: weakref.WeakSet[ThreadTransport] = weakref.WeakSet()
 
 
 def _after_fork_in_child() -> None:

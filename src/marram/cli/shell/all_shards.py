@@ -21,7 +21,7 @@ from marram.api.client.leader import LOST
 from marram.api.client.refusals import refusal
 from marram.api.client.router import Router
 from marram.api.client.run_sync import block_on
-from marram.api.client.thread_transport import Pool
+from marram.api.client.thread_transport import ThreadTransport
 from marram.api.client.url import Target
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
@@ -31,7 +31,7 @@ class AllShards:
 
     def __init__(self, target: Target, timeout_s: float) -> None:
         """target: any node of the cluster."""
-        self._router = Router(target, timeout_s, partial(Pool, size=1))
+        self._router = Router(target, timeout_s, partial(ThreadTransport, size=1))
         self._home = self._router.transport(self._router.shards.home, target.keyspace)
 
     def run(self, args: Sequence[bytes]) -> Reply:
