@@ -2,13 +2,14 @@
 
 A thread runs the twin of this module without any coroutine, which saves a tenth of a call's time.
 
-Not here: the primitives that involve several shards or a snapshot (aio.py).
+Not here: the primitives that involve several shards or a snapshot (aio_server.py).
 Threading: as the handle.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from marram.api.client import calls
@@ -18,6 +19,7 @@ from marram.api.client.calls import Call, read_bool, read_int, read_value
 from marram.api.client.conditional import commit_if_call
 from marram.api.client.elements import in_one_step
 from marram.api.client.near_cache import Unknown
+from marram.api.client.refusals import may_need_deadlines
 from marram.api.client.router import Transport
 from marram.api.client.step_calls import is_declined, may_ask, step_call
 from marram.api.handles.acks import Acks
@@ -98,10 +100,15 @@ class AsyncKeyCalls(AsyncRemoteDB):
         timeout_s: float,
         acks: Acks | None,
     ) -> Outcome:
-        until_ms = ttl_ms and ttl_ms + await self._send(calls.time_ms(next(iter(writes))))
         wait = calls.lock_wait(timeout_s, self._home.timeout_s)
-        call = commit_if_call(expected, writes, add, wait, self._home.near, until_ms)
-        return await self._send(acked(call, acks))
+        call_with = partial(commit_if_call, expected, writes, add, wait, self._home.near)
+        try:
+            return await self._send(acked(call_with(b"+%d" % ttl_ms if ttl_ms else b"0"), acks))
+        except Error as error:
+            if not (ttl_ms and may_need_deadlines(error)):
+                raise
+        until_ms = ttl_ms + await self._send(calls.time_ms(next(iter(writes))))
+        return await self._send(acked(call_with(b"%d" % until_ms), acks))
 
     async def _increment(self, key: bytes, by: int, ttl_ms: int, create: bool) -> int | None:
         def read_sum(replies: list[Reply]) -> int:

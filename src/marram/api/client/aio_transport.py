@@ -204,7 +204,7 @@ class SharedConnection:
             await stream.wait_closed()
 
     async def open_snapshot(
-        self, lock: LockWait | None = None, *, commits: bool = False
+        self, lock: LockWait | None = None, *, commits: bool = False, first: Call[Any] | None = None
     ) -> StreamSnapshot:
         """See Transport."""
         if not (lock or commits) and (await self.stream()).writes:
@@ -215,7 +215,9 @@ class SharedConnection:
             else:
                 stream = await (self if commits else self._for_reads())._stream_for_snapshot()
             was_used = stream.was_used
-            call = with_slots(calls.open_snapshot(lock), is_clustered=stream.topology is not None)
+            call = with_slots(
+                calls.open_snapshot(lock, first), is_clustered=stream.topology is not None
+            )
             opening = asyncio.ensure_future(run_on(stream, call))
             try:
                 part = await asyncio.shield(opening)
@@ -442,7 +444,8 @@ class StreamSnapshot:
         """
         self._ended()
         call = calls.close_snapshot(self.opened)
-        self._stream.post_soon(request_of(call), len(call.commands))
+        if call.commands:
+            self._stream.post_soon(request_of(call), len(call.commands))
 
 
 class _LockingSnapshot(StreamSnapshot):

@@ -396,10 +396,18 @@ def read_changes(reply: Reply) -> Changes:
 
 
 class Opened(NamedTuple):
-    """An open snapshot: its id on the server, and its position."""
+    """An open snapshot: its id on the server, and its position.
+
+    first: the reply to the read that has opened it, if any. id: b"0" if that has also closed it.
+    """
 
     id: bytes
     position: Position
+    first: Reply = None
+
+
+NEW: Final = Opened(b"NEW", Position(0, 0))
+"""In place of a snapshot, for the `first` of open_snapshot()."""
 
 
 class Slice(NamedTuple):
@@ -412,13 +420,15 @@ class Slice(NamedTuple):
     rows: list[Pair]
 
 
-def open_snapshot(lock: LockWait | None = None) -> Call[Opened]:
-    """SNAPSHOT OPEN, or SNAPSHOT LOCK."""
+def open_snapshot(lock: LockWait | None = None, first: Call[Any] | None = None) -> Call[Opened]:
+    """SNAPSHOT OPEN, SNAPSHOT LOCK, or a first read at NEW."""
 
     def read(replies: list[Reply]) -> Opened:
-        number, place = _fields(replies[0], 2)
-        return Opened(b"%d" % _int(number), _position(place))
+        number, place, *found = _fields(replies[0], 3 if first else 2)
+        return Opened(b"%d" % _int(number), _position(place), *found)
 
+    if first is not None:
+        return Call(first.commands, read)
     if lock is None:
         return Call([(b"SNAPSHOT", b"OPEN")], read)
     return Call([(b"SNAPSHOT", b"LOCK", *lock.words)], read, extra_s=lock.extra_s)
@@ -431,6 +441,8 @@ def close_snapshot(snapshot: Opened) -> Call[None]:
         if replies != [ErrorReply("ERR no such snapshot")]:
             read_ok(replies)
 
+    if snapshot.id == b"0":
+        return Call([], _discard)
     return Call([(b"SNAPSHOT", b"CLOSE", snapshot.id)], read)
 
 

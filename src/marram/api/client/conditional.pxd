@@ -4,10 +4,10 @@ from marram.api.client.near_cache cimport NearCache
 from marram.api.handles.conditional cimport checked_steps, checked_values
 from marram.foundation.native.digits cimport decimal
 
-cpdef commit_if_call(expected, writes, add, wait, NearCache near, until_ms=*)
+cpdef commit_if_call(expected, writes, add, wait, NearCache near, expiry=*)
 @cython.locals(batch=_Batch, command=list)
 cpdef batch_call(
-    dict expected, dict writes, dict steps, wait, NearCache near, cached, long long until_ms
+    dict expected, dict writes, dict steps, wait, NearCache near, cached, bytes expiry
 )
 cpdef call_of(commands, read, writes, extra_s, key)
 

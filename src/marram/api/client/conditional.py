@@ -29,17 +29,17 @@ def commit_if_call(
     add: Mapping[bytes, int] | None,
     wait: LockWait,
     near: NearCache | None,
-    until_ms: int = 0,
+    expiry: bytes = b"0",
 ) -> Call[Outcome]:
     """Return the call. near: caches what it writes, or what it finds. Raises InvalidArgument.
 
-    until_ms: the deadline of the keys in `writes`, in ms since 1970; 0 for none.
+    expiry: of the keys in `writes`: ms since 1970, +ms from the commit, or 0 for none.
     """
     wanted = checked_values(expected, "expected", MAX_KEY_BYTES, MAX_VALUE_BYTES)
     new = checked_values(writes, "writes", MAX_KEY_BYTES, MAX_VALUE_BYTES)
     steps = checked_steps(add, new, MAX_KEY_BYTES)
-    cached = () if until_ms else {*wanted, *new, *steps}
-    return batch_call(wanted, new, steps, wait, near, cached, until_ms)
+    cached = () if expiry != b"0" else {*wanted, *new, *steps}
+    return batch_call(wanted, new, steps, wait, near, cached, expiry)
 
 
 def batch_call(
@@ -49,11 +49,11 @@ def batch_call(
     wait: LockWait,
     near: NearCache | None,
     cached: Collection[bytes],
-    until_ms: int,
+    expiry: bytes,
 ) -> Call[Outcome]:
     """commit_if_call() for arguments that need no checks. cached: the keys for `near`."""
     batch = _Batch(expected, writes, steps, near, cached)
-    command = batch.command(decimal(b"", until_ms, b""))
+    command = batch.command(expiry)
     command += wait.words
     if len(command) > MAX_ARGUMENTS:
         raise InvalidArgument(f"one batch has at most {MAX_ARGUMENTS} arguments; split it")

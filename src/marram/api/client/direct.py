@@ -135,12 +135,14 @@ class DirectCalls(OwnerCalls):
     ) -> Outcome:
         """commit_if() for arguments that need no checks. It caches only the keys of `expected`."""
         wait, near = self._wait_of(timeout), self._pool.near
-        return self._run(batch_call(expected, writes, add, wait, near, expected, 0))
+        return self._run(batch_call(expected, writes, add, wait, near, expected, b"0"))
 
     def commit_with_ttl(self, expected: Values, writes: Values, ttl_ms: int) -> Outcome:
         """commit_if() with a time to live for `writes`. The owner has this machine's clock."""
         until_ms = ttl_ms and posix_env().wall_ms() + ttl_ms
-        call = commit_if_call(expected, writes, None, _USUAL_WAIT, self._pool.near, until_ms)
+        call = commit_if_call(
+            expected, writes, None, _USUAL_WAIT, self._pool.near, b"%d" % until_ms
+        )
         return self._run(call)
 
     def increment_at(
@@ -233,7 +235,7 @@ class OwnerLock:
         """Write a batch and release the lock, with one message. See WriteLock in shared/."""
         call = None
         if writes or add:
-            call = batch_call({}, writes, add, _USUAL_WAIT, self._pool.near, cached, 0)
+            call = batch_call({}, writes, add, _USUAL_WAIT, self._pool.near, cached, b"0")
         try:
             replies = self._release(b"" if call is None else request_of(call))
             if call is not None:

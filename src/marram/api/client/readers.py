@@ -20,14 +20,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from marram.api.client import calls
 from marram.api.client.ack_levels import acked
 from marram.api.client.calls import Call, Opened, Pair, Slice, Slices, Writes
 from marram.api.client.leader import LOST
 from marram.api.client.near_cache import NearCache, Unknown
-from marram.api.client.refusals import Redirected
+from marram.api.client.refusals import Redirected, may_need_deadlines
 from marram.api.client.router import SnapshotConnection, Transport
 from marram.api.client.shards import (
     Merge,
@@ -51,33 +51,51 @@ _TRIES: Final = 5
 """How often a scan may start, each time at the current leaders."""
 
 
-async def snapshot_of(transport: Transport) -> SnapshotConnection:
+Open = Callable[[Call[Any]], Awaitable[list[SnapshotConnection]]]
+"""Opens a snapshot of each shard, if possible by this first read at calls.NEW."""
+
+
+async def snapshot_of(first: Call[Any] | None, transport: Transport) -> SnapshotConnection:
     """Open a snapshot of a transport's shard."""
+    if first is not None and transport.shards.opens_by_reading:
+        try:
+            return await transport.open_snapshot(first=first)
+        except ServerError as error:
+            if not str(error).startswith("ERR value is not an integer"):
+                raise
+            transport.shards.opens_by_reading = False
     return await transport.open_snapshot()
 
 
+async def _read_on(snapshot: SnapshotConnection, call: Call[T]) -> T:
+    """Run the next read of a cursor, unless its reply has come with the opening."""
+    if (first := snapshot.opened.first) is None:
+        return await snapshot.run(call)
+    snapshot.opened = snapshot.opened._replace(first=None)
+    return call.read([first])
+
+
 async def walk_range(
-    open_: Callable[[], Awaitable[list[SnapshotConnection]]],
+    open_: Open,
     start: bytes,
     call_at: Callable[[Opened, bytes], Call[tuple[bytes | None, T]]],
     is_enough: Callable[[list[T]], bool] = lambda _: False,
 ) -> list[T]:
     """Follow a cursor through a range in all shards; start again if a server is lost.
 
-    open_: opens a snapshot of each shard.
     call_at: makes the call for a cursor. That returns the next cursor, and a part of the result.
     is_enough: whether one shard's parts so far make its others unnecessary.
     """
 
     async def attempt() -> list[T]:
-        snapshots = await open_()
+        snapshots = await open_(call_at(calls.NEW, start))
         found: list[T] = []
         try:
             for snapshot in snapshots:
                 at: bytes | None = start
                 parts: list[T] = []
                 while at is not None and not is_enough(parts):
-                    at, part = await _of_snapshot(snapshot.run(call_at(snapshot.opened, at)))
+                    at, part = await _of_snapshot(_read_on(snapshot, call_at(snapshot.opened, at)))
                     parts.append(part)
                 found += parts
         finally:
@@ -103,9 +121,7 @@ async def send_writes(
     try:
         return await commit(None)
     except (ServerError, ReadOnly) as error:
-        # A follower of 0.3 finds no key in such a COMMITIF, so it says READONLY in place of MOVED.
-        may_be_old = type(error) is ReadOnly or str(error).startswith("ERR value is not an integer")
-        if not (writes.needs_time and may_be_old):
+        if not (writes.needs_time and may_need_deadlines(error)):
             raise
     return await commit(await now_ms())
 
@@ -119,7 +135,7 @@ async def _close_all(snapshots: list[SnapshotConnection]) -> None:
 async def _next_slice(snapshot: SnapshotConnection, slices: Slices) -> Slice:
     """Fetch a slice. A server of release 0.4 or earlier can't leave the values out."""
     try:
-        return await snapshot.run(slices.call(snapshot.opened))
+        return await _read_on(snapshot, slices.call(snapshot.opened))
     except ServerError as error:
         if not (slices.keys_only and str(error).startswith("ERR syntax error")):
             raise
@@ -132,10 +148,7 @@ class ScannedChunks:
 
     __slots__ = ("_merge", "_open", "_ready", "_snapshots", "_wanted")
 
-    def __init__(
-        self, wanted: Slices, open_: Callable[[], Awaitable[list[SnapshotConnection]]]
-    ) -> None:
-        """open_: opens a snapshot of each shard."""
+    def __init__(self, wanted: Slices, open_: Open) -> None:
         self._wanted = wanted
         self._open = open_
         self._snapshots: list[SnapshotConnection] = []
@@ -161,7 +174,7 @@ class ScannedChunks:
     async def _begin(self) -> Merge:
         """Open the snapshots and fetch the first rows of each; start again if a server is lost."""
         for left in reversed(range(_TRIES)):
-            self._snapshots = await self._open()
+            self._snapshots = await self._open(self._wanted.call(calls.NEW))
             merge = Merge(self._wanted, [snapshot.slots for snapshot in self._snapshots])
             try:
                 await self._add(merge)

@@ -88,3 +88,9 @@ def refusal(reply: ErrorReply) -> Error:
     if primary is not None:
         return NotLeader(reply.text.partition(" ")[2], primary[1])
     return kind(reply.text.partition(" ")[2] or reply.text)
+
+
+def may_need_deadlines(error: Error) -> bool:
+    """Whether this may be how a server of release 0.3 refuses a batch that has ttls."""
+    # Its follower finds no key in such a COMMITIF, so it says READONLY in place of MOVED.
+    return type(error) is ReadOnly or "value is not an integer" in str(error)

@@ -134,11 +134,11 @@ class Transport(Protocol):
         ...
 
     async def open_snapshot(
-        self, lock: LockWait | None = None, *, commits: bool = False
+        self, lock: LockWait | None = None, *, commits: bool = False, first: Call[Any] | None = None
     ) -> SnapshotConnection:
         """Open a snapshot. lock: with the write lock. commits: for an optimistic transaction.
 
-        Raises as run().
+        first: a read that opens it, which saves round trips. Raises as run().
         """
         ...
 

@@ -60,13 +60,13 @@ class ThreadTransport(Pool):
         return await self.run(call)
 
     async def open_snapshot(
-        self, lock: LockWait | None = None, *, commits: bool = False
+        self, lock: LockWait | None = None, *, commits: bool = False, first: Call[Any] | None = None
     ) -> PoolSnapshot:
         """See Transport."""
         while True:
             snapshot = PoolSnapshot(self)
             try:
-                await snapshot.open(lock)
+                await snapshot.open(calls.open_snapshot(lock, first))
             except ConnectionLost as error:
                 if not snapshot.was_used or isinstance(error.__cause__, TimeoutError):
                     raise
@@ -269,9 +269,9 @@ class PoolSnapshot(LeasedConnection):
     opened: Opened
     slots: Slots
 
-    async def open(self, lock: LockWait | None) -> None:
+    async def open(self, opening: Call[Opened]) -> None:
         """Open the snapshot on the server."""
-        call = with_slots(calls.open_snapshot(lock), is_clustered=self.topology is not None)
+        call = with_slots(opening, is_clustered=self.topology is not None)
         self.opened, self.slots = await self.run(call)
 
     async def end(self, call: Call[None]) -> None:

@@ -20,6 +20,8 @@ Threading: control handlers, which run on the node's thread.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -39,6 +41,7 @@ from marram.commands.spec import (
     integer,
 )
 from marram.commands.subcommands import container
+from marram.errors import Error
 from marram.foundation.coding.batch import Change, delete, delete_range, put
 from marram.foundation.coding.entry import (
     TYPE_STRING,
@@ -58,7 +61,7 @@ from marram.server.control.context import Context
 from marram.server.node.session import OpenSnapshot
 from marram.storage.engines.contract import Lock
 from marram.storage.store.clock import wall_time
-from marram.storage.store.keyspace_reader import PASSED_KEYS, KeyspaceReader
+from marram.storage.store.keyspace_reader import PASSED_KEYS, KeyspaceReader, Postponed
 from marram.storage.store.read.counting import Counted, key_rows, keys_among, type_number
 
 NO_SNAPSHOT: Final = "ERR no such snapshot"
@@ -96,6 +99,24 @@ def _opened(context: Context, *, locks: bool) -> list[Reply]:
     position = node.session.snapshots[snapshot_id].pin.position
     node.depend_on(position)
     return [snapshot_id, context.position(position)]
+
+
+def _or_new(read: Callable[[Context, Args], Reply], context: Context, args: Args) -> Reply:
+    """Run SNAPSHOT SCAN, COUNT or KEYS. With NEW as the id: [id, position, the usual reply].
+
+    The id is 0 if the read has reached the end, and the snapshot is closed again. The usual reply
+    is null if the read has to be repeated with the id, to get its error or to wait for a thread.
+    """
+    if args[2] != b"NEW":
+        return read(context, args)
+    snapshot_id, first = context.session.next_snapshot, None
+    _, position = _opened(context, locks=False)
+    with suppress(CommandError, Error, OSError, Postponed):
+        first = read(context, [*args[:2], b"%d" % snapshot_id, *args[3:]])
+    if isinstance(first, list) and first[0] is None:
+        context.node.snapshots.close(context.session, snapshot_id)
+        snapshot_id = 0
+    return [snapshot_id, position, first]
 
 
 def _lock_keys(args: Args) -> list[int]:
@@ -455,7 +476,7 @@ ROWS: Final[tuple[Command, ...]] = (
             ),
             _row(
                 "snapshot|scan",
-                _scan,
+                partial(_or_new, _scan),
                 -5,
                 "no_multi noscript",
                 "id:integer start:string stop:string [LIMIT limit] [REV] [DEADLINES] [NOVALUES]",
@@ -466,7 +487,7 @@ ROWS: Final[tuple[Command, ...]] = (
             ),
             _row(
                 "snapshot|count",
-                _count,
+                partial(_or_new, _count),
                 -5,
                 "no_multi noscript",
                 "id:integer start:string stop:string [TYPE type]",
@@ -477,7 +498,7 @@ ROWS: Final[tuple[Command, ...]] = (
             ),
             _row(
                 "snapshot|keys",
-                _keys,
+                partial(_or_new, _keys),
                 -5,
                 "no_multi noscript",
                 "id:integer start:string stop:string [TYPE type]",
