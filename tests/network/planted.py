@@ -29,6 +29,13 @@ BUGS = {
         "self.follower.heard_ns = self._now()",
         "pass",
     ),
+    "handle asks no other node": Bug(
+        "handles_follow_within_five_seconds",
+        "a call waits at a silent leader for its whole timeout",
+        "api/client/patience.py",
+        "ask_in_background(route, partial(self._ask, route))",
+        "pass",
+    ),
     "stalled leader stays": Bug(
         "gives_way",
         "a leader that cannot commit goes on leading",

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import signal
+import sys
 import threading
 import time
+from contextlib import suppress
 
 import pytest
 
@@ -94,3 +96,30 @@ def test_a_slow_write_at_a_living_leader_is_not_given_up(net):
     leader, *_ = Shard(net).by_role()
     by_another_name = url(leader).replace(leader.name, leader.host.name)
     (cast := Cast(by_another_name)).play(story)
+
+
+def test_transactions_wait_only_once_for_a_silent_shard_and_notice_its_return(net):
+    def story(db, _):
+        cast.together(net.cut, silent.hosts)
+        with taking(0, 12):
+            read(db, here)
+        for _ in range(16):
+            with taking(0, 1.8):
+                read(db, here)
+            time.sleep(0.5)
+        cast.together(net.heal)
+        within(10, lambda: is_readable(db, there))
+
+    def read(db, key):
+        with db.transaction() as t:
+            t.get(key)
+
+    def is_readable(db, key):
+        with suppress(marram.ConnectionLost), db.snapshot() as snapshot:
+            return snapshot.get(key) is None
+
+    healthy = Shard(net, size=1)
+    silent = Shard(net, size=1, joins=healthy)
+    net.client.run(sys.executable, "-m", "marram", "cluster", "rebalance", "--connect", healthy.url)
+    there, here = sorted((b"a", b"b"), key=lambda key: healthy.nodes[0].ask("GET", key) is None)
+    (cast := Cast(healthy.url)).play(story)

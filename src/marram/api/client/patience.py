@@ -88,10 +88,8 @@ class Patience:
         found = route.successor
         if found and found.of == self._address and now_ns - found.at_ns < silent_s * 1e9:
             return True
-        if silent_s >= _ASK_AFTER_S and now_ns >= route.next_ask_ns and route.has_several:
-            route.next_ask_ns = now_ns + _ASKING_MAX_NS
-            with suppress(RuntimeError):  # without room for a thread, the timeout decides
-                posix_env().start("marram-find-leader", partial(self._ask, route))
+        if silent_s >= _ASK_AFTER_S and route.has_several:
+            ask_in_background(route, partial(self._ask, route))
         return False
 
     def _ask(self, route: Route) -> None:
@@ -111,4 +109,17 @@ class Patience:
                     route.successor = Successor(target, self._address, posix_env().monotonic_ns())
                     route.target = target
                     break
-        route.next_ask_ns = posix_env().monotonic_ns() + _ASK_AGAIN_NS
+
+
+def ask_in_background(route: Route, ask: Callable[[], None]) -> None:
+    """Run ask() on a thread, unless the shard's nodes are being asked, or have just been."""
+    env = posix_env()
+
+    def run() -> None:
+        ask()
+        route.next_ask_ns = env.monotonic_ns() + _ASK_AGAIN_NS
+
+    if env.monotonic_ns() >= route.next_ask_ns:
+        route.next_ask_ns = env.monotonic_ns() + _ASKING_MAX_NS
+        with suppress(RuntimeError):  # without room for a thread, the timeouts decide
+            env.start("marram-find-leader", run)

@@ -1,8 +1,9 @@
 """The readers of snapshots and transactions on servers, and scans over all shards.
 
-In a cluster, a snapshot or transaction starts with a snapshot of every shard, and keeps the one
-that owns the first key it is asked for. A scan on the handle reads all shards and merges them. A
-transaction sends its writes as one command, which the server runs completely or not at all.
+In a cluster, a snapshot or transaction starts with a snapshot of every shard that is not down, and
+keeps the one that owns the first key it is asked for. A scan on the handle reads all shards and
+merges them, unless its keys share a {tag}. A transaction sends its writes as one command, which the
+server runs completely or not at all.
 
 A snapshot is lost when its server fails or stops being the leader. Reading it then raises
 ConnectionLost. A scan that has not returned a row yet starts again. A transaction raises Conflict
@@ -20,6 +21,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from itertools import count
 from typing import Any, Final, TypeVar
 
 from marram.api.client import calls
@@ -39,7 +41,7 @@ from marram.api.handles.acks import Acks
 from marram.api.handles.aio_readers import AsyncReader
 from marram.api.handles.scans import AsyncChunks, Fetched, Scan
 from marram.api.handles.writes import Range, ReadsAndWrites
-from marram.errors import Conflict, ConnectionLost, ReadOnly, ServerError
+from marram.errors import Conflict, ConnectionLost, Error, ReadOnly, ServerError
 from marram.foundation.coding.position import PartPosition, Position
 from marram.foundation.coding.slots import ALL_SLOTS, slot_of, slot_of_range
 from marram.foundation.native.stack import check_stack
@@ -169,6 +171,8 @@ class ScannedChunks:
         else:
             await self._add(merge)
         self._ready.extend(merge.take())
+        if merge.is_done:  # at a limit. Dropping the snapshots would close their connections
+            await _close_all(self._snapshots)
         return self._ready.popleft() if self._ready else []
 
     async def _begin(self) -> Merge:
@@ -231,19 +235,24 @@ async def _of_transaction(reading: Awaitable[T]) -> T:
         raise Conflict(f"the transaction's snapshot was lost: {error}") from error
 
 
+def _key_in(slot: int) -> bytes:
+    return next(key for number in count() if slot_of(key := b"%d" % number) == slot)
+
+
 class RemoteReader(AsyncReader):
     """A snapshot that is kept on the servers."""
 
-    __slots__ = ("_shards", "_snapshots")
+    __slots__ = ("_has_chosen", "_shards", "_snapshots")
 
     def __init__(self, snapshots: list[SnapshotConnection], shards: Shards) -> None:
-        """snapshots: one for each shard."""
+        """snapshots: one for each shard that is not down."""
+        self._has_chosen = len(snapshots) == 1 and snapshots[0].slots == ALL_SLOTS
         self._shards = shards
         self._snapshots = snapshots
 
     @property
     def position(self) -> Position:
-        if len(self._snapshots) > 1:
+        if not self._has_chosen:
             raise several_positions_error()
         position = self._snapshots[0].opened.position
         is_part = self._shards.is_sharded or self._snapshots[0].slots != ALL_SLOTS
@@ -289,12 +298,21 @@ class RemoteReader(AsyncReader):
         check_stack()
         self._snapshots[0].check()
         if len(self._snapshots) > 1 or self._snapshots[0].slots != ALL_SLOTS:
+            slots = set(slots)
+            for slot in () if self._has_chosen else slots:
+                if slot is not None and not any(slot in each.slots for each in self._snapshots):
+                    raise await self._passed_over(slot)
             chosen = owner_of(self._snapshots, slots)
+            self._has_chosen = True
             others = [snapshot for snapshot in self._snapshots if snapshot is not chosen]
             self._snapshots = [chosen]
             for snapshot in others:
                 await snapshot.close()
         return self._snapshots[0]
+
+    async def _passed_over(self, slot: int) -> Error:
+        """Return the error for a key whose shard has no snapshot."""
+        return ConnectionLost(f"the shard of slot {slot} was down when the snapshot was taken")
 
 
 class RemoteTransactionReader(RemoteReader):
@@ -330,6 +348,13 @@ class RemoteTransactionReader(RemoteReader):
 
     def read(self, reading: Awaitable[T]) -> Awaitable[T]:
         return _of_transaction(reading)
+
+    async def _passed_over(self, slot: int) -> Error:
+        # Wait for the shard, or raise: while it is down, a Conflict would be retried without end.
+        await self._send(calls.ping()._replace(key=_key_in(slot)))
+        for route in self._shards.routes_for(slot):
+            route.down_until_ns = 0
+        return Conflict(f"the shard of slot {slot} was down when the transaction began")
 
     async def commit(self, done: ReadsAndWrites) -> None:
         if done.writes:

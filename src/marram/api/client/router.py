@@ -23,6 +23,7 @@ from typing import Any, Protocol, TypeVar
 
 from marram.api.client import calls
 from marram.api.client.calls import Call, LockWait, Opened
+from marram.api.client.down_shards import Outages
 from marram.api.client.leader import LOST, LOST_OR_READ_ONLY, Route, Search
 from marram.api.client.near_cache import NearCache
 from marram.api.client.refusals import Redirected, refusal
@@ -30,6 +31,7 @@ from marram.api.client.run_sync import PAUSE_S, Timeouts, outcomes, pause
 from marram.api.client.shards import (
     Answer,
     Shards,
+    are_disjoint,
     cover_all_slots,
     uncovered_slots_error,
     with_slots,
@@ -335,18 +337,28 @@ class Router(Resource):
         ]
 
     async def ask_all_shards(
-        self, home: Transport, ask: Callable[[Transport], Awaitable[A]]
+        self,
+        home: Transport,
+        ask: Callable[[Transport], Awaitable[A]],
+        slot: int | None = None,
+        *,
+        passes_down: bool = False,
     ) -> list[A]:
         """Call ask() for each shard, repeating until the answers cover all slots.
 
+        slot: ask only the shard that owns it. passes_down: leave out the shards that are down.
         Raises ConnectionLost if that does not happen within the timeout.
         """
         shards, timeouts = self.shards, Timeouts(self.timeout_s)
+        may_pass = passes_down and len(shards.routes) > 1
+        outages = Outages(shards.routes, self.timeout_s) if may_pass else None
         while True:
             home.check()
             shards.check_keyspace(home.keyspace)
             found: list[A] = []
-            routes = shards.routes
+            routes = wanted = shards.routes_for(slot)
+            if outages is not None:
+                routes = [route for route in wanted if route not in outages.down] or wanted
             for route in routes:
                 address = route.target.address
                 try:
@@ -356,7 +368,10 @@ class Router(Resource):
                     is_owner = isinstance(error, Redirected) or route.target.connector is not None
                     if not (shards.is_clustered or is_owner):
                         raise
-                    timeouts.lost(error)
+                    if outages is not None and len(routes) > 1 and route not in outages.down:
+                        outages.note(route, address, error)
+                    else:
+                        timeouts.lost(error)
                     if shards.is_clustered:
                         await self._fail_over(home, route, address, error)
                     break
@@ -367,13 +382,13 @@ class Router(Resource):
                     route.leave(address, error)
                     break
             else:
-                if cover_all_slots(found):
+                if _are_enough(found, slot, is_partial=len(routes) < len(wanted)):
                     return found
                 timeouts.lost(uncovered := uncovered_slots_error())
                 for route, answer in zip(routes, found, strict=True):
                     if not answer.slots:  # the URL may have named a node of another shard
                         route.fail_over(uncovered)
-                for route in shards.routes:
+                for route in routes:
                     with suppress(*LOST):
                         await home.discover(route.target)
             await pause(PAUSE_S)
@@ -388,3 +403,9 @@ class Router(Resource):
         if target is not None:
             with suppress(*LOST):
                 await home.discover(target)
+
+
+def _are_enough(answers: Sequence[Answer], slot: int | None, *, is_partial: bool) -> bool:
+    if slot is not None:
+        return slot in answers[0].slots
+    return are_disjoint(answers) if is_partial else cover_all_slots(answers)

@@ -1,0 +1,57 @@
+"""Which shards a snapshot or transaction passes over when it begins.
+
+It opens a snapshot at every shard, because its keys are not known yet. A shard that is down must
+not keep it from the others. One counts as down if none of its nodes can be reached, or if it has
+had no leader for half the timeout, which is time enough for an election.
+
+Later calls pass over that shard without waiting, for _DOWN_NS. Meanwhile they have a thread greet
+its nodes, which renews that time or ends it. A new connection to its leader also ends it.
+
+Threading: an Outages by one call. The thread changes only single references of the Route.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from marram.api.client.connection import greet
+from marram.api.client.leader import Route
+from marram.api.client.patience import ask_in_background
+from marram.api.client.tcp import USUAL_TIMEOUT_S
+from marram.api.recipes.coroutines import countdown
+from marram.errors import ConnectionLost, Error
+from marram.foundation.env import posix_env
+
+_DOWN_NS: Final = 5 * 10**9
+
+
+class Outages:
+    """The shards that are down, as one call finds them."""
+
+    def __init__(self, routes: list[Route], timeout_s: float | None) -> None:
+        now_ns = posix_env().monotonic_ns()
+        self.down: set[Route] = {route for route in routes if now_ns < route.down_until_ns}
+        self._unreachable: set[str] = set()
+        self._time_left = countdown((timeout_s or USUAL_TIMEOUT_S) / 2)
+        for route in self.down:
+            ask_in_background(route, partial(_look_for_leader, route))
+
+    def note(self, route: Route, address: str, error: Error) -> None:
+        """Record a failed attempt at one of a shard's nodes."""
+        if isinstance(error, ConnectionLost):
+            self._unreachable.add(address)
+        if route.is_tried(self._unreachable) or self._time_left() <= 0:
+            self.down.add(route)
+            route.down_until_ns = posix_env().monotonic_ns() + _DOWN_NS
+
+
+def _look_for_leader(route: Route) -> None:
+    for target in route.others(""):
+        with suppress(Error):
+            greet(target)
+            route.target, route.down_until_ns = target, 0
+            return
+        if route.down_until_ns:  # unless a call has reached the leader meanwhile
+            route.down_until_ns = posix_env().monotonic_ns() + _DOWN_NS
