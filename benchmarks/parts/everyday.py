@@ -14,10 +14,10 @@ from itertools import count as numbers
 from typing import Any, NamedTuple, TypeAlias
 
 from benchmarks.kit import queues
-from benchmarks.kit.children import Meet, interpreted, summed
+from benchmarks.kit.children import Meet, interpreted, summed, together
 from benchmarks.kit.queues import VALUE
 from benchmarks.kit.report import Part, Row, Table
-from benchmarks.kit.rounds import Figures, Run, check, rate_for
+from benchmarks.kit.rounds import Figures, Run, check, rate_for, timed
 
 _TEXT = """\
 The processes open one directory with `shared=True`. Values are dicts of about 120 bytes as JSON.
@@ -33,6 +33,7 @@ directory's owner, which SQLite does not make."""
 
 Call: TypeAlias = Callable[[int], object]
 _KEYS = 1000
+_WAIT = Row("longest wait", "one lock, unsynced, 4 processes", is_time=True)
 
 
 class _Load(NamedTuple):
@@ -52,6 +53,7 @@ def measure(run: Run) -> None:
             for count in (1, 4):
                 turn = partial(_turn, run, load.name, durability, count)
                 run.alternate(("marram", "interpreted", *load.peers), turn)
+    run.alternate(("marram", "diskcache"), partial(_longest_wait, run))
 
 
 def _turn(run: Run, load_name: str, durability: str, count: int, name: str) -> Figures:
@@ -73,6 +75,21 @@ def _turn(run: Run, load_name: str, durability: str, count: int, name: str) -> F
             queues.create(name, folder, 0)
         with queues.running(name, folder, is_synced):
             return summed(count, work)
+
+
+def _longest_wait(run: Run, name: str) -> Figures:
+    def work(_number: int, meet: Meet) -> float:
+        waits: list[float] = []
+        with _lock(name, folder, False) as call:
+            meet()
+            call(0)
+            meet()
+            rate_for(run.seconds(1), lambda n: waits.append(timed(partial(call, n))[0]), numbers())
+            meet()
+        return max(waits)
+
+    with run.folder() as folder, queues.running(name, folder, False):
+        return {_WAIT.name: 1000 * max(together(4, work))}
 
 
 @contextmanager
@@ -170,5 +187,6 @@ _TABLES = [
     Table(f"jobs {_UNIT}", ["huey"], _rows(_LOADS[0]), variant="interpreted"),
     Table(f"calls {_UNIT}", ["SQLite"], _rows(_LOADS[1]), variant="interpreted"),
     Table(f"calls {_UNIT}", ["diskcache"], _rows(*_LOADS[2:]), variant="interpreted"),
+    Table("milliseconds of the longest wait", ["diskcache"], [_WAIT]),
 ]
 PART = Part("everyday", "Jobs, views, memoize and locks", _TEXT, _TABLES, measure)
