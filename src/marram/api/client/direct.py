@@ -197,7 +197,7 @@ class DirectCalls(OwnerCalls):
                     timeouts = timeouts or Timeouts(self._pool.timeout_s)
                     timeouts.lost(error)
                     posix_env().wait(_STOPPING_S)
-                elif not was_used:
+                elif not (was_used or isinstance(error, Unsent)):
                     raise
             except BaseException:
                 connection.close()
