@@ -14,7 +14,7 @@ import logging
 from typing import Final
 
 from marram.foundation.arguments import LOCK_WAIT_S
-from marram.foundation.env.tcp import delivery, set_options
+from marram.foundation.env.tcp import abandon, delivery, set_options
 from marram.server.listeners.connection import Connection, ConnectionRegistry
 from marram.server.logs import event
 
@@ -64,4 +64,5 @@ class LockHolderWatch:
             )
         sock = holder.transport.get_extra_info("socket")
         if sock is not None and delivery(sock).unanswered_s > _VANISHED_S:
+            abandon(sock)
             holder.abort("it holds the write lock, and its host does not answer")
