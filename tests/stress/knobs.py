@@ -36,6 +36,7 @@ SPECIAL = {
     "env.file.sync_bytes": (20_000,),
     "env.layout.copy_size": (3000, 20_000),
     "lsm.compaction.unsent_bytes": (20_000,),
+    "lsm.descriptors.open_max": (16, 64),
     "client.connection.receive_bytes": (500, 4096),
     # A greeting has to be small: before it, TLS's session tickets would look like a hang-up.
     "client.connection.small_bytes": (500, 3000),
