@@ -294,7 +294,7 @@ class Pressed(ForwardingEngine):
         self._pressure = pressure
         self.asked_by_the_loop = 0
 
-    def throttle(self) -> float:
+    def throttle(self, is_flushing: bool = False) -> float:
         self.asked_by_the_loop += threading.current_thread() is threading.main_thread()
         return self._pressure[-1] if self._pressure else 0.0
 

@@ -24,7 +24,7 @@ class Pressed(ForwardingEngine):
         self.level = 0.0
         store.writer.engine = store.checkpointer.engine = self
 
-    def throttle(self) -> float:
+    def throttle(self, is_flushing: bool = False) -> float:
         return self.level
 
 
