@@ -132,9 +132,10 @@ def test_a_step_whose_reply_was_lost_is_undone(tmp_path, face, monkeypatch):
         held, lock = jobs.take(), db.lock("x")
         lock.acquire()
         monkeypatch.setattr(Stepper, "run", lose_reply)
-        for call in (jobs.take, db.lock("x").acquire):
+        # take() would try again until its timeout, and acquire() joins only if it may wait.
+        for call, timeout in (jobs.take, 0), (db.lock("x").acquire, 60):
             with pytest.raises(marram.OutcomeUnknown):
-                call(timeout=60)
+                call(timeout=timeout)
         assert [entry[1:4] for entry in jobs.entries()] == [
             ("ready", "in doubt", 0),
             ("taken", held.value, 1),
