@@ -60,8 +60,8 @@ class Patience:
     def meet(self, topology: Topology | None) -> None:
         """End the handshake. From now on, only the next leader can take this server's place."""
         self._member = b"" if topology is None else topology.member
-        if not self._member:
-            self._route = None
+        if self._route is not None and not self._member:
+            self._route.is_standalone, self._route = topology is None, None
 
     def note_flow(self) -> None:
         """Record that the server has taken more of a request."""
@@ -83,7 +83,7 @@ class Patience:
 
     def _is_replaced(self, now_ns: int, silent_s: float) -> bool:
         route = self._route
-        if route is None:
+        if route is None or route.is_standalone:
             return False
         found = route.successor
         if found and found.of == self._address and now_ns - found.at_ns < silent_s * 1e9:
