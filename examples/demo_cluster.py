@@ -3,6 +3,7 @@
 `make demo` runs this. The nodes listen on loopback, and their data is in a temporary folder.
 """
 
+import socket
 import subprocess
 import sys
 import tempfile
@@ -27,6 +28,13 @@ class Node:
         stack.callback(self.process.kill)
         words = self.wait_for("marram ready").split()
         self.addresses = dict(word.split("=", 1) for word in words if "=" in word)
+
+    def leads(self) -> bool:
+        """Ask the node for its role, in Redis's protocol."""
+        host, _, port = self.addresses["resp"].partition(":")
+        with socket.create_connection((host, int(port))) as connection:
+            connection.sendall(b"ROLE\r\n")
+            return b"master" in connection.recv(100)
 
     def wait_for(self, text: str) -> str:
         """Read the node's log up to the line that has this text."""
@@ -56,7 +64,7 @@ def main(stack: ExitStack) -> None:
     write(db, range(500))
 
     print("2. The leader is killed. The same client writes 500 more.")
-    leader = next(node for node in nodes if node.addresses["resp"] == db.target.address)
+    leader = next(node for node in nodes if node.leads())
     leader.process.kill()
     leader.process.wait()
     write(db, range(500, 1000))

@@ -109,8 +109,7 @@ It speaks RESP (Redis's protocol), HTTP + JSON, gRPC, and the framed protocol.
 
 Options come from, in ascending order of precedence: defaults, the file, the environment
 (MARRAM_RESP_PORT=...), flags. A port of 0 picks a free one, "off" disables the listener.
-Defaults are in [brackets]. Sizes may be written as 64mb. These flags also work with one dash:
--dir (or -data), -create, -replica-of and -backup-of.
+Defaults are in [brackets]. Sizes may be written as 64mb.
 
 If programs share the directory (shared=True), the server takes it over and serves them too. Where
 it can't serve them, as with a password, it waits until they have closed the directory.
@@ -272,7 +271,10 @@ def _parser(*, shows_all: bool = True) -> ArgumentParser:
     parser.add_argument("-h", "--help", action="store_true", help="Show this message and exit.")
     parser.add_argument("--help-all", action="store_true", help="Show every option and exit.")
     parser.add_argument("--config", metavar="FILE", help="Options, as TOML [marram.toml].")
-    parser.add_argument("-addr", metavar=":PORT", default="", help="The same as --http-port PORT.")
+    one_dash = f"The same as --http-port PORT. {', '.join(_WITH_ONE_DASH)} work, too."
+    parser.add_argument(
+        "-addr", metavar=":PORT", default="", help=one_dash if shows_all else SUPPRESS
+    )
     parser.add_argument(
         "--processes",
         metavar="N",
