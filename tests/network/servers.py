@@ -161,7 +161,9 @@ class Server:
     def status(self) -> Any:
         """CLUSTER STATUS."""
         reply = self.ask("CLUSTER", "STATUS", timeout=20)
-        assert isinstance(reply, bytes), reply
+        if isinstance(reply, EOFError | ConnectionError):  # a former leader disconnects its clients
+            reply = self.ask("CLUSTER", "STATUS", timeout=20)
+        assert isinstance(reply, bytes), repr(reply)
         return json.loads(reply)
 
     def problems(self) -> str:

@@ -4,7 +4,10 @@ The limits are those of a busy machine. `python -m benchmarks network` measures 
 """
 
 import os
+import signal
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
@@ -77,6 +80,57 @@ def test_nodes_that_have_swapped_addresses_are_found_after_their_names_follow(ne
     shard.await_health(40)
     dialled = ("ss", "-Htn", "state", "established", f"dst {b.host.address}:{FRAME_PORT}")
     within(15, lambda: leader.host.run(*dialled))
+
+
+def test_a_contact_that_leads_to_another_node_later_is_not_used_for_the_log(net):
+    first = Server(net, "--cluster", "new").start()
+    net.aliases["db"] = first.host
+    others = [Server(net, "--cluster", f"db:{FRAME_PORT}").start() for _ in range(2)]
+    within(30, lambda: "voters are" in first.log())
+    within(30, lambda: not any(node.problems() for node in others))
+    others[0].kill()  # after a restart, its first connection is the one to its contact
+    first.kill()
+    others[0].start()
+    first.start()
+    within(30, lambda: not any(node.problems() for node in (first, *others)))
+    net.aliases["db"] = others[0].host
+    net.heal()
+    within(20, lambda: "the leader does" in str(first.ask("CLUSTER", "HANDOVER")))
+    node_id = first.status()["node"]
+
+    def is_followed_again():
+        for node in others:
+            node.ask("CLUSTER", "HANDOVER", node_id)
+        return first.write("key") and not first.problems()
+
+    within(20, is_followed_again)
+
+
+def test_a_leader_that_is_cut_off_disconnects_its_clients_so_that_they_ask_the_others(net):
+    leader, *_ = (shard := Shard(net)).by_role()
+    with leader.connect(15) as client:
+        net.cut([leader.host], shard.hosts)
+        assert client.recv(1) == b""
+
+
+def test_a_client_that_knows_one_follower_connects_during_a_failover(net):
+    leader, follower, _ = Shard(net).by_role()
+    net.power_off(leader.host)
+    with marram.connect(url(follower), timeout=20) as db:
+        assert db.get(b"key") is None
+
+
+def test_a_handle_waits_for_a_paused_primary_and_does_not_read_from_its_replica(net):
+    primary = Server(net).start()
+    replica = Server(net, "--replica-of", primary.frames).start()
+    net.cut([primary.host], [replica.host])
+    with marram.connect(url(primary, replica)) as db, ThreadPoolExecutor(3) as pool:
+        db.put(b"key", b"new")
+        primary.process.send_signal(signal.SIGSTOP)
+        reads = pool.map(db.get, [b"key"] * 3)
+        time.sleep(4)
+        primary.process.send_signal(signal.SIGCONT)
+        assert [*reads, db.get(b"key")] == [b"new"] * 4
 
 
 # -- a leader that cannot commit -------------------------------------------------------------------

@@ -171,3 +171,21 @@ def test_a_stalled_leader_gives_way_only_if_the_others_could_do_better(net, hang
     assert leader(net) in list(leaders)
     if leaders == "a":
         assert sum("finished no sync" in each for each in problems(net, "a")) == len(hanging)
+
+
+def test_an_election_on_slow_disks_does_not_delay_giving_way_later(net):
+    begin(net, "abc")
+    membership(net, "a").election.slack_ns = 60 * 10**9
+    net.unsynced = {net.worlds["a"]}
+    net.worlds["a"].client()("SET", "k", "v")
+    net.advance(9000)
+    assert leader(net) in ("b", "c")
+
+
+def test_heartbeats_do_not_queue_behind_what_is_published(net):
+    begin(net, "abc")
+    before = elections(net)
+    for peer in membership(net, "a").mesh.reached():
+        peer.write = lambda data: None  # as if a long message filled this connection
+    net.advance(5000)
+    assert (leader(net), elections(net)) == ("a", before)

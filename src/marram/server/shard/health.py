@@ -107,7 +107,7 @@ class HealthReports:
         self._progress_ns = max(self._progress_ns, reached(heard, *state.roster.members.sets))
         # At least four seconds, because a follower may send only one message a second.
         limit_ms = _STALL_TIMEOUTS * max(1000, node.settings.replication.election_timeout_ms)
-        limit_ns = limit_ms * 10**6 + state.election.slack_ns
+        limit_ns = limit_ms * 10**6 + (0 if state.leads else state.election.slack_ns)
         is_disk_stalled = self._problems.syncs.waited_ns > limit_ns
         if (
             not (is_disk_stalled or now_ns - self._progress_ns > limit_ns)

@@ -6,6 +6,7 @@ shard_connections.py chooses them.
 
 Any leader admits a joining node that connects to it, and that node's directory may still name the
 nodes of any shard or cluster. So it dials only its contact, and the leader that it is referred to.
+The contact may be a name of several nodes, so a member is also dialled at its own address.
 
 Connections outlive a change of the password. So a node whose password has changed opens a probe to
 each of the others, until that one has the new password too. A rotation that missed a node then
@@ -61,7 +62,7 @@ class Mesh:
         to_try: returns the addresses at which a member may be.
         """
         state = self._state
-        connected = {peer.node_id for peer in self.peers if peer.address}
+        connected = {peer.node_id for peer in self.peers if peer.address not in ("", self._contact)}
         members = frozenset[bytes]() if state.is_joining else state.roster.members.all_nodes
         places = {member: to_try(member) for member in members - {state.node_id}}
         self._close_misdialled(places, now_ns)
@@ -144,18 +145,16 @@ class Mesh:
         return len({peer.shard_id, self._state.shard_id} - {NO_SHARD}) > 1
 
     def reached(self) -> Collection[Peer]:
-        """One connection to each connected member of this shard."""
+        """The oldest connection to each connected member: heartbeats take another one."""
         return {
             peer.node_id: peer
-            for peer in self.peers
+            for peer in reversed(self.peers)
             if peer.is_open and peer.node_id in self._state.roster.members.all_nodes
         }.values()
 
     def send(self, member: bytes, message: ElectionMessage) -> None:
-        """Send a message to a member. It is dropped if there is no connection.
-
-        The newest connection is the likeliest to work, unless a long message is queued on it.
-        """
-        peers = [each for each in reversed(self.peers) if each.node_id == member and each.is_open]
-        if peers:
-            min(peers, key=Peer.unsent_bytes).send(message)
+        """Send a message to a member. It is dropped if there is no connection."""
+        for peer in reversed(self.peers):  # the newest connection is the likeliest to work
+            if peer.node_id == member and peer.is_open:
+                peer.send(message)
+                return
