@@ -10,6 +10,7 @@ import marram
 from marram.foundation.env import posix_env
 from tests.api.client.faces import Blocking, LoopThread, awaited, url_of
 from tests.api.client.spread import two_groups
+from tests.e2e.cluster import until
 
 HERE, THERE = b"{a}", b"{b}"  # in the first shard, and in the second
 
@@ -58,3 +59,17 @@ def test_a_transaction_is_repeated_if_its_shard_is_back_and_a_scan_keeps_its_con
             t.get(THERE)
         with db.transaction() as t:
             t.put(THERE, b"1")
+
+
+def test_a_scan_that_fails_leaves_no_snapshot_at_the_other_shards(shards):
+    def has_snapshots(server):
+        return any(each.session.snapshots for each in server.clients.connections)
+
+    with marram.connect(url_of(shards[1]), timeout=1) as db:
+        db.put_many({THERE + b"%d" % number: b"" for number in range(3000)})
+        lost, living = shards  # the second has the lower slots, and so is asked first
+        lost.stop()
+        with pytest.raises(marram.ConnectionLost) as kept:
+            list(db.scan())
+        until(lambda: not living.call(has_snapshots), "no snapshot")
+        assert kept.traceback

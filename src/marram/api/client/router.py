@@ -349,13 +349,30 @@ class Router(Resource):
         slot: ask only the shard that owns it. passes_down: leave out the shards that are down.
         Raises ConnectionLost if that does not happen within the timeout.
         """
+        found: list[A] = []
+        try:
+            await self._gather(found, home, ask, slot, passes_down=passes_down)
+        except BaseException:
+            found.clear()  # or the traceback would keep these snapshots open at their servers
+            raise
+        return found
+
+    async def _gather(
+        self,
+        found: list[A],
+        home: Transport,
+        ask: Callable[[Transport], Awaitable[A]],
+        slot: int | None,
+        *,
+        passes_down: bool,
+    ) -> None:
         shards, timeouts = self.shards, Timeouts(self.timeout_s)
         may_pass = passes_down and len(shards.routes) > 1
         outages = Outages(shards.routes, self.timeout_s) if may_pass else None
         while True:
             home.check()
             shards.check_keyspace(home.keyspace)
-            found: list[A] = []
+            found.clear()
             routes = wanted = shards.routes_for(slot)
             if outages is not None:
                 routes = [route for route in wanted if route not in outages.down] or wanted
@@ -383,10 +400,10 @@ class Router(Resource):
                     break
             else:
                 if _are_enough(found, slot, is_partial=len(routes) < len(wanted)):
-                    return found
+                    return
                 timeouts.lost(uncovered := uncovered_slots_error())
-                for route, answer in zip(routes, found, strict=True):
-                    if not answer.slots:  # the URL may have named a node of another shard
+                for at, route in enumerate(routes):
+                    if not found[at].slots:  # the URL may have named a node of another shard
                         route.fail_over(uncovered)
                 for route in routes:
                     with suppress(*LOST):

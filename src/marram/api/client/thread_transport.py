@@ -25,7 +25,7 @@ from marram.api.client.patience import CHECK_S
 from marram.api.client.pool import Pool
 from marram.api.client.shards import Shards, with_slots
 from marram.api.client.target import Target
-from marram.errors import Closed, Conflict, ConnectionLost, InvalidArgument
+from marram.errors import Closed, Conflict, ConnectionLost, Error, InvalidArgument
 from marram.foundation.coding.slots import Slots
 from marram.foundation.env import posix_env
 from marram.foundation.env.alarms import is_alarm
@@ -256,6 +256,9 @@ class LeasedConnection:
 
     def __del__(self) -> None:
         # A finalizer must not make a round trip. The server drops the snapshot with the connection.
+        self._disconnect()
+
+    def _disconnect(self) -> None:
         connection = getattr(self, "_connection", None)
         if connection is not None:
             connection.close()
@@ -272,7 +275,11 @@ class PoolSnapshot(LeasedConnection):
     async def open(self, opening: Call[Opened]) -> None:
         """Open the snapshot on the server."""
         call = with_slots(opening, is_clustered=self.topology is not None)
-        self.opened, self.slots = await self.run(call)
+        try:
+            self.opened, self.slots = await self.run(call)
+        except Error:
+            self._disconnect()  # now, because the error's traceback keeps this object alive
+            raise
 
     async def end(self, call: Call[None]) -> None:
         """See SnapshotConnection. If the server refuses the call, the snapshot stays open."""
