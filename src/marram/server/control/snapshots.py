@@ -25,6 +25,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
+from marram import compiled
 from marram.commands.conditional import lock_options
 from marram.commands.extensions import DEFAULT_LIMIT, MAX_ANSWER_BYTES, SLICE, limit_of
 from marram.commands.grammar import row
@@ -70,6 +71,8 @@ CONFLICT: Final = "CONFLICT something that was read has been written or has expi
 # How many keys one SNAPSHOT COUNT or KEYS examines, in 1 to 2 ms.
 _COUNTED_KEYS: Final = knob("commands.snapshots.counted_keys", 8192)
 _PASSED_BYTES: Final = 1024  # reading so much of an expired value takes as long as passing a key
+# Clearly more than the memory engine deletes. Deleting all keys, or with lsm, takes no time.
+_DELETED_KEYS_PER_MS: Final = 6000 if compiled.state() == "compiled" else 1500
 
 Range = tuple[bytes, bytes | None]
 
@@ -298,6 +301,8 @@ def commitat(context: Context, args: Args) -> Reply:
     snapshot = _find(context, args[1])
     read, writes = _commit_parts(args)
     changes = [_change(snapshot, write, context.reader) for write in writes]
+    if context.node.is_member and context.node.replication.has_replicas:
+        _check_deletions(context, [each.operands for each in writes if each.word == b"DELRANGE"])
     keys = [args[index] for index in read.keys]
     conflict = context.node.snapshots.changed_since(snapshot, keys, read.ranges)
     context.node.snapshots.close(context.session, integer(args[1]))
@@ -306,6 +311,18 @@ def commitat(context: Context, args: Args) -> Reply:
     if not changes:
         return context.position(snapshot.pin.position)
     return context.position(context.append(changes))
+
+
+def _check_deletions(context: Context, ranges: list[Args]) -> None:
+    """Refuse ranges whose deletion would stop the leader's heartbeats, and so be undone."""
+    limit = _DELETED_KEYS_PER_MS * context.node.settings.replication.election_timeout_ms
+    bounds = [(start, stop or b"\xff" * 8) for start, stop in ranges if start or stop]
+    count = sum(context.reader.count_in_memory(start, stop) or 0 for start, stop in bounds)
+    if count > limit:
+        raise CommandError(
+            f"ERR deleting {count} keys at once would outlast the election timeout: delete "
+            f"adjacent ranges of up to {limit // 6} keys, each in a batch of its own"
+        )
 
 
 def _change(snapshot: OpenSnapshot, write: _Write, reader: KeyspaceReader) -> Change:
