@@ -164,8 +164,6 @@ class Network:
         self.folder, self.disks = folder, folder / "disks"
         self.client = Host("client", _CLIENT)
         self.hosts = [self.client]
-        self.aliases: dict[str, Host] = {}
-        """Further names of hosts, from the next boot or heal() on."""
         self._switch = Namespace("switch")
         self._numbers = count(1)
         self._has_names = True
@@ -319,7 +317,6 @@ class Network:
         within(30, lambda: "state UP" in switch.run("ip", "link", "show", far))
 
     def _write_names(self) -> None:
-        named = {host.name: host for host in self.hosts} | self.aliases
-        lines = [f"{host.address} {name}\n" for name, host in named.items() if self._has_names]
+        lines = [f"{host.address} {host.name}\n" for host in self.hosts if self._has_names]
         with (self.disks / "hosts").open("r+") as file:  # a lookup must never find it empty
             file.write("".join(["127.0.0.1 localhost\n", *lines]).ljust(2048, "\n"))

@@ -82,30 +82,6 @@ def test_nodes_that_have_swapped_addresses_are_found_after_their_names_follow(ne
     within(15, lambda: leader.host.run(*dialled))
 
 
-def test_a_contact_that_leads_to_another_node_later_is_not_used_for_the_log(net):
-    first = Server(net, "--cluster", "new").start()
-    net.aliases["db"] = first.host
-    others = [Server(net, "--cluster", f"db:{FRAME_PORT}").start() for _ in range(2)]
-    within(30, lambda: "voters are" in first.log())
-    within(30, lambda: not any(node.problems() for node in others))
-    others[0].kill()  # after a restart, its first connection is the one to its contact
-    first.kill()
-    others[0].start()
-    first.start()
-    within(30, lambda: not any(node.problems() for node in (first, *others)))
-    net.aliases["db"] = others[0].host
-    net.heal()
-    within(20, lambda: "the leader does" in str(first.ask("CLUSTER", "HANDOVER")))
-    node_id = first.status()["node"]
-
-    def is_followed_again():
-        for node in others:
-            node.ask("CLUSTER", "HANDOVER", node_id)
-        return first.write("key") and not first.problems()
-
-    within(20, is_followed_again)
-
-
 def test_a_leader_that_is_cut_off_disconnects_its_clients_so_that_they_ask_the_others(net):
     leader, *_ = (shard := Shard(net)).by_role()
     with leader.connect(15) as client:

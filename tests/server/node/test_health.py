@@ -189,3 +189,38 @@ def test_heartbeats_do_not_queue_behind_what_is_published(net):
         peer.write = lambda data: None  # as if a long message filled this connection
     net.advance(5000)
     assert (leader(net), elections(net)) == ("a", before)
+
+
+def test_a_follower_that_gets_heartbeats_but_no_log_is_reported(net):
+    begin(net, "abc")
+    net.worlds["c"].node.replication.upstream_connection._transport.pause()
+    net.advance(10_000)
+    (problem,) = problems(net, "a")
+    assert "at c:7379 votes, but does not follow" in problem
+
+
+def test_the_log_is_fetched_at_the_leaders_own_address_and_not_by_the_contacts_name(net):
+    net.world("a", cluster="new")
+    for name in "bc":
+        net.world(name, cluster="any-node:1000")
+        net.advance(4000)
+    for peer in [each for each in membership(net, "b").mesh.peers if each.address]:
+        peer.close("a test")
+    membership(net, "b").mesh.meet("any-node:1000", net.worlds["b"].env.monotonic_ns())
+    net.run()
+    for old, new in ("ac", "ca"):
+        net.advance(2000)
+        membership(net, old).hand_over(membership(net, new).node_id.hex())
+    net.advance(2000)
+    assert net.worlds["b"].node.replication.upstream == "a:1000"
+
+
+def test_a_range_that_would_outlast_the_election_timeout_is_refused(net, monkeypatch):
+    monkeypatch.setattr("marram.server.control.snapshots._DELETED_KEYS_PER_MS", 1)
+    begin(net, "abc")
+    client = net.worlds["a"].client()
+    client("MSET", *(f"{{k}}{number // 2:04}" for number in range(2400)))
+    commit = ("COMMITAT", client("SNAPSHOT", "OPEN")[0], "WRITES", 1, "DELRANGE", "{k}")
+    assert "deleting 1200 keys at once" in client.error(*commit, "")
+    client(*commit, "{k}1000")
+    assert client("DBSIZE") == 200

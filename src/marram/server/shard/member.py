@@ -122,9 +122,11 @@ class MemberState:
         return next((link for link in links if link.feed.node_id == member), None)
 
     def is_followed_by(self, member: bytes) -> bool:
-        """Whether a member receives this node's log: it has a link, and needs no full copy."""
+        """Whether a member receives this node's log: its link works, and it needs no full copy."""
         link = self.link_to(member)
-        return link is not None and link.feed.phase is Phase.TAIL
+        if link is None or self._now() - link.feed.heard_ns > 2 * SILENT_NS:
+            return False
+        return link.feed.phase is Phase.TAIL
 
     def position_of(self, member: bytes) -> int:
         """At the leader: the newest batch that a member is known to have on disk.
