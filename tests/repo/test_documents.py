@@ -32,7 +32,7 @@ GENERATED = {  # whole pages in docs/, and what each is made from
     "metrics.md": "the /metrics of running servers",
     "results.md": "benchmarks/results",
 }
-REPORTS = ("benchmarks.md", "earlier-releases.md", "tested.md")  # about marram, and not for a task
+REPORTS = ("benchmarks.md", "tested.md")  # about marram, and not for a task
 BOOKS = ("library.md", "server-book.md", "reference.md", "internals/README.md")  # their contents
 ABOUT_ALL_PARTS = (  # so these pages have no status of their own
     "README.md",
@@ -45,7 +45,6 @@ ABOUT_ALL_PARTS = (  # so these pages have no status of their own
     "limits.md",
     "memory-and-disk.md",
     "notebooks.md",
-    "recipes.md",
     "server-tutorial.md",
     "symptoms.md",
     "tuning.md",
