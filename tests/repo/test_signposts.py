@@ -21,7 +21,15 @@ DOTTED = re.compile(r"(?<![\w/.:-])([A-Za-z_]\w*(?:\.[A-Za-z_]\w*)+)")
 RULE_CODE = re.compile(r"(?<![\w/.+%-])(?!P[1-9]\b|L[0-7]\b|S3\b)[A-Z][1-9][0-9]?\b(?![-.]\w)")
 RULE_STATED = re.compile(r"\bRule ([a-z]+(?:-[a-z]+)+):")
 RULE_CITED = re.compile(r"\brule\s+([a-z]+(?:-[a-z]+)+)")
-NO_NAMES = {"marram.store", "marram.proto", "marram.toml", "marram.service"}  # a logger, and files
+NO_NAMES = {
+    "marram.store",  # a logger
+    "marram.proto",  # files and folders
+    "marram.toml",
+    "marram.service",
+    "marram.damaged",
+    "marram.evicts",
+    "Order.lines",  # a user's class in an example
+}
 USERS_FILE = re.compile(r'title="(\S+)"')  # one that a page has its reader write
 
 
@@ -120,11 +128,13 @@ def missing_files() -> Iterator[tuple[Path, str]]:
 
 def resolves(dotted: str) -> bool:
     """marram.a.b, module.Name and Class.name must exist. `store.put` may be a variable's."""
+    if dotted in NO_NAMES:
+        return True
     first, *rest = parts = dotted.split(".")
     if first in classes():
         return class_has(first, rest[0])
     size = max(n for n in range(len(parts) + 1) if not n or ".".join(parts[:n]) in modules())
-    if size in (0, len(parts)) or dotted in NO_NAMES:
+    if size in (0, len(parts)):
         return True
     is_class_or_constant = re.fullmatch(r"[A-Z]\w*[^_]", parts[size])  # not checkpoint.N
     if first != "marram" and not is_class_or_constant:
