@@ -99,6 +99,21 @@ def fill_plans(db: Any) -> None:
     worker.run(until_empty=True)
 
 
+def fill_tasks(db: Any) -> None:
+    """What is promised since 0.6: a dict, a task's result, and a task that waits."""
+    db.dict("things")["mixed"] = {"json": [1, 2.5, None], "other": (b"\xff", {3})}
+    db.dict("things")["json"] = {"name": "Zoë", "large": 2**70}
+    tasks = db.queue("tasks")
+
+    @tasks.task(name="double", keep=FAR - time.time())  # type: ignore[untyped-decorator]
+    def double(x: int) -> int:
+        return 2 * x
+
+    db.dict("things")["done"] = double.enqueue(21).id
+    marram.Worker(tasks).run(until_empty=True)
+    db.dict("things")["waiting"] = double.enqueue(4).id
+
+
 def fill_server(address: tuple[str, int]) -> None:
     """What servers add since 0.2."""
     import redis
@@ -145,6 +160,8 @@ def make(root: Path, engine: str) -> None:
             fill_recipes(db)
         if marram.__version__ >= "0.5":
             fill_plans(db)
+        if marram.__version__ >= "0.6":
+            fill_tasks(db)
     if hasattr(marram.DB, "queue"):
         served(home, fill_server)
     with marram.open(str(home), **OPTIONS) as db:

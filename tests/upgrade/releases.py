@@ -18,7 +18,7 @@ import pytest
 
 from marram.compiled import state
 
-LAST: Final = "599207ce"
+LAST: Final = "da7eb8be"
 """The newest release."""
 
 _ROOT: Final = Path(__file__).parents[2]

@@ -212,6 +212,25 @@ def test_a_released_store_has_its_unique_and_urgent_jobs(engine: str) -> None:
 
 
 @for_each(["memory", "lsm"])
+def test_a_released_store_has_its_dicts_tasks_and_results(engine: str) -> None:
+    with (
+        tempfile.TemporaryDirectory() as scratch,
+        marram.open(unpacked("0.6.0", engine, scratch)) as db,
+    ):
+        things, tasks = db.dict("things"), db.queue("tasks")
+        assert things["mixed"] == {"json": [1, 2.5, None], "other": (b"\xff", {3})}
+        assert things["json"] == {"name": "Zoë", "large": 2**70}
+
+        @tasks.task(name="double")
+        def double(x: int) -> int:
+            return 2 * x
+
+        assert double.get_result(things["done"]).get(timeout=0) == 42
+        marram.Worker(tasks).run(until_empty=True)
+        assert double.get_result(things["waiting"]).get(timeout=0) == 8
+
+
+@for_each(["memory", "lsm"])
 def test_a_released_store_has_what_libraries_and_servers_kept(engine: str) -> None:
     """Of 0.2: jobs, typed views, memoized results; groups of streams, functions, users."""
     with tempfile.TemporaryDirectory() as scratch:
