@@ -105,7 +105,7 @@ def fill_tasks(db: Any) -> None:
     db.dict("things")["json"] = {"name": "Zoë", "large": 2**70}
     tasks = db.queue("tasks")
 
-    @tasks.task(name="double", keep=FAR - time.time())  # type: ignore[untyped-decorator]
+    @tasks.task(name="double", keep=9e8)  # type: ignore[untyped-decorator]
     def double(x: int) -> int:
         return 2 * x
 
@@ -183,7 +183,7 @@ def make(root: Path, engine: str) -> None:
 
 def aside() -> Any:
     """The module that writes files of diverged batches."""
-    for name in ("store.history.diverged", "store.diverged", "aside"):
+    for name in ("store.replica.diverged", "store.history.diverged", "store.diverged", "aside"):
         try:
             return importlib.import_module(f"marram.storage.{name}")
         except ImportError:
