@@ -23,7 +23,7 @@ TTL_S = 0.06
 
 
 class Handle:
-    """Records the calls that renew leases. It has every key but b"lost"."""
+    """Records the regular renewals, and not the urgent ones. It has every key but b"lost"."""
 
     _clock = posix_env()
     _is_async = False
@@ -35,8 +35,9 @@ class Handle:
         self.answers.set()
         self.error: marram.Error | None = None
 
-    def _renew_leases(self, keys: Sequence[bytes], *_: object) -> Any:
-        self.calls.append(keys)
+    def _renew_leases(self, keys: Sequence[bytes], ttl: object, is_urgent: bool) -> Any:
+        if not is_urgent:
+            self.calls.append(keys)
         assert self.answers.wait(DEADLINE_S)
         if self.error is not None:
             raise self.error
