@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import pickle
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
@@ -12,6 +14,7 @@ import pytest
 
 import marram
 from marram.api.client.aio_connection import Stream
+from marram.api.client.target import Target
 from marram.foundation.protocol.resp_client import encode_command
 from tests.api.client.faces import url_of
 from tests.api.client.test_sync import GREETING
@@ -405,3 +408,23 @@ def test_uvloop_works_as_well(tmp_path):
 
     with serving(tmp_path) as running, asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(main(running))
+
+
+def test_a_cancelled_connect_does_not_keep_a_descriptor_that_its_loop_has_closed():
+    """Its socket would later close that number again, when another file has it."""
+    uvloop = pytest.importorskip("uvloop")
+    sockets = []
+
+    class CancelledAsInUvloop021(uvloop.Loop):
+        async def create_connection(self, factory, *, sock):
+            sockets.append(sock)
+            os.close(sock.fileno())
+            raise asyncio.CancelledError
+
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        asyncio.Runner(loop_factory=CancelledAsInUvloop021) as runner,
+        pytest.raises(asyncio.CancelledError),
+    ):
+        runner.run(Stream.connect(Target(*listener.getsockname()), DEADLINE_S))
+    assert [each.detach() for each in sockets] == [-1]

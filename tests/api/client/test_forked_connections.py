@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import gc
 import multiprocessing
+import os
 import signal
 import socket
+import stat
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -14,6 +16,7 @@ from contextlib import contextmanager
 import pytest
 
 import marram
+from marram.api.client.aio_connection import Stream
 from marram.api.recipes.coroutines import done
 from tests.api.client.faces import LINGER_S, url_of, visit, wait_ended
 from tests.api.embedded.test_aio import run
@@ -93,6 +96,30 @@ def test_a_child_can_close_an_asynchronous_handle_whose_thread_it_lacks(tmp_path
         assert runner.run(db.get(b"key")) == b"after"
         runner.run(db.close())
     assert code == 0
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+def test_a_child_lets_go_of_a_loops_connections_and_can_open_its_own(place, loop):
+    def in_child():
+        streams = [each for each in gc.get_objects() if type(each) is Stream and not each.closed]
+        numbers = {each._socket.fileno() for each in streams} - {-1}
+        assert {stat.S_ISSOCK(os.fstat(each).st_mode) for each in numbers} == {False}
+        with marram.open(**place) as own:
+            own.put(b"child", loop.encode())
+
+    async def main():
+        async with marram.open_async(**place) as db:
+            await db.delete(b"child")
+            child = multiprocessing.get_context("fork").Process(target=in_child)
+            child.start()
+            child.join(DEADLINE_S)
+            child.kill()
+            child.join()
+            child.close()
+            assert await db.get(b"child") == loop.encode()
+
+    with asyncio.Runner(loop_factory=pytest.importorskip(loop).new_event_loop) as runner:
+        runner.run(main())
 
 
 def test_a_copy_that_a_child_has_kept_does_not_keep_the_lock(place):
