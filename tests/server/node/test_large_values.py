@@ -14,7 +14,9 @@ from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES
 from marram.foundation.coding.streams import Stream
 from marram.foundation.native.elements import defer_freeing, unfreed
 from marram.foundation.protocol.replies import OK, ErrorReply, loose
+from marram.server.node.clients import NOT_RUN
 from marram.server.node.deferred import Deferred
+from marram.server.node.key_slots import OWN_CLIENT
 from tests.server.node.harness import Client, World
 
 ELEMENTS = [b"%0700d" % n for n in range(200)]
@@ -76,6 +78,20 @@ def test_a_stored_collection_is_decoded_once_for_all_clients_that_wait_for_it(
     assert elements(other, "a") == [*ELEMENTS, b"last"]
     assert decodings == [True]
     assert "cmdstat_llen:calls=1," in repr(other("INFO", "commandstats"))
+
+
+def test_only_a_handle_gives_up_a_postponed_command_by_closing_its_sending_side(
+    reopened: World,
+) -> None:
+    handle, http, redis = clients = [reopened.client() for _ in range(3)]
+    handle("CLIENT", "SETINFO", "LIB-NAME", OWN_CLIENT)
+    handle("CLIENT", "SETINFO", "LIB-VER", "0.7.0")
+    http.session.lib_name = OWN_CLIENT
+    waiting = [begin(each, "RPUSH", "a", "last") for each in (handle, http, redis)]
+    for each in clients:
+        each.session.is_connected = lambda: False
+    reopened.settle()
+    assert [each.reply for each in waiting] == [ErrorReply(NOT_RUN), 201, 202]
 
 
 def test_a_command_gets_all_its_collections_although_they_push_each_other_out_of_the_cache(

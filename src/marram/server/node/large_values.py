@@ -190,7 +190,8 @@ class LargeValues:
         node, session = self._node, command.session
         if node.clients.get(session.id) is not session:
             return
-        if session.lib_name == OWN_CLIENT and not session.is_connected():
+        # HTTP's sessions have that name too, but no version. Their clients may half-close and wait.
+        if session.lib_name == OWN_CLIENT and session.lib_version and not session.is_connected():
             outcome = CommandError(NOT_RUN)  # rule abandoned-means-reset
         if isinstance(outcome, Exception):
             node.settle(command.deferred, ErrorReply(node.refusal(outcome)))
