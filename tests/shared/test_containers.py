@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from marram.shared.backups import expecting_backup
 from tests.server.serving import DEADLINE_S
 from tests.shared.crowd import owners
 
@@ -141,3 +142,26 @@ def test_a_paused_owner_costs_a_bounded_wait_and_serves_again_afterwards(contain
     os.kill(owner, signal.SIGCONT)
     assert second.run("connect.LIMIT_S = 60; db[b'a'] = b'4'") == "ok"
     assert first.run("assert db[b'a'] == b'4'") == "ok"
+
+
+@pytest.mark.parametrize("has_older_backup", [False, True])
+def test_a_backup_that_lands_in_the_owners_container_is_no_success(
+    containers, data, tmp_path, has_older_backup
+):
+    second = containers[1]
+    (own := tmp_path / "own").mkdir()
+    mount = f"import subprocess; subprocess.check_call(['mount', '-t', 'tmpfs', 'own', '{own}'])"
+    assert second.run(f"{mount}; db = opened(); db.backup('{tmp_path}/common')") == "ok"
+    if has_older_backup:
+        assert second.run(f"marram.open('{own}/a').close()") == "ok"
+    assert "another container" in second.run(f"db.backup('{own}/a')")
+    command = f"{sys.executable} -m marram backup --dir {data} {own}/b"
+    assert second.run(f"code, said = subprocess.getstatusoutput({command!r})") == "ok"
+    assert second.run("assert code and 'another container' in said, said") == "ok"
+
+
+def test_a_backup_that_lands_in_a_servers_container_is_logged(tmp_path, caplog):
+    (tmp_path / "owner.lock").write_text('{"programs": {}}')
+    with expecting_backup(str(tmp_path), str(tmp_path / "elsewhere")):
+        pass
+    assert "another container" in caplog.text

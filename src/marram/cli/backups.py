@@ -196,7 +196,10 @@ def _copy(location: Location, target: str) -> Position:
         if isinstance(db, DB):
             with progress.show("backup") as on_progress:
                 return db.backup(target, on_progress)
-        return db.backup(target)  # an owner accepts an absolute path
+        from marram.shared.backups import expecting_backup
+
+        with expecting_backup(str(location.directory), target):
+            return db.backup(target)  # an owner accepts an absolute path
 
 
 def _open(location: Location, advice: str) -> closing[Store]:

@@ -1,16 +1,19 @@
 """Where the backup of a shared directory goes, and how it is refused, on either side of a move.
 
-Threading: pure functions.
+Threading: any thread.
 """
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from marram.errors import InvalidArgument, InvalidType, ServerError
+from marram.foundation.env.layout import VERSION
 from marram.foundation.env.paths import absolute, expand_home, with_slashes
+from marram.shared.connect import PROGRAMS, read_info
 
 
 def backup_path(directory: str, *given: str | os.PathLike[str] | None) -> str:
@@ -44,3 +47,21 @@ def refusing_backup() -> Iterator[None]:
         yield
     except (InvalidArgument, ServerError) as error:
         raise BackupRefused(str(error)) from None
+
+
+@contextmanager
+def expecting_backup(directory: str, path: str) -> Iterator[None]:
+    """Raise InvalidArgument unless this process sees a new backup at `path` after the block.
+
+    With `marram serve` it only logs that, because the caller may mean a volume of that server.
+    """
+    was_there = os.path.exists(f"{path}/{VERSION}")
+    yield
+    if was_there or not os.path.exists(f"{path}/{VERSION}"):
+        text = (
+            f"the backup was written to {path} in another container, which has the store, and may "
+            "be lost with it: choose a volume that all containers mount at the same path"
+        )
+        if PROGRAMS not in read_info(directory):
+            raise InvalidArgument(text)
+        logging.getLogger("marram.backup").warning("%s", text)

@@ -32,7 +32,7 @@ from marram.api.handles.writes import Limits, Write
 from marram.commands.call import Call
 from marram.errors import Closed, Moved
 from marram.foundation.coding.position import Position
-from marram.shared.backups import backup_path, refusing_backup
+from marram.shared.backups import backup_path, expecting_backup, refusing_backup
 from marram.shared.preloading import load_client
 from marram.shared.sharing import Sharing
 from marram.shared.waits import patient_for
@@ -90,7 +90,7 @@ class Forwarding(RemoteDB):
         target: the same as `name`. progress: as for checkpoint().
         """
         path = backup_path(self._sharing.path, name, target)
-        with refusing_backup():
+        with refusing_backup(), expecting_backup(self._sharing.name, path):
             return self._on_either(lambda db: db.backup(path, progress), lambda db: db.backup(path))
 
     def sync(self) -> None:
