@@ -94,3 +94,11 @@ def test_edit_has_the_options_of_update_also_with_asyncio(tmp_path):
                 await lists.edit("a", asyncio.sleep)
 
     asyncio.run(main())
+
+
+def test_edit_refuses_a_new_value_for_one_that_cannot_change_in_place(users):
+    for value in (1, "a"):
+        users["ada"] = value
+        with pytest.raises(marram.InvalidType, match="use update"):
+            users.edit("ada", lambda old: old * 2)
+        assert users.edit("ada", lambda old: None) == value

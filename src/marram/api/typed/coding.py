@@ -190,6 +190,8 @@ class TypedBase(Copying, Generic[K, V]):
         if isinstance(returned := function(value), CoroutineType):  # it has not changed anything
             returned.close()
             raise InvalidType("edit() does not await its function: give a plain def")
+        if returned is not None and isinstance(value, _SCALARS):
+            raise InvalidType(f"the value of {key!r} cannot be changed in place: use update()")
         return value
 
     def _updated(self, key: K, data: bytes, function: Callable[[V], V | None]) -> V:
