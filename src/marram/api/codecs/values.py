@@ -278,19 +278,27 @@ def _shaped(kind: Any, *, is_read_back: bool) -> _Functions:
     codec = Codec[Any](
         lambda value: to_json(shape.write(value)), lambda data: shape.read(loads(data))
     )
+    write = partial(_encode_checked, codec, kind, bool) if is_read_back else codec.encode
 
     def encode(value: Any) -> bytes:
         try:
-            data = to_json(shape.write(value))
-            if is_read_back:
-                check_stored(value, data, codec, kind)
-        except Changed as error:
-            raise ValueError(f"{error}, or {_pass_format_for(value)}") from None
+            return write(value)
         except TypeError as error:  # a part whose type is Any is not JSON
             raise ValueError(f"{error}: declare its type, or {_pass_format_for(value)}") from None
-        return data
 
     return _Functions(encode, codec.decode, shape.load_all)
+
+
+def _encode_checked(
+    codec: Codec[T], kind: object, has_serializer: Callable[[], bool], value: T
+) -> bytes:
+    """Encode a value, and read it back. A refusal names a format that would keep it."""
+    data = codec.encode(value)
+    try:
+        check_stored(value, data, codec, kind, has_serializer)
+    except Changed as error:
+        raise ValueError(f"{error}, or {_pass_format_for(value)}") from None
+    return data
 
 
 def _pass_format_for(value: object) -> str:
@@ -311,17 +319,8 @@ def _pydantic(kind: Any) -> _Functions:
 
     # Write the fields' own names: a model may use other aliases for input than for output.
     dump = partial(adapter.dump_json, by_alias=False, round_trip=True, warnings="error")
-    codec, has_serializer = Codec(dump, decode), cache(lambda: _has_serializer(adapter.core_schema))
-
-    def encode(value: Any) -> bytes:
-        data: bytes = dump(value)
-        try:
-            check_stored(value, data, codec, kind, has_serializer)
-        except Changed as error:
-            raise ValueError(f"{error}, or {_pass_format_for(value)}") from None
-        return data
-
-    return _Functions(encode, decode)
+    has_serializer = cache(lambda: _has_serializer(adapter.core_schema))
+    return _Functions(partial(_encode_checked, Codec(dump, decode), kind, has_serializer), decode)
 
 
 def _has_serializer(schema: object) -> bool:

@@ -31,7 +31,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar
 from weakref import WeakValueDictionary
 
-from marram.api.handles.conditional import Values
+from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.writes import ttl_ms_of
 from marram.api.memo.waits import Pulse, is_blocked, is_deadlocked, pulses
 from marram.api.recipes.coroutines import (
@@ -262,7 +262,9 @@ def stored_at(db: AnyHandle, key: bytes) -> Awaitable[bytes | None]:
 async def _claim(db: AnyHandle, key: bytes, owner: bytes, hold_s: float) -> _ClaimOutcome:
     """Return the result, or else the claim's owner. If there is no claim, claim it for `owner`."""
     with suppress(ServerError):  # a server of release 0.2 lacks the command
-        if await _committed(db, {key: None, key + CLAIM: None}, {key + CLAIM: owner}, hold_s):
+        if await done(
+            commit_with_ttl(db, {key: None, key + CLAIM: None}, {key + CLAIM: owner}, hold_s)
+        ):
             return _ClaimOutcome(None, owner, None)
 
     async def work(transaction: AnyTransaction) -> _ClaimOutcome:
@@ -302,16 +304,16 @@ async def _store_result(
             transaction.delete(key + CLAIM)
 
     try:
-        await _committed(db, {key + CLAIM: owner}, {key: result, key + CLAIM: None}, ttl)
+        await done(commit_with_ttl(db, {key + CLAIM: owner}, {key: result, key + CLAIM: None}, ttl))
     except ServerError:  # as in _claim()
         await run(db, work, FOR_EVER)
 
 
-async def _committed(db: AnyHandle, expected: Values, writes: Values, ttl: float | None) -> bool:
+def commit_with_ttl(
+    db: AnyHandle, expected: Values, writes: Values, ttl: float | None
+) -> Outcome | Awaitable[Outcome]:
     """commit_if(), with a time to live for the keys that it puts."""
-    return bool(
-        await done(db._commit_if(expected, writes, None, ttl_ms_of(ttl), LOCK_WAIT_S, None))
-    )
+    return db._commit_if(expected, writes, None, ttl_ms_of(ttl), LOCK_WAIT_S, None)
 
 
 async def _release_claim(db: AnyHandle, key: bytes, owner: bytes) -> None:

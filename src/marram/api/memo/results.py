@@ -16,15 +16,17 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from marram.api.codecs.values import (
-    Codec,
-    decoded,
-    encoded,
-)
-from marram.api.handles.conditional import Outcome, Values
+from marram.api.codecs.values import Codec, decoded, encoded
 from marram.api.handles.operations import Operations
-from marram.api.handles.writes import ttl_ms_of
-from marram.api.memo.claims import CLAIM, FOR_EVER, Claims, Computing, owner_ids, stored_at
+from marram.api.memo.claims import (
+    CLAIM,
+    FOR_EVER,
+    Claims,
+    Computing,
+    commit_with_ttl,
+    owner_ids,
+    stored_at,
+)
 from marram.api.memo.layers import without_loop
 from marram.api.memo.record import Record
 from marram.api.recipes.coroutines import (
@@ -36,7 +38,6 @@ from marram.api.recipes.coroutines import (
 )
 from marram.api.recipes.retry import run
 from marram.errors import CrossSlot, Error, InvalidArgument, ServerError, StoreFull
-from marram.foundation.arguments import LOCK_WAIT_S
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.knobs import knob
 from marram.foundation.native.stack import check_stack
@@ -83,7 +84,7 @@ class Results(Claims):
                     result = encoded(self._values, made, "result")
                     computing.log_if_lost()
                     try:
-                        _commit(db, {claim: owner}, {key: result, claim: None}, self._ttl)
+                        commit_with_ttl(db, {claim: owner}, {key: result, claim: None}, self._ttl)
                     except (StoreFull, InvalidArgument):  # there is no room, or it is too long
                         db.compare_and_set(claim, owner, None)
                 return decoded(self._values, result, key)
@@ -142,14 +143,9 @@ def _claim_at_once(db: Operations, key: bytes, owner: bytes, hold_s: float) -> b
     """Claim a result with one commit; return False if that is refused."""
     claim = key + CLAIM
     try:
-        return _commit(db, {key: None, claim: None}, {claim: owner}, hold_s).committed
+        return bool(commit_with_ttl(db, {key: None, claim: None}, {claim: owner}, hold_s))
     except (StoreFull, ServerError):  # a server of release 0.2 lacks the command
         return False
-
-
-def _commit(db: Operations, expected: Values, writes: Values, ttl: float | None) -> Outcome:
-    """commit_if(), with a time to live for the keys that it puts."""
-    return db._commit_if(expected, writes, None, ttl_ms_of(ttl), LOCK_WAIT_S, None)
 
 
 async def _forget(db: AnyHandle, key: bytes) -> bool:
