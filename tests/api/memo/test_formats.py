@@ -7,6 +7,7 @@ import pickle
 import random
 import sys
 import threading
+import tracemalloc
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -149,3 +150,19 @@ def test_times_are_stored_while_a_test_freezes_the_clock_and_afterwards(monkeypa
         assert auto.encode(fake(2026, 1, 2)) == stored
         assert value_codec(fake).encode(fake(2026, 1, 2)) == b'"2026-01-02T00:00:00"'
     assert auto.encode(real(2026, 1, 2)) == stored
+
+
+def test_a_sentinel_is_refused_because_all_have_the_same_pickle(db):
+    with pytest.raises(marram.InvalidType, match="key="):
+        returning(db, int, 1, allow_pickle=True)(object())
+
+
+def test_checking_an_array_takes_only_a_few_copies_of_it(db):
+    array = np.zeros(1 << 19)
+    function = returning(db, np.ndarray, array)
+    tracemalloc.start()
+    try:
+        function()
+        assert tracemalloc.get_traced_memory()[1] < 7 * array.nbytes
+    finally:
+        tracemalloc.stop()

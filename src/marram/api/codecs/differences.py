@@ -26,7 +26,7 @@ CONTAINERS: Final = (Mapping, *SEQUENCES)
 KEY: Final = object()
 """The place of a mapping's keys."""
 
-_SCALARS: Final = frozenset((bool, bytes, float, int, str, type(None)))
+SCALARS: Final = frozenset((bool, bytes, float, int, str, type(None)))
 
 
 class Part(NamedTuple):
@@ -53,7 +53,7 @@ class Part(NamedTuple):
 def differences(part: Part) -> Iterator[Part]:
     """Yield the parts that have another value, class or size."""
     given, found, kind = part.given, part.found, type(part.given)
-    if kind in SEQUENCES and _SCALARS.issuperset(map(type, given)) and are_equal(given, found):
+    if kind in SEQUENCES and SCALARS.issuperset(map(type, given)) and are_equal(given, found):
         return
     fields = fields_of(given)
     if (pairs := _pairs(given, fields, found)) is None:
@@ -63,7 +63,7 @@ def differences(part: Part) -> Iterator[Part]:
     if kind is not type(found) and ((fields and fields_of(found)) or not are_equal(given, found)):
         yield part
     for place, item, other in pairs:
-        if not (type(item) in _SCALARS and type(item) is type(other) and item == other):
+        if not (type(item) in SCALARS and type(item) is type(other) and item == other):
             yield from differences(Part(item, other, place, part))
     if fields is not None:
         yield from unread_differences(part)
@@ -109,7 +109,7 @@ def nested_parts(value: object) -> dict[int, object]:
             attributes = {} if callable(part) else getattr(part, "__dict__", {})
             items = {**attributes, **(fields_of(part) or {})}.values()
         for item in items:
-            if type(item) not in _SCALARS and id(item) not in found:
+            if type(item) not in SCALARS and id(item) not in found:
                 found[id(item)] = item
                 pending.append(item)
     return found
@@ -174,9 +174,9 @@ def are_equal(one: object, other: object) -> bool:
     return False
 
 
-def _content(value: Any) -> str:
+def _content(value: Any) -> object:
     """Return what to compare where == fails: for arrays, and NaN."""
-    return str(value.tobytes() if hasattr(value, "tobytes") else value)
+    return value.tobytes() if hasattr(value, "tobytes") else ascii(str(value)).encode()
 
 
 def _is_kept(given: Any, found: Any) -> bool:
@@ -190,6 +190,6 @@ def _is_kept(given: Any, found: Any) -> bool:
             return isinstance(found, Number) and str(given) == str(found)
         if hasattr(given, "tobytes"):  # the state of an array has its layout
             return _content(given) == _content(found)
-        if type(given) is type(found) and type(given) not in _SCALARS:
+        if type(given) is type(found) and type(given) not in SCALARS:
             return not any(differences(Part(given.__reduce_ex__(4), found.__reduce_ex__(4))))
     return False

@@ -20,7 +20,7 @@ from types import UnionType
 from typing import Any, Final, Union, get_args, get_origin
 
 from marram.api.codecs.auto import MARK
-from marram.api.codecs.differences import Part, are_equal, differences
+from marram.api.codecs.differences import SCALARS, Part, are_equal, differences
 from marram.api.codecs.values import Codec, KindCodec, encoded, value_codec
 from marram.api.memo.layers import return_type
 from marram.api.recipes.warning import warn_once
@@ -29,7 +29,6 @@ from marram.errors import InvalidType
 _OR_PICKLE: Final = "Or pass allow_pickle=True to memoize()"
 _JSON: Final = value_codec("json")
 _PLAIN: Final = value_codec("plain")
-_SCALARS: Final = (bool, bytes, float, int, str, type(None))
 _OPEN: Final = (Any, object, dict, list, tuple, set, frozenset, Mapping, MutableMapping, Sequence)
 
 
@@ -62,7 +61,7 @@ def _encode(values: KindCodec[Any], name: str, result: object) -> bytes:
                 _warn(name, "it is not plain data, and is converted to JSON")
                 return data
         raise InvalidType(f"{error}. {_OR_PICKLE}") from error
-    if values.kind != "auto" and type(result) not in _SCALARS:
+    if values.kind != "auto" and type(result) not in SCALARS:
         found = values.decode(data)
         changes = () if are_equal(result, found) else differences(Part(result, found))
         if part := next((each for each in changes if not each.is_unread), None):
