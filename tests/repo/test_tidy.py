@@ -21,7 +21,7 @@ COMPILED = sorted((ROOT / "src").rglob("*.p[yx][xd]"))  # .pyx and .pxd
 
 FUNCTION_LINES_MAX = 70  # without its docstring
 FILE_LINES_MAX = 800
-READS_PICKLES = "policy.py"  # marram.diskcache's, if the program asks; else plain data alone
+READ_PICKLES = ("policy.py", "pickles.py")  # for allow_pickle=True of Cache, and of memoize()
 BANNED_NAMES = {"utils", "util", "common", "helpers", "core", "manager", "base", "misc"}
 NAMED_BY_OTHERS = "diskcache/core.py"  # programs import it by that name
 UNFORMATTED_TABLES = {
@@ -70,7 +70,7 @@ def name(path: pathlib.Path, text: str, tree: ast.Module) -> Iterator[str]:
 def debts(path: pathlib.Path, text: str, tree: ast.Module) -> Iterator[str]:
     """Nothing is left for later, or read blindly; the linter finds other debts, also in tests."""
     yield from re.findall(r"NotImplementedError", text)
-    if path.name != READS_PICKLES:
+    if path.name not in READ_PICKLES:
         yield from re.findall(r"(?m)^ *(?:import|from) (?:pickle|marshal|shelve)\b", text)
 
 
