@@ -708,3 +708,14 @@ def test_a_store_migrates_to_a_prefix_and_back_with_its_jobs(tmp_path, capsys):
         capsys.readouterr()
         assert not app.run(["queue", *words, "--connect", url])
         assert shown in capsys.readouterr().out
+
+
+def test_a_copy_asks_for_its_shortest_leases_last(tmp_path, monkeypatch):
+    """On a slow link they would otherwise expire before their commit."""
+    asked, grant = [], EtcdDriver.grant
+    monkeypatch.setattr(EtcdDriver, "grant", lambda it, ms: asked.append(ms) or grant(it, ms))
+    with marram.open(tmp_path) as source:
+        for number in range(1, 11):
+            source.put(b"%d" % number, b"", ttl=100 * number)
+    assert not app.run(["migrate", str(tmp_path), "--connect", shared_url()])
+    assert (len(asked), asked) == (10, sorted(asked, reverse=True))

@@ -45,7 +45,8 @@ def foreign_rows(keys: Keys) -> Generator[list[Row], None, None]:
         )
         leases = {row.lease for row in page.rows}
         ends = {lease: lease and block_on(driver.deadline_ms(lease)) for lease in leases}
-        yield [(0, row.key[bare:], row.value, ends[row.lease], TYPE_STRING) for row in page.rows]
+        if rows := page.rows:
+            yield [(0, row.key[bare:], row.value, ends[row.lease], TYPE_STRING) for row in rows]
         if not page.more:
             return
         start, at = page.rows[-1].key + b"\0", at or page.at
@@ -89,7 +90,8 @@ class ForeignSink:
                 return new
 
     def _puts(self, rows: list[Row]) -> list[Put]:
-        ends = {row[3] for row in rows}
+        # A short lease comes last, so that it does not expire while the others are granted.
+        ends = sorted({row[3] for row in rows}, reverse=True)
         leases = {end: end and block_on(self._driver.lease_until(end)) for end in ends}
         return [(self._keys.prefix + key, value, leases[end]) for _, key, value, end, _ in rows]
 
@@ -102,8 +104,7 @@ class ForeignSink:
                     f"{key!r} is {what}, and {self._driver.name} takes only strings in keyspace 0; "
                     "`marram migrate` copies those and lists the rest"
                 )
-        rows = list({row[1]: row for row in rows}.values())
-        return self._halved(rows)
+        return self._halved(list({row[1]: row for row in rows}.values()))
 
     def _halved(self, rows: list[Row]) -> list[list[Row]]:
         # A key that has to be new is sent twice.

@@ -15,6 +15,7 @@ from functools import lru_cache
 from psycopg.pq.abc import PGresult
 
 from marram.api.handles.job_steps import JobKeys, JobSteps
+from marram.errors import ConnectionLost, OutcomeUnknown, ServerError
 from marram.foreign import postgres_sql as sql
 from marram.foreign.driver import Row
 from marram.foreign.postgres_connection import rows_of
@@ -52,7 +53,10 @@ class PostgresJobs(JobSteps):
         ((id_, data),) = rows_of(claimed)
         if data is not None:
             return id_, data
-        job = await self._row(keys.job + id_)  # it is long
+        try:
+            job = await self._row(keys.job + id_)  # it is long
+        except (ConnectionLost, ServerError) as error:  # the caller has to undo the claim
+            raise OutcomeUnknown(f"{error}; a job was taken, but could not be read") from None
         return None if job is None else (id_, job.value)  # None: it was dropped meanwhile
 
 
