@@ -83,6 +83,12 @@ class Postgres:
         with self.session() as sql:
             assert sql.execute("SELECT pg_promote()").fetchone() == (True,)
 
+    def demote(self) -> None:
+        """Restart this primary as a standby that receives nothing."""
+        self.kill()
+        (self._directory / "data" / "standby.signal").touch()
+        self.start()
+
     def dump(self) -> bytes:
         """Its database as SQL, from pg_dump."""
         return self._client("pg_dump")

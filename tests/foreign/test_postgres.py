@@ -215,7 +215,7 @@ def test_a_range_whose_history_is_gone_conflicts(db, sql):
 def test_a_feed_misses_nothing_of_concurrent_writers(url, sql, monkeypatch, way):
     monkeypatch.setattr(postgres_group, "_SMALL_BYTES", 0)  # each writer has its own transaction
     if "read" in way:  # as on YugabyteDB, which has either level
-        monkeypatch.setattr(postgres_sql, "VERSION", "SELECT 'PostgreSQL 15-YB-2'::text")
+        monkeypatch.setattr(postgres_sql, "SERVER", "SELECT 'PostgreSQL 15-YB-2', 'read-write'")
         monkeypatch.setitem(
             postgres_connection._SESSION_SETTINGS, "default_transaction_isolation", way
         )
@@ -435,6 +435,17 @@ def test_a_claim_whose_outcome_is_unknown_is_no_attempt(db, queue, monkeypatch):
         queue.take(timeout=0)
     states = [(entry.id, entry.state, entry.attempts) for entry in queue.entries()]
     assert states == [(id_, "ready", 0), (other.id, "taken", 1)]
+
+
+def test_a_claim_whose_long_value_does_not_arrive_is_no_attempt(db, queue, monkeypatch):
+    async def lost(_: bytes) -> None:
+        raise marram.ConnectionLost("the reply was lost")
+
+    queue.put(bytes(5000))
+    monkeypatch.setattr(driver_of(db).job_steps, "_row", lost)
+    with pytest.raises(marram.Error, match="was lost"):
+        queue.take(timeout=0)
+    assert [(entry.state, entry.attempts) for entry in queue.entries()] == [("ready", 0)]
 
 
 # -- group commit ----------------------------------------------------------------------------------
@@ -752,6 +763,10 @@ def test_a_store_moves_there_and_back_with_its_deadlines(run, url, tmp_path):
     run("load", "--connect", other, given=dumped + dumped.splitlines()[-1])
     run("migrate", other, "--dir", tmp_path / "b")
     assert sorted(run("dump", "--dir", tmp_path / "b").splitlines()) == original
+
+
+def test_an_empty_store_has_an_empty_dump(run, url):
+    assert not run("dump", "--connect", url)
 
 
 def test_a_collection_is_reported_and_not_dropped_silently(run, url, db, tmp_path):

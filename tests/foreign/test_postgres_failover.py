@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -96,6 +97,63 @@ def test_writers_of_different_handles_wait_for_the_standby_together():
         eventually(lambda: sql.execute(WAITING).rowcount == 4)
         standby.start()
         assert [future.result(DEADLINE_S) for future in futures] == [None] * 4
+
+
+def test_a_write_whose_wait_for_the_standby_is_cancelled_is_not_acknowledged():
+    with (
+        ThreadPoolExecutor(1) as threads,
+        replicated(is_synchronous=True) as (primary, standby, url),
+        primary.session() as sql,
+        primary.pooler("transaction") as pooled,
+    ):
+        standby.kill()
+        for where in url, f"{pooled}?schema=app":
+            with connect(where) as db:
+                written = threads.submit(db.put, b"k", b"v")
+                eventually(lambda: sql.execute(WAITING).rowcount)
+                sql.execute(WAITING.replace("SELECT", "SELECT pg_cancel_backend(pid)"))
+                with pytest.raises(marram.OutcomeUnknown, match="cancelled"):
+                    written.result(DEADLINE_S)
+
+
+def test_queued_calls_do_not_wait_for_a_silent_server_one_after_the_other():
+    async def crowd(url):
+        async with await marram.connect_async(url, timeout=0.5) as db:
+            for call in (lambda: db.put(b"k", b"")), (lambda: db.get(b"k")):
+                calls = [call() for _ in range(300)]
+                errors = await asyncio.gather(*calls, return_exceptions=True)
+                assert all(isinstance(error, AWAY) for error in errors)
+                assert sum("was not sent" in str(error) for error in errors) > 200
+
+    with replicated(is_synchronous=True) as (_, standby, url):
+        standby.kill()
+        asyncio.run(crowd(url))
+
+
+def test_a_handle_follows_a_switchover_behind_a_pooler_for_each_server():
+    """PgBouncer keeps its clients' connections, and tells new clients its server's first role."""
+    with (
+        replicated(is_synchronous=True) as (primary, standby, _),
+        primary.pooler("transaction") as one,
+        standby.pooler("transaction") as two,
+    ):
+        url = f"{one.removesuffix('/postgres')},{two.partition('@')[2]}?schema=app"
+        with connect(url) as reader, connect(url) as writer:
+            writer[b"k"] = b"old"
+            primary.demote()
+            standby.promote()
+            with connect(standby.url("app")) as direct:
+                direct[b"k"] = b"new"
+            with connect(url) as late:
+                assert (reader[b"k"], late[b"k"]) == (b"new", b"new")
+            with suppress(marram.ReadOnly):
+                writer[b"k"] = b"refused, if it is sent on the old connection"
+            writer[b"k"] = b"newer"
+        with connect(f"{one}?schema=app&target_session_attrs=any") as replica:
+            assert replica[b"k"] == b"old"
+        primary.kill()  # its pooler still accepts logins
+        with marram.connect(url, timeout=1) as late:
+            assert late[b"k"] == b"newer"
 
 
 class Load:

@@ -7,6 +7,7 @@ parameters and results. Writes are a script, which is text (rule no-lock-while-r
 Behind a pooler each transaction may run in another session, which other programs use too. So a
 connection that is not known to have a session of its own leaves nothing there: it prepares no
 statement, and makes its settings for each transaction. Every statement names the store's schema.
+Each transaction also checks that the server has not become a standby.
 
 Not here: the steps of a commit (postgres_script.py); which connection a call gets, and retries
 (postgres_pool.py).
@@ -36,8 +37,7 @@ from marram.errors import (
 )
 from marram.foreign import postgres_script as script
 from marram.foreign import postgres_sql as sql
-from marram.foreign.postgres_errors import RETRIED, Refused, first_line, refusal
-from marram.foreign.postgres_hosts import Hosts
+from marram.foreign.postgres_errors import READ_ONLY, RETRIED, Refused, first_line, refusal
 from marram.foreign.postgres_sql import Statement
 from marram.foreign.postgres_url import PostgresTarget
 from marram.foundation.env import posix_env
@@ -47,6 +47,8 @@ from marram.foundation.knobs import knob
 
 Make = Callable[[Any], Any]
 """Makes a row from the tuple of its columns."""
+Address = tuple[object, ...]
+"""A host's name, one of its IP addresses, and the port."""
 
 DECODED_ROWS: Final = knob("foreign.postgres_connection.decoded_rows", 256)
 """How many rows of a long query are decoded at a time."""
@@ -75,6 +77,7 @@ _SESSION_SETTINGS: Final = {
     "tcp_keepalives_idle": "10",
     "tcp_keepalives_interval": "2",
     "tcp_keepalives_count": "3",
+    "client_min_messages": "warning",  # see _results()
 }
 """Further settings for those two, where the connection has a session of its own."""
 _COCKROACH_SETTINGS: Final = {"enable_multiple_modifications_of_table": "on"}
@@ -104,16 +107,32 @@ class _Decoder(local):
 _decoder: Final = _Decoder()
 
 
+class Session(psycopg.Connection[Any]):
+    """psycopg's connection."""
+
+    def __del__(self, *_: Any) -> None:
+        """Don't warn: after fork() the child drops its parent's connections without closing."""
+
+
 class Connection:
     """A connection to the server, or to a pooler, for the store in one schema."""
 
-    def __init__(self, hosts: Hosts, target: PostgresTarget, timeout_s: float | None) -> None:
-        """Connect, and create or migrate the tables. This blocks.
+    def __init__(
+        self,
+        session: Session,
+        address: Address,
+        unfit: Sequence[str],
+        target: PostgresTarget,
+        timeout_s: float | None,
+    ) -> None:
+        """Take over a session, and create or migrate the tables. This blocks.
 
-        Raises ConnectionLost, Unsupported, UnsupportedFormat, ServerError for a refused login, and
-        Refused with TOO_MANY.
+        unfit: the states of a server that are refused, as sql.SERVER names them.
+        Raises ConnectionLost, Unsupported, UnsupportedFormat and ServerError.
         """
-        self._session, self.address = hosts.log_in()
+        self._session, self.address = session, address
+        self._warned_in = warned_in = set[str | None]()  # functions of the server's source
+        session.add_notice_handler(lambda notice: warned_in.add(notice.source_function))
         self._wait_s = None if timeout_s is None else timeout_s + _GRACE_S
         self._libpq = self._session.pgconn
         self._socket = Readiness(self._libpq.socket)
@@ -129,7 +148,7 @@ class Connection:
         self.is_distributed: bool = True
         """Whether this is CockroachDB or YugabyteDB: without LISTEN and advisory locks."""
         try:
-            block_on(self._set_up(timeout_s))
+            block_on(self._set_up(unfit, timeout_s))
         except BaseException as error:
             self.close()
             if isinstance(error, Refused):
@@ -145,7 +164,12 @@ class Connection:
         """
         if self.has_session:
             return await self._send(statements, make)
-        results = await self._send([*self._begin, *statements, script.COMMIT])
+        try:
+            results = await self._send([*self._begin, *statements, script.COMMIT])
+        except Refused as refused:
+            if refused.state == READ_ONLY:
+                raise ConnectionLost("PostgreSQL has become a standby") from None
+            raise
         del results[: len(self._begin)], results[-1]
         return results if make is None else [rows_of(results[0], make), *results[1:]]
 
@@ -316,6 +340,8 @@ class Connection:
                 results.append(result)
             else:
                 results[0] += rows_of(result, make)
+        if "SyncRepWaitForLSN" in self._warned_in:  # the server reports success all the same
+            raise ConnectionLost("PostgreSQL: the wait for the synchronous standby was cancelled")
         if failure is not None:
             raise failure
         return results
@@ -333,10 +359,13 @@ class Connection:
     async def _rows(self, text: str, *parameters: bytes) -> list[Any]:
         return rows_of((await self.run([(text, parameters)]))[0])
 
-    async def _set_up(self, timeout_s: float | None) -> None:
+    async def _set_up(self, unfit: Sequence[str], timeout_s: float | None) -> None:
         schema = self._target.schema
-        asked = [(sql.VERSION, ()), (sql.SESSION, [schema.encode(), b"marram_head"])]
-        ((self.version,),), ((pid, has_head, may_flush),) = map(rows_of, await self.run(asked))
+        asked = [(sql.SERVER, ()), (sql.SESSION, [schema.encode(), b"marram_head"])]
+        (server,), ((pid, has_head, may_flush),) = map(rows_of, await self.run(asked))
+        self.version, state = server
+        if state in unfit:
+            raise ConnectionLost(f"the server is in {state} mode")
         # A pooler answers the login itself, with a process id that it has made up.
         has_session = pid == self._libpq.backend_pid
         is_yugabyte, is_cockroach = "-YB-" in self.version, "CockroachDB" in self.version
@@ -363,6 +392,8 @@ class Connection:
         )
         if has_session:
             self.has_session, self._begin = True, [script.BEGIN]
+        elif unfit and not self.is_distributed:
+            self._begin.append((sql.REFUSE_STANDBY, ()))
 
     async def _migrate(self, ascending: str, has_head: bool, may_flush: bool) -> int:
         """Create the tables, or upgrade them if the URL says so, and return their layout.

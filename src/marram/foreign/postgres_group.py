@@ -20,7 +20,7 @@ Threading: any thread, any event loop. After fork() the child drops its parent's
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from threading import Condition, Lock
 from typing import Final, NamedTuple
@@ -28,6 +28,7 @@ from typing import Final, NamedTuple
 from psycopg.pq.abc import PGresult
 
 from marram.api.client.run_sync import block_on, until
+from marram.api.recipes.coroutines import countdown
 from marram.errors import Error, OutcomeUnknown
 from marram.foreign.driver import Put
 from marram.foreign.postgres_pool import Pool
@@ -52,6 +53,7 @@ class _Queued(NamedTuple):
     statement: Statement
     puts: Sequence[Put]
     result: Future[PGresult | None]
+    time_left: Callable[[], float]
 
 
 class GroupCommit:
@@ -80,9 +82,10 @@ class GroupCommit:
         notice_fork()
         is_busy = self._is_caller_sending or self._has_thread
         if is_busy and sum(map(len, statement[1])) <= _SMALL_BYTES:
-            result = await self._in_group(_Queued(checks, statement, puts, Future()))
-            if result is not None:
+            queued = _Queued(checks, statement, puts, Future(), countdown(self._pool.timeout_s))
+            if (result := await self._in_group(queued)) is not None:
                 return result
+            self._pool.check_wait(queued.time_left())
         try:
             self._is_caller_sending = True
             return (await self._pool.commit(checks, [statement]))[0]
@@ -123,6 +126,7 @@ class GroupCommit:
         """Send a group, and give each commit its result."""
         runs = _merged(group)
         try:
+            self._pool.check_wait(group[-1].time_left())
             checks = [*{check: None for each in group for check in each.checks}]
             changes = [
                 putting([put for each in run for put in each.puts]) if run[1:] else run[0].statement

@@ -3,6 +3,9 @@
 A host that has vanished refuses nothing; it only keeps the client waiting. So each address gets a
 share of the timeout, and one that has failed goes to the end. The last good one thus comes first.
 
+A pooler answers the login itself, even if its server is down, and tells libpq the role that the
+server once had. So an address serves only once its server has answered a query for its role.
+
 Not here: the URL's syntax (postgres_url.py), and all after the login (postgres_connection.py).
 Threading: any thread. A race can only make the order worse.
 """
@@ -10,7 +13,7 @@ Threading: any thread. A race can only make the order worse.
 from __future__ import annotations
 
 from math import ceil
-from typing import Any, Final
+from typing import Final
 
 import psycopg
 from psycopg import pq
@@ -19,15 +22,14 @@ from psycopg.conninfo import conninfo_attempts, make_conninfo
 
 from marram.api.recipes.coroutines import countdown
 from marram.errors import ConnectionLost, InvalidArgument, ServerError
+from marram.foreign.postgres_connection import Address, Connection, Session
 from marram.foreign.postgres_errors import TOO_MANY, Refused, first_line
 from marram.foreign.postgres_url import PostgresTarget
 from marram.foundation.env import posix_env
 
-Address = tuple[object, ...]
-"""A host's name, one of its IP addresses, and the port."""
-
 _WANTED: Final = "target_session_attrs"
-_HAS_PRIMARY: Final = pq.version() >= 140000  # as a value of _WANTED
+_UNFIT: Final = {"read-write": ("standby", "read-only"), "primary": ("standby",)}
+"""The values of _WANTED that are not left to libpq, with the states that each refuses."""
 _DEFAULTS: Final = {
     "fallback_application_name": "marram",
     _WANTED: "read-write",  # a standby lacks writes that were acknowledged
@@ -48,13 +50,6 @@ _NO_ROOM: Final = (
 )
 
 
-class Session(psycopg.Connection[Any]):
-    """psycopg's connection."""
-
-    def __del__(self, *_: Any) -> None:
-        """Don't warn: after fork() the child drops its parent's connections without closing."""
-
-
 class Hosts:
     """Logs in at the first address of a URL that serves."""
 
@@ -71,14 +66,15 @@ class Hosts:
         self._timeout_s = timeout_s
         self._failed_ns: dict[Address, int] = {}
 
-    def log_in(self, **options: str) -> tuple[Session, Address]:
+    def log_in(self, **options: str) -> Connection:
         """Connect, with these of libpq's options in place of the URL's. This blocks.
 
-        Raises ConnectionLost, ServerError for a refused login, and Refused with TOO_MANY.
+        Raises as Connection(), ServerError for a refused login, and Refused with TOO_MANY.
         """
         parameters = _DEFAULTS | self._target.parameters() | options
+        unfit = _UNFIT.get(parameters[_WANTED], ())
         try:
-            attempts = conninfo_attempts(parameters)
+            attempts = conninfo_attempts(parameters | {_WANTED: "any"} if unfit else parameters)
         except (psycopg.Error, UnicodeError) as error:
             raise self._failure([error]) from None
         errors: dict[Address, Exception] = {}
@@ -88,14 +84,15 @@ class Hosts:
             share_s = ceil(min(max(1, time_left() / (len(attempts) - tried)), 2**20))
             attempt.setdefault("connect_timeout", share_s if self._timeout_s else 0)
             try:
-                return Session.connect(make_conninfo("", **attempt)), _address(attempt)
-            except (psycopg.Error, UnicodeError) as error:
+                session = Session.connect(make_conninfo("", **attempt))
+                return Connection(session, _address(attempt), unfit, self._target, self._timeout_s)
+            except (ConnectionLost, psycopg.Error, UnicodeError) as error:
                 errors[_address(attempt)] = error
                 self.try_last(_address(attempt))
         # In the URL's order, so that the exception does not depend on earlier failures.
         failure = self._failure([errors[_address(each)] for each in attempts])
-        may_read = _HAS_PRIMARY and any("is read-only" in str(each) for each in errors.values())
-        if may_read and parameters[_WANTED] == "read-write" and not isinstance(failure, Refused):
+        may_read = any("in read-only mode" in str(each) for each in errors.values())
+        if may_read and "read-only" in unfit and not isinstance(failure, Refused):
             # No host takes this role's writes. On the primary it can at least read.
             return self.log_in(target_session_attrs="primary")
         raise failure
@@ -108,13 +105,13 @@ class Hosts:
     def _failure(self, errors: list[Exception]) -> Exception:
         """Return the exception for a login that has failed at every address."""
         reason = first_line(errors[-1])
-        text = f"can't connect to {self._target}: {reason}"
+        text = f"can't connect to {self._target}: {'; '.join(map(first_line, errors))}"
         if any(part in str(error) for error in errors for part in _NO_ROOM):
             return Refused(TOO_MANY, text)
         is_refused = "FATAL" in reason or "fe_sendauth" in reason
         if is_refused and any(part in reason for part in _REFUSED_LOGIN):
             return ServerError(text)
-        is_lost = isinstance(errors[-1], psycopg.OperationalError)
+        is_lost = isinstance(errors[-1], ConnectionLost | psycopg.OperationalError)
         return (ConnectionLost if is_lost else InvalidArgument)(text)
 
 

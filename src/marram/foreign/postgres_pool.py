@@ -3,6 +3,7 @@
 * A transaction that the server rolled back for a serialization failure or a deadlock is sent again
   until the handle's timeout has passed.
 * If the server has no further connection for this client, calls wait for those that the pool has.
+* While the server is away, a call that has waited for its turn beyond the timeout is not sent.
 * If a connection breaks, a read is sent once more. A write is not (rule write-sent-once).
 * A connection whose call was cancelled or timed out is closed, because its results are still due.
 
@@ -21,7 +22,7 @@ from typing import Any
 from psycopg.pq.abc import PGresult
 
 from marram.api.client.run_sync import Timeouts, pause, until
-from marram.api.recipes.coroutines import backoff
+from marram.api.recipes.coroutines import backoff, countdown
 from marram.errors import Closed, ConnectionLost, OutcomeUnknown
 from marram.foreign.postgres_connection import Connection, Make
 from marram.foreign.postgres_errors import READ_ONLY, TOO_MANY, Refused
@@ -47,6 +48,7 @@ class Pool:
         self.has_sessions: bool = False
         """These two are as Connection has them, once a connection has been opened."""
         self.timeout_s = timeout_s
+        self._is_away = False  # whether the last call has lost its connection, or got none
         self._start_empty()
         reset_in_child(self, Pool._start_empty)
 
@@ -74,7 +76,7 @@ class Pool:
 
     def connect(self) -> Connection:
         """Open a connection that the caller owns. This blocks."""
-        connection = Connection(self.hosts, self.target, self.timeout_s)
+        connection = self.hosts.log_in()
         self.version, self.is_distributed = connection.version, connection.is_distributed
         self.has_sessions = connection.has_session
         return connection
@@ -84,6 +86,11 @@ class Pool:
         if self.is_closed:
             raise Closed("the handle was closed")
         notice_fork()
+
+    def check_wait(self, left_s: float) -> None:
+        """Raise ConnectionLost if a queued call has no time left, and the server is away."""
+        if self._is_away and left_s <= 0:
+            raise ConnectionLost("PostgreSQL has not answered earlier calls; this one was not sent")
 
     def close(self) -> None:
         """Close the idle connections now, and the others when their calls end; idempotent."""
@@ -116,14 +123,16 @@ class Pool:
         connection = None
         try:
             if turn is not None:
+                time_left = countdown(self.timeout_s)
                 await until(turn)
                 self.check_open()
+                self.check_wait(time_left())
             while True:
                 taken = self._take_idle(writes)
                 used = taken or await self._open()
                 try:
                     results = await work(used)
-                    connection = used
+                    connection, self._is_away = used, False
                     return results
                 except Refused as refused:
                     # After a failover the old primary may be a standby; look for the new one.
@@ -141,6 +150,9 @@ class Pool:
                 finally:
                     if connection is None:
                         used.close()
+        except (ConnectionLost, OutcomeUnknown):
+            self._is_away = True
+            raise
         finally:
             self._leave(connection, turn)
 

@@ -17,6 +17,9 @@ by AWAIT after it.
 All parts of a statement read the tables as they were before it. So a commit finds the rows that it
 replaces, and a read returns a position and rows that are of one point in time.
 
+No statement looks keys up by a plain join. If marram_keys had few rows when it was last analyzed,
+the planner would read the whole table for each key, however much it has grown since.
+
 Not here: what a connection sends around these statements (postgres_script.py).
 Threading: constants and pure functions.
 """
@@ -128,7 +131,10 @@ END $$""",
 )
 """MIGRATIONS[n] turns layout n into n + 1. {ascending}: YugabyteDB hashes a key without ASC."""
 
-VERSION: Final = "SELECT version()"
+SERVER: Final = """SELECT version(), CASE WHEN pg_is_in_recovery() THEN 'standby'
+    WHEN current_setting('transaction_read_only') = 'on' THEN 'read-only' ELSE 'read-write' END"""
+REFUSE_STANDBY: Final = "SELECT txid_current() WHERE pg_is_in_recovery()"
+"""Fails on a standby, as a write does."""
 HAS_SCHEMA: Final = "SELECT 1 FROM pg_namespace WHERE nspname = $1::text"
 SESSION: Final = """SELECT pg_backend_pid(),
     EXISTS (SELECT 1 FROM pg_tables WHERE schemaname = $1::text AND tablename = $2::text),
@@ -152,6 +158,7 @@ _ONE_ALIVE: Final = f"(deadline_ms = 0 OR deadline_ms > {_CLOCK})"  # cheaper fo
 _WAS_ALIVE: Final = "(deadline_ms = 0 OR deadline_ms > made_ms)"
 _HEAD: Final = "FROM marram_head WHERE id = 1"
 _ROW: Final = "key, value, changed, deadline_ms"
+_NAMED_ROW: Final = "LATERAL (SELECT * FROM marram_keys WHERE key = name LIMIT 1) AS stored"
 _IN_RANGE: Final = "key >= $1::bytea AND key < $2::bytea"
 # No index has this expression, so the planner has to find the rows by their sequence. The index by
 # key would lead it through the range's whole history.
@@ -232,7 +239,7 @@ GET: Final = f"""SELECT value, changed, deadline_ms FROM marram_keys
 _LAST_CHANGE: Final = """coalesce(changed, (SELECT sequence FROM marram_history
     WHERE key BETWEEN name AND name ORDER BY key DESC, sequence DESC LIMIT 1))"""
 GET_VALUES: Final = f"""SELECT name, value, {_awaiting(_LAST_CHANGE)} IS NULL
-    FROM unnest($1::bytea[]) AS asked (name) LEFT JOIN marram_keys ON key = name AND {_ALIVE}"""
+    FROM unnest($1::bytea[]) AS asked (name) LEFT JOIN {_NAMED_ROW} ON {_ALIVE}"""
 """Each key with its value or NULL. It has no position, so it waits only for these keys' changes."""
 GET_MANY: Final = _with_head(
     f"SELECT {_ROW} FROM marram_keys WHERE key = ANY($1::bytea[]) AND {_ALIVE}", awaits=True
@@ -406,7 +413,7 @@ _PUTS_THAT_KEEP: Final = f"""(SELECT name, data, CASE lease WHEN {KEPT_LEASE}
     FROM {_PUTS} AS puts (name, data, lease))"""
 _NOTE: Final = "INSERT INTO marram_history"
 _NOTE_PUT: Final = f"""SELECT name, sequence, {_CLOCK}, false, value, changed, deadline_ms
-    FROM put LEFT JOIN marram_keys ON key = name"""
+    FROM put LEFT JOIN {_NAMED_ROW} ON true"""
 _NOTE_REMOVED: Final = f"""SELECT key, {_NEXT}, {_CLOCK}, true, value, changed, deadline_ms
     FROM removed"""
 
@@ -512,11 +519,13 @@ ADD: Final = f"""WITH put AS (INSERT INTO marram_keys SELECT key, value, {_NEXT}
     {_NOTE} SELECT key, changed, {_CLOCK}, false FROM put"""
 """Put two keys that are new, each with its value. Unlike put(), this has no rows to replace."""
 
-CLAIM: Final = f"""WITH claimed AS (
+CLAIM: Final = f"""WITH
+    next AS (SELECT key FROM marram_keys WHERE {_IN_RANGE} ORDER BY key LIMIT 1),
+    claimed AS (
         DELETE FROM marram_keys AS ready USING marram_keys AS job
-        WHERE ready.key = (SELECT key FROM marram_keys WHERE {_IN_RANGE} ORDER BY key LIMIT 1)
+        WHERE ready.key = (SELECT key FROM next)
         AND ready.value = $3::bytea AND ready.deadline_ms = 0 AND job.deadline_ms = 0
-        AND job.key = $5::bytea || substring(ready.key FROM $4::bigint::int + 1)
+        AND job.key = (SELECT $5::bytea || substring(key FROM $4::bigint::int + 1) FROM next)
         RETURNING ready.key AS ready, ready.changed AS since, job.value AS data,
             substring(ready.key FROM $4::bigint::int + 1) AS name,
             {_NEXT} AS sequence, {_CLOCK} AS now_ms),
@@ -568,9 +577,9 @@ DUE_IN: Final = f"""SELECT deadline_ms + 200 - {_NOW} FROM marram_keys
     WHERE deadline_ms > 0 AND deadline_ms BETWEEN {_NOW} - 2000 AND {_NOW} + 1000
     ORDER BY deadline_ms LIMIT 1"""
 """In how many ms DUE will find a key; no row unless that is about now."""
-EXPIRE: Final = f"""WITH removed AS (DELETE FROM marram_keys
-        WHERE key IN (SELECT key FROM (SELECT key, {_bytes_before("value", "deadline_ms")} AS size
-            {_EXPIRED} ORDER BY deadline_ms LIMIT $2::bigint) AS due WHERE size < {PAGE_BYTES})
+EXPIRE: Final = f"""WITH removed AS (DELETE FROM marram_keys WHERE key = ANY(ARRAY(
+        SELECT key FROM (SELECT key, {_bytes_before("value", "deadline_ms")} AS size
+            {_EXPIRED} ORDER BY deadline_ms LIMIT $2::bigint) AS due WHERE size < {PAGE_BYTES}))
         RETURNING {_ROW})
     {_NOTE} {_NOTE_REMOVED}"""
 RAISE_OLDEST: Final = f"""UPDATE marram_head SET oldest = greatest(oldest, (

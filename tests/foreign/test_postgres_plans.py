@@ -1,0 +1,39 @@
+"""A plan that PostgreSQL makes for a store with few keys still fits when the store has grown."""
+
+from __future__ import annotations
+
+import pytest
+
+from marram.foreign import postgres_script, postgres_sql
+from marram.foreign.postgres_connection import _SETTINGS
+from tests.foreign.test_postgres import db, schema, sql, url  # noqa: F401
+
+# ruff: noqa: F811 - the fixtures are imported
+STATEMENTS = [
+    *(
+        text
+        for name, text in vars(postgres_sql).items()
+        if name[0] != "_" and str(text).startswith(("SELECT", "WITH")) and "marram_keys" in text
+    ),
+    *map(postgres_sql.put, (0, 1, 3), (0, 1, 0)),
+    postgres_sql.commit(*[True] * 5),
+    postgres_sql.commit(False, True, False, False, False),
+]
+
+
+def reads_all_keys(plan):
+    is_scan = plan.get("Relation Name") == "marram_keys" and "Scan" in plan["Node Type"]
+    return (is_scan and "Index Cond" not in plan) or any(map(reads_all_keys, plan.get("Plans", ())))
+
+
+@pytest.mark.parametrize("count", [0, 1, 3])
+def test_no_statement_reads_all_keys_of_a_store_that_was_analyzed_while_small(db, sql, count):
+    db.put_many({b"%d" % number: b"" for number in range(count)})
+    sql.execute("VACUUM ANALYZE marram_keys, marram_history")
+    sql.execute(postgres_script.setting(_SETTINGS, is_local=False)[0])
+    for number, text in enumerate(STATEMENTS):
+        sql.execute(f"PREPARE s{number} AS {text}")
+        nulls = ", ".join("NULL" for _ in postgres_script._types(text))
+        call = f"s{number}({nulls})" if nulls else f"s{number}"
+        ((explained,),) = sql.execute(f"EXPLAIN (FORMAT JSON) EXECUTE {call}").fetchone()
+        assert not reads_all_keys(explained["Plan"]), text
