@@ -121,3 +121,12 @@ def test_scheduled_backups_cover_every_point_in_time_and_report_failure() -> Non
     world.settle()
     figures = restarted.figures()
     assert (figures["failures"], figures["last_ms"]) == (1, found.stop_ms), "the one on disk"
+
+
+def test_a_new_replica_waits_for_its_data_before_its_first_backup() -> None:
+    world = World()
+    world.node.store.follow()
+    backups = Backups(world.node.store, Settings(backup_dir=ROOT, backup_every_s=60), world.env)
+    backups.tick()
+    figures = backups.figures()
+    assert not (figures["running"] or figures["count"] or figures["failures"])

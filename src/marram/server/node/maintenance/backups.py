@@ -139,7 +139,8 @@ class Backups:
                 self._replication.note_replaced(self.continuous.replaced)
             return
         is_due = self.every_s and self._env.monotonic_ns() >= self._due_ns
-        if is_due and not self._is_running and self._store.failure is None:
+        is_new_replica = self._store.read_only and not self._store.last  # its data is yet to come
+        if is_due and not (self._is_running or is_new_replica) and self._store.failure is None:
             self._began_ns, self._is_running = self._env.monotonic_ns(), True
             try:
                 self._env.start("marram-backup", self._run)
