@@ -318,6 +318,34 @@ def test_intact_segments_of_another_history_are_not_restored(
     assert not world.env.exists("/restored")
 
 
+@pytest.mark.parametrize("suffix", [".sst", ".blob"])
+def test_damage_in_the_store_does_not_reach_the_bucket(world: World, suffix: str) -> None:
+    writer = world.open(engine="lsm", blob_bytes=64)
+    writer.upload()
+    writer.write(1, b"large" * 20)
+    writer.store.checkpoint()
+    folder = f"{writer.store.directory}/tables"
+    (name,) = (each for each in world.env.list_dir(folder) if each.endswith(suffix))
+    with contextlib.closing(world.env.open(f"{folder}/{name}", write=True)) as file:
+        file.write(b"rot", 70)
+    with pytest.raises(Corruption, match=name):
+        writer.copy()
+    assert world.restored() == writer.state
+
+
+def test_a_time_that_the_clock_has_skipped_has_all_earlier_writes(world: World) -> None:
+    writer = world.open()
+    writer.upload()
+    state = writer.write(4, every_ms=4000)
+    writer.upload()
+    time_ms = world.env.wall_ms() + 1
+    world.env.set_wall_ms(time_ms + 9000)  # as after a pause of a virtual machine
+    writer.store.watch_clocks()
+    writer.write()
+    writer.upload()
+    assert world.restored(RestorePoint(time_ms)) == state
+
+
 def test_a_wrong_or_missing_key_is_told_from_damage(world: World) -> None:
     plain = world.archive.bucket
     sealed, other = (Bucket(world.env, world.objects, key) for key in (KEY, bytes(32)))

@@ -347,6 +347,63 @@ def test_the_newest_backup_is_the_one_that_came_last_whatever_the_clock_said(
         assert written.restored(newest.path, None) == written.state
 
 
+@pytest.mark.parametrize("step_ms", [-5000, 5000])
+def test_setting_the_clock_does_not_move_earlier_times(written: Written, step_ms: int) -> None:
+    machine, series = written.machine, BackupSeries(written.store, "/backups", 3600)
+    series.run()
+    written.write(4, every_ms=4000)
+    series.run()
+    time_ms, sequence = list(written.times.items())[1]
+    machine.set_wall_ms(machine.wall_ms() + step_ms)
+    written.store.watch_clocks()
+    written.write(1)
+    series.run()
+    for to, state in [(RestorePoint(time_ms), written.states[sequence]), (None, written.state)]:
+        assert written.restored(choose(machine, "/backups", to).path, to) == state
+
+
+def test_a_replica_without_its_primary_makes_no_further_copies(written: Written) -> None:
+    series = BackupSeries(written.store, "/backups", 3600)
+    written.write(1)
+    written.store.follow()
+    first = series.run()
+    written.machine.advance(DAY_MS)
+    assert series.run().path == first.path
+
+
+def test_a_run_on_a_full_disk_removes_outdated_backups(written: Written) -> None:
+    for _ in range(3):
+        written.write(1, every_ms=DAY_MS)
+        newest = BackupSeries(written.store, "/backups", keep_s=DAY_MS).run()
+    written.write(1, every_ms=DAY_MS)
+    assert isinstance(written.env, FaultyEnv)
+    written.env.add(Fault("allocate", "/backups/*", error=errno.ENOSPC))
+    with pytest.raises(OSError, match="No space left"):
+        BackupSeries(written.store, "/backups", keep_s=3600).run()
+    assert backups_in(written.machine, "/backups") == [newest]
+
+
+def test_a_backup_that_cannot_be_removed_stops_no_later_one(
+    written: Written, caplog: pytest.LogCaptureFixture
+) -> None:
+    series = BackupSeries(written.store, "/backups", 3600)
+    written.machine.make_dir(f"{series.run().path}/index of a NAS")
+    for _ in range(3):
+        written.write(1, every_ms=DAY_MS)
+        assert series.run().stop == written.store.last
+    assert "an old backup stays" in caplog.text
+
+
+@pytest.mark.parametrize("written", ["lsm"], indirect=True)
+def test_a_backup_that_was_copied_without_its_empty_folder_is_restored(written: Written) -> None:
+    series = BackupSeries(written.store, "/backups", 3600)
+    series.run()
+    written.write(1)
+    path = series.run().path
+    written.machine.remove_dir(f"{path}/tables")
+    assert written.restored(path, None) == written.state
+
+
 def test_writes_during_a_first_backup_are_kept_for_the_next_run(
     written: Written, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -29,7 +29,7 @@ from marram.storage.bucket.bucket import Bucket
 from marram.storage.bucket.segment import End
 from marram.storage.engines.choice import LSM
 from marram.storage.store.store import Store
-from marram.storage.tools.backup import make_folder, table_files
+from marram.storage.tools.backup import TableFile, make_folder, table_files
 
 PART_BYTES: Final = knob("bucket.copies.part_bytes", 4 << 20)
 
@@ -138,7 +138,7 @@ def upload_files(
     known: the tables that were uploaded, by name and stamp. New ones are added to it. Those that
     the bucket has lost, as to a lifecycle rule, are uploaded again.
     on_part: called with the bytes that are done and those of all files; it may raise to give up.
-    Raises OSError, and what Store.checkpoint() raises.
+    Raises Corruption if a table is damaged; OSError, and what Store.checkpoint() raises.
     """
     env = store.env
     listed = {f"{FILES}/{name}" for name in bucket.objects.sizes(FILES)} if known else set()
@@ -146,7 +146,7 @@ def upload_files(
     prefix = f"{FILES}/{numbered(segment)}-{env.random_bytes(4).hex()}"
     with _pinned(store) as (generation, sequence, checkpoint, size_bytes, tables):
         copy = Copy(segment, sequence, store.clock.wall_ms())
-        done, total = 0, size_bytes + sum(size for _, size, _ in tables)
+        done, total = 0, size_bytes + sum(each.size_bytes for each in tables)
 
         def upload(file: File, name: str, stamp: int, size: int) -> Stored:
             nonlocal done
@@ -164,21 +164,20 @@ def upload_files(
             return stored
 
         files = [upload(checkpoint, f"checkpoint.{generation}", 0, size_bytes)]
-        for base, size, (_, stamp) in tables:
+        for base, size, (_, stamp), check in tables:
             name = f"{layout.TABLES}/{base}"
             if (name, stamp) in known and all(at in listed for at, _ in known[name, stamp].parts()):
                 done += size
             else:
                 with closing(env.open(f"{store.directory}/{name}")) as file:
+                    check(file)  # or a damaged copy would displace the intact ones
                     known[name, stamp] = upload(file, name, stamp, size)
             files.append(known[name, stamp])
     return copy, Contents.empty(store)._replace(generation=generation, files=files)
 
 
 @contextmanager
-def _pinned(
-    store: Store,
-) -> Iterator[tuple[int, int, File, int, list[tuple[str, int, tuple[int, int]]]]]:
+def _pinned(store: Store) -> Iterator[tuple[int, int, File, int, list[TableFile]]]:
     """Yield the active generation: its number, position, checkpoint, that one's size, and tables.
 
     The store goes on meanwhile. The open file outlasts the removal of the checkpoint, and a
@@ -196,7 +195,8 @@ def _pinned(
             with store.engine.editor.editing():
                 version, size_bytes = store.engine.map.tree.version, file.size()
     with closing(file):
-        yield number, position, file, size_bytes, [] if version is None else table_files(version)
+        tables = [] if version is None else list(table_files(version, store.store_id))
+        yield number, position, file, size_bytes, tables
 
 
 # -- downloading -----------------------------------------------------------------------------------

@@ -217,14 +217,20 @@ class _Restore:
         header = header_at(origin, generation, origin.epoch)
         header = header._replace(time_ms=copy.wall_ms + contents.ahead_ms)
         self._log, self._sequence = LogWriter.create(env, target, header, 0), origin.sequence
+        played_ms = 0  # by the store's clock
         with closing(self._log) as log:
             for segment in self._archive.read(copy.segment, series.end.number):
-                self._play(segment)
                 end = segment.end
+                if to is not None and 0 < to.time_ms < played_ms - end.ahead_ms:
+                    _logger.warning("the clock was set near %s, so the restore ends earlier", to)
+                    to = None
+                    break
+                self._play(segment)
                 if to is None or end.mark.sequence < origin.sequence:
                     continue
                 if end.wall_ms > to.time_ms if to.time_ms else end.mark.sequence > to.sequence:
                     break
+                played_ms = end.time_ms
             if self._end.mark.sequence < origin.sequence:
                 raise Corruption("the log ends before the copy's position", segment.path)
             epoch = epoch_of_restore(env, self._newest.epoch)

@@ -173,7 +173,7 @@ def reach_of(
     is_backup = is_in_series or not (headers[0].number or (was_opened and record is None))
     if not is_backup:
         record, was_opened = None, False
-    end = last = None if reads_all else final_mark(env, directory, headers[-1])
+    end = last = None if reads_all else _final_mark(env, directory, headers[-1])
     if end is None or last is None or (was_opened and not _is_recorded(end, record)):
         end = last = _start_of(headers[0])
         # Only of a scheduled backup is it certain that it is no ordinary store.
@@ -223,12 +223,21 @@ def _is_of_original(
     return is_earlier or _is_recorded(point, record)
 
 
-def final_mark(env: Env, directory: str, header: LogHeader) -> Point | None:
+def _final_mark(env: Env, directory: str, header: LogHeader) -> Point | None:
     """Return the end of a log if that is a mark, without reading the rest."""
     with closing(env.open(layout.log_path(directory, header.number))) as file:
         size = file.size()
         mark = mark_before(file, header, size)
     return None if mark is None else _after(mark, header, size - FRAME_HEADER_SIZE)
+
+
+def end_of_log(env: Env, directory: str, header: LogHeader) -> Point:
+    """Return the end of a log that is not being written. Raises Corruption, OSError."""
+    if (end := _final_mark(env, directory, header)) is None:
+        end = _start_of(header)
+        for _, reader, frame, _ in frames_of(env, directory, [header]):
+            end = _after(frame, header, reader.end)
+    return end
 
 
 def frames_of(

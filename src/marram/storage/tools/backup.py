@@ -36,8 +36,6 @@ from marram.foundation.env.api import Env, File
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin, Progress
 from marram.storage.engines.sstable.reader import Table
-from marram.storage.log.format import LOG, LogHeader
-from marram.storage.log.reader import FrameReader, mark_before
 from marram.storage.log.writer import GROW_MAX, LogWriter
 from marram.storage.store.backup_end import Reach, Record, reach_of, write_record
 from marram.storage.store.clock import write_ahead
@@ -55,19 +53,20 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.backup")
 
 _RESERVE_BYTES = 4 * GROW_MAX  # disk space that a backup leaves free: a store may start two logs
+_CLOCK_STEP_MS = 1000  # smaller steps of the wall clock may be too frequent for a full copy each
 
 
 _Stamp = tuple[int, int]
 """Identifies a table or blob: its number, and its stamp (TableMeta.stamp)."""
 
 
-class LogEnd(NamedTuple):
-    """The end of a log: its byte offset, the last batch, the chain checksum there, and the time."""
+class TableFile(NamedTuple):
+    """A table or a blob of an lsm tree. check: reads all of it, and raises Corruption."""
 
-    offset: int
-    sequence: int
-    chain: int
-    time_ms: int
+    name: str
+    size_bytes: int
+    stamp: _Stamp
+    check: Callable[[File], object]
 
 
 def backup(
@@ -99,8 +98,8 @@ def extend(store: Store, target: str) -> Position:
     """Append to the backup in `target` what has been written to `store` since its end.
 
     Returns the backup's new position. Raises LogGone if the store's log no longer reaches back that
-    far, or the backup is of another history, or was changed. After Locked, Corruption or OSError
-    the backup has all that it had.
+    far, or the backup is of another history, or was changed, or the wall clock was set. After
+    Locked, Corruption or OSError the backup has all that it had.
     """
     with _locked(store, target) as env:
         reach = reach_of(env, target)
@@ -146,25 +145,11 @@ def _continuation(env: Env, store: Store, target: str, reach: Reach) -> Mark:
         why = "the store was put back to an earlier state, and lacks writes that this backup has"
     elif reach.damage or header.number or reach.last.sequence != record.sequence:
         why = reach.damage or "the backup was changed, or cut short"
+    elif abs(store.clock.ahead_ms - record.ahead_ms) > _CLOCK_STEP_MS:
+        why = "the wall clock was set, which would move all times of that backup"
     elif mark is not None and mark.chain == reach.last.chain:
         return mark
     raise LogGone(f"the store's log does not continue the backup in {target}: {why}")
-
-
-def end_of_log(file: File, header: LogHeader) -> LogEnd:
-    """Find the end of a log that is not being written. Raises Corruption, OSError.
-
-    If the log ends with a mark, as every backup's and every closed log does, only that is read.
-    """
-    size = file.size()
-    mark = mark_before(file, header, size)
-    if mark is not None:
-        return LogEnd(size, mark.first_sequence - 1, mark.payload_checksum, mark.time_ms)
-    reader = FrameReader(file, LOG, header)
-    sequence, time_ms = header.base_sequence, header.time_ms
-    for frame, _ in reader.frames():
-        sequence, time_ms = frame.first_sequence + frame.batch_count - 1, frame.time_ms
-    return LogEnd(reader.end, sequence, reader.chain, time_ms)
 
 
 def check_room(env: Env, directory: str, size_bytes: int) -> None:
@@ -260,13 +245,13 @@ def _place_tables(
 
     links: link the store's files where the file system allows it. Raises Corruption, OSError.
     """
-    folder, files = layout.tables_path(target), table_files(version)
+    folder, files = layout.tables_path(target), list(table_files(version, store.store_id))
     make_folder(env, folder, target)
     earlier = frozenset() if previous is None else _tables_in(env, previous, store.store_id)
     if not links:  # beforehand, so that a copy which cannot succeed does not fill the disk
-        check_room(env, target, sum(size for _, size, stamp in files if stamp not in earlier))
+        check_room(env, target, sum(each.size_bytes for each in files if each.stamp not in earlier))
     done, total = 0, version.size_bytes + version.blob_bytes
-    for (name, size_bytes, stamp), check in zip(files, _checks(store, version), strict=True):
+    for name, size_bytes, stamp, check in files:
         store.check_open()
         source, path = f"{layout.tables_path(store.directory)}/{name}", f"{folder}/{name}"
         kept = f"{previous}/{layout.TABLES}/{name}"
@@ -279,17 +264,6 @@ def _place_tables(
         done += size_bytes
         if progress is not None:
             progress(done, total)
-
-
-def _checks(store: Store, version: Version) -> list[Callable[[File], object]]:
-    """Return the check of each of table_files()."""
-    from marram.storage.engines.lsm.verify import check_blob
-
-    tables = [table for level in version.levels for table in level.tables]
-    return [
-        *(partial(_check_table, number=meta.number, store_id=store.store_id) for meta in tables),
-        *(partial(check_blob, ref=ref, store_id=store.store_id) for ref in version.blobs.values()),
-    ]
 
 
 def _check_table(file: File, number: int, store_id: bytes) -> None:
@@ -308,14 +282,16 @@ def _is_intact(env: Env, path: str, check: Callable[[File], object]) -> bool:
     return True
 
 
-def table_files(version: Version) -> list[tuple[str, int, _Stamp]]:
-    """Return the name, the size and the stamp of each table and blob of an lsm tree."""
-    tables = [table for level in version.levels for table in level.tables]
-    files = [(f"{each.number}.sst", each.size_bytes, (each.number, each.stamp)) for each in tables]
-    blobs = version.blobs.values()
-    return files + [
-        (f"{ref.number}.blob", ref.size_bytes, (ref.number, ref.stamp)) for ref in blobs
-    ]
+def table_files(version: Version, store_id: bytes) -> Iterator[TableFile]:
+    """Yield the tables and blobs of an lsm tree."""
+    from marram.storage.engines.lsm.verify import check_blob
+
+    for meta in (table for level in version.levels for table in level.tables):
+        check = partial(_check_table, number=meta.number, store_id=store_id)
+        yield TableFile(f"{meta.number}.sst", meta.size_bytes, (meta.number, meta.stamp), check)
+    for ref in version.blobs.values():
+        check = partial(check_blob, ref=ref, store_id=store_id)
+        yield TableFile(f"{ref.number}.blob", ref.size_bytes, (ref.number, ref.stamp), check)
 
 
 def _link(env: Env, source: str, path: str) -> bool:

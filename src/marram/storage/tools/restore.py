@@ -39,7 +39,7 @@ from marram.storage.log.writer import LogWriter
 from marram.storage.store.backup_end import (
     Point,
     Reach,
-    final_mark,
+    end_of_log,
     frames_of,
     is_scheduled,
     reach_of,
@@ -48,7 +48,7 @@ from marram.storage.store.clock import read_ahead, store_time, wall_time, write_
 from marram.storage.store.directory import new_directory
 from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.history import SKIPPED_EPOCHS
-from marram.storage.tools.backup import end_of_log, make_folder
+from marram.storage.tools.backup import make_folder
 from marram.storage.tools.verify import verify_locked
 from marram.storage.tools.waiting import lock_backup
 
@@ -224,9 +224,7 @@ def cut_log(env: Env, directory: str, header: LogHeader, to: RestorePoint, sourc
 
     source: where the log came from, for messages. Raises as check_covered().
     """
-    end = final_mark(env, directory, header)
-    assert end is not None, "the caller has ended the log"
-    logs = Logs([header], end, read_ahead(env, directory))
+    logs = Logs([header], end_of_log(env, directory, header), read_ahead(env, directory))
     cut = _find_cut(env, directory, logs, header.base_sequence, to, source)
     _end_at(env, directory, cut)
     return cut.reached
@@ -372,7 +370,7 @@ def _begin_epoch(env: Env, directory: str, header: LogHeader, epoch: int) -> Non
     """Append a mark that starts `epoch`. header: that of the store's last log."""
     file = env.open(layout.log_path(directory, header.number), write=True)
     try:
-        end = end_of_log(file, header)
+        end = end_of_log(env, directory, header)
         log = LogWriter(file, header, end.offset, end.offset, header.batch_epoch, end.chain)
         log.reserve(0, 0)
         log.mark(end.sequence, epoch, end.time_ms)

@@ -36,6 +36,7 @@ from marram.storage.engines.contract import Progress
 from marram.storage.store.backup_end import is_scheduled, reach_of
 from marram.storage.store.clock import wall_time
 from marram.storage.store.directory import remove_store
+from marram.storage.store.disk.reserve import NO_SPACE
 from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.history import SKIPPED_EPOCHS
 from marram.storage.store.store import Store
@@ -362,6 +363,18 @@ class BackupSeries:
             raise InvalidArgument(f"{self._root} is a backup itself: name another directory")
         if self._env.exists(f"{self._root}/{PROBE}"):
             raise InvalidArgument(f"{self._root} has the backups of a URL: name another directory")
+        try:
+            made = self._add(verifies)
+        except OSError as error:
+            if error.errno in NO_SPACE:  # or no later run would find room either
+                self._prune()
+            raise
+        self._store.history.hold(HOLDER, made.stop)
+        self._prune()
+        return made
+
+    def _add(self, verifies: bool) -> Backup:
+        """Extend the newest backup, and start a new one if that fails or is due."""
         env, last = self._env, self.newest()
         self._remove_remains()
         path = "" if last is None else last.path
@@ -385,10 +398,7 @@ class BackupSeries:
                 extend(self._store, last.path)  # so that no gap is left before the new one
                 extend(self._store, new)  # so that a restore of the newest state takes this one
             path = new
-        made = describe(env, path)
-        self._store.history.hold(HOLDER, made.stop)
-        self._prune()
-        return made
+        return describe(env, path)
 
     def _warn_of_replacement(self) -> None:
         """Before a store's first backup: it may have started on a disk that was emptied."""
@@ -403,7 +413,7 @@ class BackupSeries:
 
     def _is_long(self, last: Backup) -> bool:
         """Return whether `last` is so old, or its log so long, that a new backup should start."""
-        if self._env.wall_ms() - last.start_ms >= min(RENEW_MS, self._keep_ms):
+        if self._store.now_ms() - last.begun_ms >= min(RENEW_MS, self._keep_ms):
             return True
         if last.log_bytes <= LONG_LOG or self._store.engine.name == LSM:
             return last.log_bytes > LONG_LOG  # a new lsm backup is cheap: it links old tables
@@ -440,17 +450,16 @@ def _check_files(env: Env, backup: Backup) -> None:
 
 
 def _remove(env: Env, path: str) -> None:
-    """Remove a backup, unless it is locked by a reader. Raises OSError."""
+    """Remove a backup. If it is in use or cannot be removed, only warn: new ones matter more."""
     try:
         lock = DirectoryLock.acquire(env, path, write=False)
-    except Locked as error:
+        try:
+            remove_store(env, path, with_owners=True)
+        finally:
+            lock.release()
+        env.remove_dir(path)
+    except (Locked, OSError) as error:
         _logger.warning("an old backup stays for now: %s", error)
-        return
-    try:
-        remove_store(env, path, with_owners=True)
-    finally:
-        lock.release()
-    env.remove_dir(path)
 
 
 def _name_of(time_ms: int) -> str:

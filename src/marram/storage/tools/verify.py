@@ -248,7 +248,8 @@ class _Verifier:
             path = layout.blob_path(self._directory, ref.number)
             self._listed.append((path, partial(tree.check_blob, ref=ref, store_id=store_id)))
         known = {path.rpartition("/")[2] for path, _ in self._listed} | self._known
-        names = self._env.list_dir(layout.tables_path(self._directory))
+        folder = layout.tables_path(self._directory)  # some tools copy no empty folder
+        names = self._env.list_dir(folder) if self._env.exists(folder) else []
         self.report.orphans += [f"{layout.TABLES}/{name}" for name in names if name not in known]
 
     def _listed_table(self, meta: TableMeta, store_id: bytes, file: File) -> None:
