@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ import pytest
 import marram
 from marram.api.client import calls
 from marram.api.client.ack_levels import acked, checked_acks, reached
+from marram.api.client.shards import Shards
 from tests.server.serving import DEADLINE_S, GatedEnv, Running, serving
 
 Pair = tuple[Running, Running, GatedEnv]
@@ -266,3 +268,31 @@ def test_a_replicas_directory_opened_by_hand_is_warned_of(
     with marram.open(directory) as db:
         assert db[b"k"] == b"v"
     assert "belongs to a replica" in caplog.text
+
+
+@pytest.fixture
+def stale_first(pair: Pair) -> str:
+    """A URL that names a replica which receives nothing more, and then its primary."""
+    primary, replica, _ = pair
+    with replica.connect() as client:
+        client.ask(b"REPLICAOF", *(str(part).encode() for part in replica.address("frame")))
+    return "{},{}:{}".format(url(replica), *primary.address())
+
+
+def test_a_watch_follows_its_handle_from_a_replica_to_the_primary(stale_first: str) -> None:
+    with marram.connect(stale_first) as db, db.watch(timeout=0) as watch:
+        db.put(b"new", b"")
+        assert [event.key for event in watch] == [b"new"]
+
+
+def test_a_watch_follows_its_handle_although_its_waits_are_cancelled(stale_first, monkeypatch):
+    async def main() -> bytes:
+        async with marram.connect_async(stale_first) as db, db.watch() as watch:
+            await db.put(b"new", b"")
+            while True:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(0.02):
+                        return (await anext(watch)).key
+
+    monkeypatch.setattr(Shards, "park_ms", lambda *_: 200)
+    assert asyncio.run(asyncio.wait_for(main(), DEADLINE_S)) == b"new"

@@ -473,6 +473,11 @@ class DedicatedStream:
     def __init__(self, connecting: asyncio.Task[Stream]) -> None:
         self._connecting = connecting
 
+    @property
+    def address(self) -> str:
+        """See DedicatedConnection."""
+        return self._connecting.result().address
+
     def send(self, call: Call[Any]) -> None:
         """See DedicatedConnection."""
         self.reply = asyncio.ensure_future(_run_when_connected(self._connecting, call))

@@ -83,6 +83,11 @@ class DedicatedConnection(Protocol):
     A watch uses one for each shard, to wait for all of them at once.
     """
 
+    @property
+    def address(self) -> str:
+        """The address of its server. It is known once receive() has returned."""
+        ...
+
     def send(self, call: Call[Any]) -> None:
         """Send a call; only one may be in flight. Raises ConnectionLost."""
         ...

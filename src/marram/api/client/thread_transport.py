@@ -155,11 +155,12 @@ class Guard:
 class DedicatedSocket:
     """The DedicatedConnection of a pool."""
 
-    __slots__ = ("_call", "_pool", "_sent_ns", "guard")
+    __slots__ = ("_call", "_pool", "_sent_ns", "address", "guard")
 
     def __init__(self, pool: ThreadTransport, guard: Guard) -> None:
         self._pool = pool
         self.guard: Guard = guard
+        self.address: str = guard.connection.address
         self._call: Call[Any] = calls.ping()
         self._sent_ns = 0
         pool.dedicated_connections.add(guard)

@@ -118,7 +118,18 @@ class AsyncRemoteSource(Closable):
                     await self._failed(question, error)
                 else:
                     self._feeds.answered(question, found)
+                    self._follow_handle(question, connection.address)
         self._was_interrupted = False
+
+    def _follow_handle(self, question: Question, address: str) -> None:
+        """Leave a server that the handle has left: it may be a replica that lags, or is cut off.
+
+        A feed stays while it gets events, because only this server keeps its log or its copy.
+        """
+        feed, route = question.feed, question.route
+        if feed and not (feed.events or feed.is_copying) and address != route.target.address:
+            feed.is_quiet, feed.due = False, 0
+            self._disconnect(route)
 
     def _restart_requests(self) -> None:
         """Abandon all requests in flight, and close their connections."""
