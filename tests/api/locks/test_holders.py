@@ -9,7 +9,7 @@ import sys
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import count
 
 import pytest
@@ -414,3 +414,43 @@ def test_locks_can_be_kept_in_a_weak_dictionary(tmp_path):
     with marram.open(tmp_path, durability="none") as db:
         lock = db.lock("x")
         assert weakref.WeakValueDictionary(x=lock)["x"] is lock
+
+
+@pytest.mark.parametrize("has_arrived", [False, True])
+def test_a_release_without_a_reply_does_not_leave_the_lock_held(tmp_path, monkeypatch, has_arrived):
+    def unanswered(db, *args):
+        monkeypatch.undo()
+        if has_arrived:
+            db.compare_and_set(*args)
+        raise marram.OutcomeUnknown("the leader has vanished")
+
+    with marram.open(tmp_path, durability="none") as db:
+        # An entry that is gone may have been released or lost.
+        with pytest.raises(marram.OutcomeUnknown) if has_arrived else nullcontext(), db.lock("x"):
+            monkeypatch.setattr(type(db), "compare_and_set", unanswered)
+        assert db.count(ENTRIES) == 0
+
+
+@pytest.mark.parametrize(
+    "error", [marram.ConnectionLost(""), marram.NoReplicas(""), marram.ServerError("MASTERDOWN .")]
+)
+def test_a_waiter_outlasts_an_outage_of_almost_its_ttl(tmp_path, monkeypatch, error):
+    real_run, passed_s = Stepper.run, []
+
+    def countdown(seconds, _clock=None):
+        until_s = sum(passed_s) + seconds
+        return lambda: until_s - sum(passed_s)
+
+    async def run(self, step, args, wait_s=0, *more):
+        if step is aio_lock.TURN and not passed_s:
+            passed_s.extend([wait_s, 29])
+            holder.release()
+            raise error
+        return await real_run(self, step, args, wait_s, *more)
+
+    with marram.open(tmp_path, durability="none") as db:
+        holder = db.lock("x")
+        holder.acquire()
+        monkeypatch.setattr(Stepper, "run", run)
+        monkeypatch.setattr(aio_lock, "countdown", countdown)
+        assert db.lock("x", ttl=30).acquire(timeout=100)

@@ -35,20 +35,18 @@ from typing import Any, Self
 from marram.api.locks.keys import FLOOR, counter_of, is_sweep_due, read_floor, read_newest, sweep
 from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, backoff, countdown, done, pause
 from marram.api.recipes.leases import Lease, checked_ttl
-from marram.api.recipes.passing import Busy, ReadOnlyForNow
+from marram.api.recipes.passing import is_passing
 from marram.api.recipes.retry import run
 from marram.api.recipes.stepping import Stepper, Veto
 from marram.commands.lock_steps import BEGIN, FIRST, GIVE_UP, JOIN, LEAVE, TURN, entry_of
 from marram.commands.steps import AGAIN, Keys, Result
 from marram.errors import (
-    ConnectionLost,
     CrossSlot,
     Error,
     InvalidArgument,
     InvalidType,
     Locked,
     LockLost,
-    NotLeader,
     OutcomeUnknown,
     ServerError,
     StoreFull,
@@ -315,7 +313,7 @@ class AsyncLock:
         The entry before this one may have expired during its holder's exclusive transaction, which
         can still commit. The store runs no step meanwhile, and _renew() waits for its end.
         """
-        ttl_left, pause_s = countdown(self._ttl_s), backoff(0.05, 1.0)
+        ttl_left, pause_s = countdown(wait_s + self._ttl_s), backoff(0.05, 1.0)
         while True:
             try:
                 fallbacks = self._steps.fallbacks
@@ -324,9 +322,9 @@ class AsyncLock:
                 if FIRST in found and not (is_sure or await self._renew(entry)):
                     return []
                 return found
-            except (Busy, ConnectionLost, Locked, NotLeader, OutcomeUnknown, ReadOnlyForNow):
+            except Error as error:
                 left_s, wait_s = min(time_left(), ttl_left()), 0
-                if left_s <= 0:
+                if left_s <= 0 or not is_passing(error):
                     raise
                 await pause(self._db, min(left_s, pause_s()))
 
@@ -402,8 +400,15 @@ class AsyncLock:
 
     async def _release(self, entry: _Entry) -> None:
         """Delete an entry whose lease has ended. Raises LockLost if it has expired."""
-        if not await done(self._db.compare_and_set(entry.key, entry.owner, None)):
-            raise LockLost(f"lock {self.name!r} was lost before its release")
+        try:
+            if not await done(self._db.compare_and_set(entry.key, entry.owner, None)):
+                raise LockLost(f"lock {self.name!r} was lost before its release")
+        except OutcomeUnknown:
+            # Once more, or a short failover would stop the waiters for a whole TTL.
+            with suppress(Error):
+                if await done(self._db.compare_and_set(entry.key, entry.owner, None)):
+                    return
+            raise
         if entry.is_new_name and is_sweep_due():
             with suppress(Error):  # the lock is released, and a later sweep does the rest
                 await sweep(self._db)

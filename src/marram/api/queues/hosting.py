@@ -13,11 +13,12 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from marram.api.queues import deliveries
-from marram.api.queues.outages import Outage, is_away
+from marram.api.queues.outages import Outage
 from marram.api.queues.queue import Job, Queue
 from marram.api.queues.results import Found, look_up
 from marram.api.queues.workers.worker import Worker
 from marram.api.recipes.coroutines import countdown, finished
+from marram.api.recipes.passing import is_away
 from marram.errors import Error
 from marram.foundation.arguments import Duration, check_seconds
 from marram.foundation.env import posix_env

@@ -1,4 +1,4 @@
-"""Which errors of a store pass by themselves, and the pauses between the attempts meanwhile.
+"""The pauses between a queue's attempts, while its store has an error that passes by itself.
 
 take() waits for a server that is away. A worker also waits for one that refuses its writes for a
 while. Any other error needs an operator, or is the program's own, and ends both.
@@ -13,32 +13,10 @@ from collections.abc import Callable
 from typing import Final
 
 from marram.api.recipes.coroutines import backoff
-from marram.api.recipes.passing import Busy, ReadOnlyForNow
-from marram.errors import (
-    Behind,
-    ConnectionLost,
-    Error,
-    InvalidArgument,
-    Locked,
-    NoReplicas,
-    NotLeader,
-    OutcomeUnknown,
-    ServerError,
-    StoreFull,
-)
+from marram.api.recipes.passing import is_passing
+from marram.errors import Error, InvalidArgument
 
 logger: Final = logging.getLogger("marram.queue")
-
-_AWAY: Final = (Behind, Busy, ConnectionLost, NotLeader, OutcomeUnknown)
-_AWAY_REPLIES: Final = ("BUSY ", "LOADING ", "MASTERDOWN ", "UNBLOCKED ", "ERR max number of")
-_REFUSING: Final = (Locked, NoReplicas, ReadOnlyForNow, StoreFull)
-
-
-def is_away(error: Error) -> bool:
-    """Whether the server cannot be reached, or cannot answer yet."""
-    if isinstance(error, _AWAY):
-        return True
-    return isinstance(error, ServerError) and str(error).startswith(_AWAY_REPLIES)
 
 
 def is_too_long(error: Error) -> bool:
@@ -55,7 +33,7 @@ class Outage:
 
     def note(self, error: Error) -> None:
         """Begin or continue the outage. Raises the error if it will not pass."""
-        if not (is_away(error) or isinstance(error, _REFUSING)):
+        if not is_passing(error):
             raise error
         if self._pause_s is None:
             logger.warning("the queue %r waits for its store: %s", self._queue_name, error)

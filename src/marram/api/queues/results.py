@@ -26,8 +26,9 @@ from marram.api.codecs.values import REFUSALS
 from marram.api.queues.deliveries import Terms, log_lost
 from marram.api.queues.endings import wait_for_end
 from marram.api.queues.ids import checked_id
-from marram.api.queues.outages import Outage, is_away
+from marram.api.queues.outages import Outage
 from marram.api.recipes.coroutines import countdown, finished, pause
+from marram.api.recipes.passing import is_away
 from marram.commands.queue_steps import BURY, LOOK_UP
 from marram.errors import Error, NotFound, ResultTimeout, TaskFailed
 from marram.foundation.arguments import Duration

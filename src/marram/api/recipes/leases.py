@@ -244,8 +244,7 @@ class _Renewer:
         now_ns = posix_env().monotonic_ns()
         soon_ns = now_ns + self._tick_s * 1e9 / 2
         _warn_of_blocked_loops(leases, now_ns)
-        due: dict[tuple[object, ...], list[_Kept]] = {}
-        urgent: dict[tuple[object, ...], list[_Kept]] = {}
+        due: dict[tuple[bool, object], list[_Kept]] = {}  # by urgency and group
         for kept in leases:
             renewed_ns = kept.renewed_ns
             if kept.until_ns is not None and kept.until_ns <= kept.db._clock.monotonic_ns():
@@ -253,13 +252,11 @@ class _Renewer:
                 self.leases.pop(kept, None)
             elif kept.is_urgent(now_ns, soon_ns):
                 kept.urged_ns = now_ns
-                urgent.setdefault(_group_of(kept), []).append(kept)
+                due.setdefault((True, _group_of(kept)), []).append(kept)
             elif renewed_ns is not None and soon_ns - renewed_ns > kept.interval_ns:
-                due.setdefault(_group_of(kept), []).append(kept)
-        for group in urgent.values():
-            self._begin(group, is_urgent=True)
-        for group in due.values():
-            self._begin(group, is_urgent=False)
+                due.setdefault((False, _group_of(kept)), []).append(kept)
+        for (is_urgent, _), group in due.items():
+            self._begin(group, is_urgent=is_urgent)
 
     def _begin(self, group: list[_Kept], *, is_urgent: bool) -> None:
         """Start to renew leases that have the same handle, shard, loop and TTL."""

@@ -1,13 +1,28 @@
-"""The errors by which a foreign store's driver says that a refusal passes by itself.
+"""Which errors of a store pass by themselves. Workers, and callers that wait, then try again.
 
-Programs catch their base classes. Workers, and callers that wait for a job or a lock, try again.
+The driver of a foreign store says so with the two classes here. Programs catch their base classes.
 
 Threading: any thread.
 """
 
 from __future__ import annotations
 
-from marram.errors import ReadOnly, ServerError
+from typing import Final
+
+from marram.errors import (
+    Behind,
+    ConnectionLost,
+    Error,
+    Locked,
+    NoReplicas,
+    NotLeader,
+    OutcomeUnknown,
+    ReadOnly,
+    ServerError,
+    StoreFull,
+)
+
+_AWAY_REPLIES: Final = ("BUSY ", "LOADING ", "MASTERDOWN ", "UNBLOCKED ", "ERR max number of")
 
 
 class Busy(ServerError):
@@ -16,3 +31,15 @@ class Busy(ServerError):
 
 class ReadOnlyForNow(ReadOnly):
     """The store takes no writes, as during a switchover. Nothing has changed."""
+
+
+def is_away(error: Error) -> bool:
+    """Whether the server cannot be reached, or cannot answer yet."""
+    if isinstance(error, Behind | Busy | ConnectionLost | NotLeader | OutcomeUnknown):
+        return True
+    return isinstance(error, ServerError) and str(error).startswith(_AWAY_REPLIES)
+
+
+def is_passing(error: Error) -> bool:
+    """Whether the server is away, or refuses writes for a while."""
+    return is_away(error) or isinstance(error, Locked | NoReplicas | ReadOnlyForNow | StoreFull)
