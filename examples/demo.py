@@ -9,7 +9,9 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from multiprocessing import resource_tracker
 from multiprocessing.context import SpawnProcess
 
 import marram
@@ -56,10 +58,23 @@ def work() -> None:
 
 def start(name: str, function: Callable[[], None]) -> SpawnProcess:
     process = multiprocessing.get_context("spawn").Process(target=function, name=name, daemon=True)
-    handler = signal.signal(signal.SIGINT, signal.SIG_IGN)  # so the new process ignores Ctrl-C
-    process.start()
-    signal.signal(signal.SIGINT, handler)
+    with ctrl_c_postponed():
+        process.start()
     return process
+
+
+@contextmanager
+def ctrl_c_postponed() -> Iterator[None]:
+    """This process gets a Ctrl-C after the block. One that starts in the block never gets any."""
+    pressed = []
+    handler = signal.signal(signal.SIGINT, lambda *_: pressed.append(True))
+    resource_tracker.ensure_running()  # multiprocessing's helper, whose start unblocks the signal
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+    yield
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
+    signal.signal(signal.SIGINT, handler)
+    if pressed:
+        signal.raise_signal(signal.SIGINT)
 
 
 def check(what: str, found: object, expected: object) -> None:
