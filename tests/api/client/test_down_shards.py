@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+import socket
+from contextlib import ExitStack, suppress
 
 import pytest
 
 import marram
+from marram.api.client.leader import Search
+from marram.api.client.url import Target
+from marram.cli.cluster.status import ask
+from marram.foundation.coding.slots import SLOTS
 from marram.foundation.env import posix_env
 from tests.api.client.faces import Blocking, LoopThread, awaited, url_of
-from tests.api.client.spread import two_groups
+from tests.api.client.spread import await_groups, await_rest, group, take, two_groups
 from tests.e2e.cluster import until
 
 HERE, THERE = b"{a}", b"{b}"  # in the first shard, and in the second
@@ -73,3 +78,66 @@ def test_a_scan_that_fails_leaves_no_snapshot_at_the_other_shards(shards):
             list(db.scan())
         until(lambda: not living.call(has_snapshots), "no snapshot")
         assert kept.traceback
+
+
+@pytest.mark.slow
+def test_handles_find_the_successor_of_a_shard_whose_nodes_are_silent(shards, tmp_path):
+    def by_key():
+        with suppress(marram.ConnectionLost):
+            return hasty.get(THERE)
+
+    def by_snapshot():
+        with suppress(marram.ConnectionLost), passing.snapshot() as snapshot:
+            return snapshot.get(THERE)
+
+    first, second = shards
+    with ExitStack() as stack:
+        hasty, passing = (
+            stack.enter_context(marram.connect(url_of(first), timeout=1)) for _ in "ab"
+        )
+        passing.put(THERE, b"1")
+        third = stack.enter_context(group(tmp_path / "three", first))
+        await_groups(first, 3)
+        take(third, range(SLOTS // 2))
+        await_rest(first, second, third)
+        shard = second.call(lambda server: server.node.replication.membership.shard.shard_id)
+        ask(Target(*first.address()), b"CLUSTER", b"REMOVE", shard.hex().encode())
+        second.stop()
+
+        passing._shard_of(THERE).down_until_ns = posix_env().monotonic_ns() + 5 * 10**9
+        until(by_snapshot, "a snapshot of the third shard")
+
+        route = hasty._shard_of(THERE)
+        for _ in range(5):  # more nodes than one call can try
+            silent = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+            route.learn([route.at(f"127.0.0.1:{silent.getsockname()[1]}")])
+        until(by_key, "a read at the third shard")
+
+
+@pytest.mark.slow
+def test_clear_deletes_nothing_while_it_waits_for_a_shard(shards):
+    lost, living = shards  # the second has the lower slots, and so is asked first
+    with marram.connect(url_of(living), timeout=1) as db:
+        db.put(THERE, b"1")
+        lost.stop()
+        with pytest.raises(marram.ConnectionLost):
+            db.clear()
+        assert db.get(THERE) == b"1"
+
+
+@pytest.mark.slow
+def test_a_thread_passes_over_a_shard_as_soon_as_all_its_nodes_have_refused(shards):
+    with marram.connect(url_of(shards[0]), timeout=20) as db, socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        route = db._shard_of(THERE)
+        route.learn([route.at(f"127.0.0.1:{refusing.getsockname()[1]}")])
+        shards[1].stop()
+        began_ns = posix_env().monotonic_ns()
+        db.run(lambda t: t.put(HERE, b"1"))
+        assert posix_env().monotonic_ns() - began_ns < 20 * 10**9
+
+
+def test_a_call_without_a_key_is_retried_at_the_shard_that_it_was_sent_to(shards):
+    with marram.connect(url_of(shards[0])) as db:
+        known = db._home.shards
+        assert Search(known.home, 1, known).route is known.route_of(None) is not known.home

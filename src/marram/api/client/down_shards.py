@@ -7,18 +7,22 @@ had no leader for half the timeout, which is time enough for an election.
 Later calls pass over that shard without waiting, for _DOWN_NS. Meanwhile they have a thread greet
 its nodes, which renews that time or ends it. A new connection to its leader also ends it.
 
-Threading: an Outages by one call. The thread changes only single references of the Route.
+A shard that seems down may have been removed or replaced, which only the other shards can report. A
+call may end before it has tried all nodes, or pass over them. So a thread asks another shard.
+
+Threading: an Outages by one call. The thread changes only single references of Route and Shards.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
-from marram.api.client.connection import greet
-from marram.api.client.leader import Route
+from marram.api.client.connection import Connection, greet
+from marram.api.client.leader import Route, part_of
 from marram.api.client.patience import ask_in_background
+from marram.api.client.shards import Shards
 from marram.api.client.tcp import USUAL_TIMEOUT_S
 from marram.api.recipes.coroutines import countdown
 from marram.errors import ConnectionLost, Error
@@ -30,13 +34,13 @@ _DOWN_NS: Final = 5 * 10**9
 class Outages:
     """The shards that are down, as one call finds them."""
 
-    def __init__(self, routes: list[Route], timeout_s: float | None) -> None:
+    def __init__(self, shards: Shards, timeout_s: float | None) -> None:
         now_ns = posix_env().monotonic_ns()
-        self.down: set[Route] = {route for route in routes if now_ns < route.down_until_ns}
+        self.down: set[Route] = {route for route in shards.routes if now_ns < route.down_until_ns}
         self._unreachable: set[str] = set()
         self._time_left = countdown((timeout_s or USUAL_TIMEOUT_S) / 2)
         for route in self.down:
-            ask_in_background(route, partial(_look_for_leader, route))
+            ask_in_background(route, partial(_look_for_leader, shards, route))
 
     def note(self, route: Route, address: str, error: Error) -> None:
         """Record a failed attempt at one of a shard's nodes."""
@@ -47,7 +51,14 @@ class Outages:
             route.down_until_ns = posix_env().monotonic_ns() + _DOWN_NS
 
 
-def _look_for_leader(route: Route) -> None:
+def ask_about(shards: Shards, route: Route) -> None:
+    """Update the slot map from another shard than this unreachable one. It blocks."""
+    if target := shards.node_to_ask(route, ConnectionLost(), is_lost=True):
+        with suppress(Error), closing(Connection(target, part_of(None), leads=False)) as made:
+            shards.learn(made.topology)
+
+
+def _look_for_leader(shards: Shards, route: Route) -> None:
     for target in route.others(""):
         with suppress(Error):
             greet(target)
@@ -55,3 +66,4 @@ def _look_for_leader(route: Route) -> None:
             return
         if route.down_until_ns:  # unless a call has reached the leader meanwhile
             route.down_until_ns = posix_env().monotonic_ns() + _DOWN_NS
+    ask_about(shards, route)

@@ -173,6 +173,8 @@ class Pool:
         idle = self._pop(not self._is_local)
         if idle is not None:
             return idle, True
+        if len(self.shards.routes) > 1:  # the router tries the nodes, and may pass over the shard
+            return self._met(self.connect()), False
         made = connect_to_leader(self.route, self.keyspace, self.timeout_s, self.forks)
         return self._met(made), False
 

@@ -23,9 +23,10 @@ from typing import Any, Protocol, TypeVar
 
 from marram.api.client import calls
 from marram.api.client.calls import Call, LockWait, Opened
-from marram.api.client.down_shards import Outages
+from marram.api.client.down_shards import Outages, ask_about
 from marram.api.client.leader import LOST, LOST_OR_READ_ONLY, Route, Search
 from marram.api.client.near_cache import NearCache
+from marram.api.client.patience import ask_in_background
 from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import PAUSE_S, Timeouts, outcomes, pause
 from marram.api.client.shards import (
@@ -235,7 +236,9 @@ class Router(Resource):
     async def retry(self, call: Call[T], home: Transport, last: Error) -> T:
         """Continue run() after a first attempt that raised `last`: ConnectionLost or ReadOnly."""
         search = Search(home.route, self.timeout_s, self.shards, call.key)
-        address = ""
+        address = search.route.target.address
+        if isinstance(last, ConnectionLost) and len(self.shards.routes) > 1:
+            ask_in_background(search.route, partial(ask_about, self.shards, search.route))
         while (pause_s := search.pause_s(last, address)) is not None:
             await pause(pause_s)
             address = search.route.target.address
@@ -335,6 +338,9 @@ class Router(Resource):
             await self.run(calls.ping(), home)
         if not shards.is_clustered:
             return [await self.run(call, home)]
+        if call.writes or call.extra_s:
+            # First wait for all shards, because each failed round repeats the call at the others.
+            await self.everywhere(calls.ping(), home)
         asked = with_slots(call, is_clustered=True)
         return [
             part.value
@@ -373,7 +379,7 @@ class Router(Resource):
     ) -> None:
         shards, timeouts = self.shards, Timeouts(self.timeout_s)
         may_pass = passes_down and len(shards.routes) > 1
-        outages = Outages(shards.routes, self.timeout_s) if may_pass else None
+        outages = Outages(shards, self.timeout_s) if may_pass else None
         while True:
             home.check()
             shards.check_keyspace(home.keyspace)
