@@ -120,6 +120,10 @@ def test_transactions_wait_only_once_for_a_silent_shard_and_notice_its_return(ne
 
     healthy = Shard(net, size=1)
     silent = Shard(net, size=1, joins=healthy)
-    net.client.run(sys.executable, "-m", "marram", "cluster", "rebalance", "--connect", healthy.url)
-    there, here = sorted((b"a", b"b"), key=lambda key: healthy.nodes[0].ask("GET", key) is None)
+    within(30, lambda: len(healthy.nodes[0].status()["groups"]) == 2)
+    rebalance = "cluster", "rebalance", "--yes", "--connect", healthy.url
+    net.client.run(sys.executable, "-m", "marram", *rebalance)
+    keys = (b"%d" % number for number in range(50))
+    there, *_, here = sorted(keys, key=lambda key: healthy.nodes[0].ask("GET", key) is None)
+    assert silent.nodes[0].ask("GET", there) is None
     (cast := Cast(healthy.url)).play(story)
