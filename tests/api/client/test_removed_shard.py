@@ -153,3 +153,16 @@ def test_as_many_watches_as_nodes_leave_a_stopped_leader(tmp_path: Path) -> None
                 return [event.value for event in await asyncio.gather(*map(anext, watches))]
 
         assert asyncio.run(main()) == [b"w"] * 3
+
+
+def test_expire_many_follows_keys_that_have_moved_to_two_new_shards(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        first = stack.enter_context(group(tmp_path / "one"))
+        db = stack.enter_context(marram.connect(url_of(first)))
+        db.put_many({b"a": b"1", b"b": b"2"})
+        others = [stack.enter_context(group(tmp_path / name, first)) for name in ("two", "three")]
+        for other, half in zip(others, (LOW, HIGH), strict=True):
+            await_groups(other, 3)
+            take(other, half)
+        await_rest(first, *others)
+        assert db.expire_many([b"a", b"b"], 60) == [True, True]

@@ -318,15 +318,16 @@ class Router(Resource):
         asked = [wanted[at] for at in part]
 
         def read(found: list[Reply]) -> list[int]:
-            moved = []
+            moved = {}
             for index, reply in zip(asked, found, strict=True):
                 replies[index] = reply
                 if isinstance(reply, ErrorReply):
-                    error = refusal(reply)
-                    moved.append(index)
-                    if not isinstance(error, ReadOnly) or len(moved) == len(asked):
-                        raise error  # if all were redirected, run() retries the whole call
-            return moved
+                    if not isinstance(error := refusal(reply), ReadOnly):
+                        raise error
+                    moved[index] = error
+            if len(moved) == len(asked):
+                raise moved[asked[0]]  # run() retries the whole call, at its first key's shard
+            return list(moved)
 
         commands = [command(index) for index in asked]
         left += await self.run(kind(commands, read, writes=True, key=keys[asked[0]]), home)
