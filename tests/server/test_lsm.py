@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import urllib.error
@@ -15,11 +16,13 @@ from typing import Any
 import pytest
 
 import marram
+from marram.foundation.env import posix_env
 from marram.foundation.protocol.frames import Op, Status, encode_request
 from marram.foundation.protocol.replies import ErrorReply
+from marram.server.app import Server
 from marram.server.process import ready_line
 from tests.api.client.faces import url_of
-from tests.server.serving import Running, serving
+from tests.server.serving import DEADLINE_S, Running, serving
 
 LSM = {"engine": "lsm", "memtable_bytes": 64 << 10}
 
@@ -205,3 +208,27 @@ def test_a_batch_that_is_held_back_over_http_is_done_all_the_same(tmp_path: Path
         client.ask(b"CLIENT", b"PAUSE", b"300")
         status, body = http(running, "GET", "/v1/kv?prefix=k&limit=1")
         assert [item["key"] for item in body["items"]] == ["k"]
+
+
+@pytest.mark.parametrize("is_replica", [False, True])
+def test_a_server_drops_no_expired_table_before_it_knows_its_role(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_replica: bool
+) -> None:
+    """A replica's primary may have renewed the key meanwhile."""
+    with marram.open(tmp_path / "data", **LSM) as db:
+        db.put(b"session", b"v", ttl=3600)
+        db.checkpoint()
+    env, connect_node = posix_env(), Server._connect_node
+    wall_ms = env.wall_ms
+
+    def connect_late(server: Server) -> None:
+        server.store.engine.wait(DEADLINE_S)
+        connect_node(server)
+
+    monkeypatch.setattr(type(env), "wall_ms", lambda _: wall_ms() + 7_200_000)
+    monkeypatch.setattr(Server, "_connect_node", connect_late)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        primary = f"127.0.0.1:{silent.getsockname()[1]}" if is_replica else ""
+        with serving(tmp_path, env, replica_of=primary) as running:
+            running.server.store.engine.wait(DEADLINE_S)
+            assert running.server.store.stats()["lsm"]["tables"] == is_replica

@@ -199,7 +199,7 @@ class Committed:
 
 @dataclass(frozen=True, slots=True)
 class FollowTime:
-    """Advance the store's clock to the upstream's, `time_ms` since 1970, if it is behind that.
+    """Advance the store's clock to the upstream's, `time_ms` since 1970, if no batch is missing.
 
     ahead_ms: how far the primary's store clock is ahead of its wall clock.
     """

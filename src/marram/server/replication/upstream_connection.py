@@ -10,6 +10,9 @@ batches that arrive during one sync share the next.
 Rule silence-by-bytes: a timeout between servers measures the time since the last byte, not since
 the last message. On a slow link, one message may take longer than any timeout.
 
+The lsm engine drops expired rows outside the log. A former primary, or a replica of one, may so
+have dropped a key that the new primary has changed in time. It then takes a full copy.
+
 Back-pressure: while the engine or the disk cannot keep up, the socket is not read. What waits here
 is bounded by the window, and what waits for the disk by UNWRITTEN_BYTES plus one message.
 
@@ -51,6 +54,7 @@ from marram.storage.store.history import Mark
 from marram.storage.store.replica.diverged import save_diverged
 from marram.storage.store.replica.install import Installation
 from marram.storage.store.replica.rollback import truncate
+from marram.storage.store.write.frames import lacks_old_value
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -143,6 +147,10 @@ class UpstreamConnection:
         self._waiting: deque[FromUpstream] = deque()  # messages that arrived during a stall
         self._logged_trouble = ""
         self._presented: tuple[bytes, bytes] | None = None  # (parameters, secret) of this login
+        # Until now the store may have dropped rows by its own clock, as the primary of this epoch.
+        self._own_until_ms = self._store.clock.wall_ms() + self._store.clock.ahead_ms
+        self._own_epoch = self._store.positions.newest_epoch
+        self._needs_copy = False  # the next login asks for a full sync
         self.name: str = name or self.upstream
 
     @property
@@ -386,7 +394,8 @@ class UpstreamConnection:
 
     def _own(self) -> StoreState:
         store = self._store
-        store_id = store.store_id if store.last else NO_STORE
+        store_id = store.store_id if store.last and not self._needs_copy else NO_STORE
+        self._needs_copy = False
         return StoreState(
             store_id,
             self._replica.epoch,
@@ -477,6 +486,8 @@ class UpstreamConnection:
                     batches.payload,
                     batches.chain,
                 )
+                if store.engine.drops_expired:
+                    self._check_old_values(frame)
                 self._replication.write_frame(frame)
                 self._note_resumed()
         except (ValueError, Error, OSError) as error:
@@ -485,6 +496,15 @@ class UpstreamConnection:
         node.waiting.serve()
         self._replication.hooks.appended()
         self.do(self.follower.appended(store.last, self._now()))
+
+    def _check_old_values(self, frame: Frame) -> None:
+        """Raise ValueError if a frame changes a key that the engine may have dropped."""
+        is_late = frame.time_ms < self._store.now_ms()
+        if (is_late or frame.time_ms < self._own_until_ms) and lacks_old_value(
+            self._store.engine.spaces, frame, with_edits=is_late or frame.epoch > self._own_epoch
+        ):
+            self._needs_copy = True
+            raise ValueError("a key that has expired here was changed there: a full copy follows")
 
     def _note_resumed(self) -> None:
         if self._logged_trouble:
@@ -498,7 +518,7 @@ class UpstreamConnection:
         self._replica.committed_upstream(effect.sequence)
 
     def _follow_time(self, effect: fx.FollowTime) -> None:
-        self._store.hear_clock(effect.time_ms, effect.ahead_ms)
+        self._store.hear_clock(effect.time_ms, effect.ahead_ms, self.follower.upstream_newest)
         self._store.room.pace.is_far_behind = self.follower.behind.bytes > _FAR_BYTES
 
     # -- effects: a full sync ----------------------------------------------------------------------
@@ -526,6 +546,7 @@ class UpstreamConnection:
         def finish() -> None:
             assert self._installation is not None
             self._installation.finish()
+            self._own_until_ms = 0
             self._installation = None
 
         self._report(

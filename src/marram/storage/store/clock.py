@@ -123,9 +123,8 @@ class StoreClock:
             _, _, monotonic_ns = self.anchor
             self.anchor = (time_ms, monotonic_ns(), monotonic_ns)
 
-    def hear_now(self, time_ms: int) -> None:
-        """hear(), for the primary's current time."""
-        self.hear(time_ms)
+    def note_heard(self, time_ms: int) -> None:
+        """Note the primary's current time, from which lead() continues."""
         self.heard = time_ms, self._env.monotonic_ns()
 
     def lead(self) -> None:

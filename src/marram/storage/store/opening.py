@@ -29,11 +29,19 @@ from marram.storage.store.store import Store
 
 
 def open_store(
-    directory: str, env: Env, options: Options, holder: str = "", kind: type[Store] = Store
+    directory: str,
+    env: Env,
+    options: Options,
+    holder: str = "",
+    kind: type[Store] = Store,
+    *,
+    keeps_expired: bool = False,
 ) -> Store:
     """Open the store in `directory`, an absolute path; create it if the options say so.
 
     holder: a reader for which the old logs are kept, until it moves its hold (History.hold).
+    keeps_expired: see Checkpointer. It is for a server, which may turn out to be a replica: then
+    the primary may have renewed keys that have expired by this machine's clock.
     Raises Locked, NotAStore, Corruption, UnsupportedFormat, OSError.
     """
     prepare_directory(env, directory, options)
@@ -68,5 +76,6 @@ def open_store(
             raise OutOfMemory(why) from error
         raise
     store = kind(directory, env, options, lock, recovered, Eviction)
+    store.checkpointer.keeps_expired = keeps_expired
     store.start(holder, is_backup=is_backup)
     return store

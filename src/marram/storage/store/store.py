@@ -243,7 +243,7 @@ class Store(StoreAccess, Resource):
                 now_ms = self.now_ms()
                 self.clock.follow(self.recovered.time_ms if is_untouched else now_ms)
                 if not is_untouched:
-                    self.clock.hear_now(now_ms)
+                    self.clock.note_heard(now_ms)
                 self.writer.refuse("the store is a replica: only its primary can change it")
 
     def lead(self) -> None:
@@ -263,9 +263,14 @@ class Store(StoreAccess, Resource):
             if self.last and self.positions.newest_epoch < self.epoch:
                 self.write(Batch(None, []))
 
-    def hear_clock(self, time_ms: int, ahead_ms: int) -> None:
-        """Take the primary's current time, and how far that is ahead of its wall clock."""
-        self.clock.hear_now(time_ms)
+    def hear_clock(self, time_ms: int, ahead_ms: int, newest: int) -> None:
+        """Take the primary's current time, and how far that is ahead of its wall clock.
+
+        newest: its last batch. The clock waits for that, because a batch may renew a key.
+        """
+        if self.last >= newest:
+            self.clock.hear(time_ms)
+        self.clock.note_heard(time_ms)
         self.clock.ahead_ms = ahead_ms
         self.watch_clocks()
 

@@ -2,11 +2,12 @@
 
 Not here: writing it (writer.py).
 
-Threading: pure functions.
+Threading: pure functions, except that lacks_old_value() reads on the one thread that writes.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from marram.foundation.coding.batch import (
@@ -21,6 +22,7 @@ from marram.foundation.coding.batch import (
     changes_of,
     gathered,
 )
+from marram.storage.engines.contract import Space
 from marram.storage.log.tail import Frame
 
 # No value is longer. Without this limit a patch of a few bytes could allocate any amount of memory.
@@ -34,6 +36,25 @@ def check_follows(frame: Frame, last: int, epoch: int) -> None:
         raise ValueError(f"batch {frame.first_sequence} does not follow {last}")
     if frame.epoch < epoch:
         raise ValueError(f"epoch {frame.epoch} after {epoch}")
+
+
+def lacks_old_value(spaces: Sequence[Space], frame: Frame, *, with_edits: bool) -> bool:
+    """Whether a frame builds on the value of a key that is missing.
+
+    with_edits: an EDIT counts too, although the memory engine also logs one for a new collection.
+    Raises ValueError, Corruption, OSError.
+    """
+    kinds = (EXPIRE, PATCH, EDIT) if with_edits else (EXPIRE, PATCH)
+    spaces, changed = list(spaces), set[tuple[Space, bytes]]()
+    for batch in batches_of(frame):
+        for kind, keyspace, key, _, number, _ in batch.changes if type(batch) is Batch else ():
+            space = spaces[keyspace]
+            if kind == SWAP:
+                spaces[keyspace], spaces[number] = spaces[number], space
+            elif kind in kinds and (space, key) not in changed and space.get_at_hand(key) is None:
+                return True
+            changed.add((space, key))
+    return False
 
 
 def batches_of(frame: Frame, as_objects: bool = False) -> list[Batch]:

@@ -1,0 +1,83 @@
+"""The lsm engine drops expired rows outside the log. No replica may lose a key by that."""
+
+from __future__ import annotations
+
+import pytest
+
+from marram.cluster.replication.effects import FollowTime
+from tests.server.node import harness
+from tests.server.node.replicas import Net, port_of, state
+
+LSM = {"engine": "lsm"}
+
+
+def write_list_that_expires(net: Net, primary: harness.World) -> None:
+    client = primary.client()
+    client("RPUSH", "list", "a", "b")
+    client("EXPIRE", "list", 20)
+    net.advance(1000)
+    for world in net.worlds.values():
+        world.store.checkpoint()
+
+
+def full_syncs(world: harness.World) -> int:
+    return world.node.replication.upstream_connection.follower.full_syncs
+
+
+def close(net: Net) -> None:
+    for name in net.worlds:
+        net.stop(name)
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+@pytest.mark.parametrize("change", [("PERSIST", "list"), ("RPUSH", "list", "c"), ("SET", "k", "v")])
+def test_a_former_primary_takes_a_copy_if_it_has_dropped_a_key_that_was_changed(
+    change: tuple[str, ...], crashes: bool
+) -> None:
+    net = Net()
+    old, new = net.world("a", options=LSM), net.world("b", of="a", options=LSM)
+    write_list_that_expires(net, old)
+    net.cut(old, new)
+    new.client()("REPLICAOF", "NO", "ONE")
+    net.settle()
+    new.client()(*change)
+    net.advance(30_000)
+    assert not old.store.stats()["lsm"]["tables"]
+    net.heal()
+    if crashes:
+        old = net.crash("a", 1.0, 1, of="b")
+    else:
+        old.client()("REPLICAOF", "b", port_of("b"))
+    net.advance(2000)
+    assert state(old) == "STREAMING"
+    assert old.client()("LLEN", "list") == (2 if "PERSIST" in change else 0)
+    assert full_syncs(old) == ("list" in change)
+    close(net)
+
+
+def test_a_replica_that_lags_keeps_the_keys_that_its_backlog_renews() -> None:
+    net = Net()
+    primary, replica = net.world("a"), net.world("b", of="a", options=LSM)
+    write_list_that_expires(net, primary)
+    primary.client()("PERSIST", "list")
+    link = replica.node.replication.upstream_connection
+    link.follower.upstream_newest = primary.store.last  # a heartbeat that overtakes the backlog
+    link.do([FollowTime(primary.store.now_ms() + 30_000)])
+    replica.node.tick()
+    replica.store.compact()
+    assert replica.client()("LLEN", "list") == 2
+    close(net)
+
+
+def test_a_new_collection_from_a_memory_primary_needs_no_copy() -> None:
+    net = Net()
+    primary, replica = net.world("a"), net.world("b", of="a", options=LSM)
+    write_list_that_expires(net, primary)
+    net.stop("b")
+    primary.client()("RPUSH", "new", "a")
+    primary.client()("EXPIRE", "new", 20)
+    net.advance(1000)
+    replica = net.world("b", machine=replica.machine)
+    net.advance(1000)
+    assert (replica.client()("LLEN", "new"), full_syncs(replica)) == (1, 0)
+    close(net)
