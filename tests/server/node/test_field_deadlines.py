@@ -105,3 +105,19 @@ def test_subscribers_watchers_and_caches_are_notified_of_fields_that_expire() ->
     assert other("EXEC") is NULL_ARRAY
     assert [message.items[1] for message in cache.messages] == [[b"h"]]
     world.close()
+
+
+def test_a_count_after_a_restart_has_the_expired_hashes_deleted() -> None:
+    world = World(engine="lsm")
+    client = world.client()
+    client("HSET", "h", "a", 1)
+    client("HPEXPIRE", "h", 5000, "FIELDS", 1, "a")
+    world.store.checkpoint()
+    world.close()
+    world = World(machine=world.machine, engine="lsm")
+    world.advance(6000)
+    world.client()("DBSIZE")
+    world.settle()
+    world.node.tick()
+    assert world.client()("DBSIZE") == 0
+    world.close()

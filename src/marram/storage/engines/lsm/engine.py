@@ -169,7 +169,7 @@ class LsmEngine(BatchEngine):
     def counts_at_once(self, keyspace: int, now_ms: int) -> bool:
         """See Engine."""
         space = self.spaces[keyspace]
-        if now_ms and space.number in self.map.unindexed:
+        if space.number in self.map.unindexed:
             return False
         with self.map.counting:
             found, unsure = counts.provisional(
@@ -182,7 +182,7 @@ class LsmEngine(BatchEngine):
         space = self.spaces[keyspace]
         if space.has_expired(now_ms):
             return None  # only a scan can tell how many
-        if now_ms and space.number in self.map.unindexed:
+        if space.number in self.map.unindexed:
             return partial(recount.index_hashes, self.map, self.expect_fields, space.number)
         assert isinstance(snapshot, LsmPin)
         return recount.next_pass(self.map, self.editor, self.compactor, snapshot, space.number)
