@@ -21,6 +21,7 @@ import base64
 import binascii
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final
 
 from marram.errors import OutcomeUnknown
@@ -82,10 +83,20 @@ class Call:
         self._awaited: asyncio.Future[Reply] | None = None  # the reply of a deferred command
 
     def end(self) -> None:
-        """Stop running and waiting: the session was killed, or its user was removed."""
+        """Stop running and waiting: the session was killed, or has lost its user or client."""
         self._is_ended = True
         if self._awaited is not None and not self._awaited.done():
             self._awaited.set_exception(_ended())
+
+    def check_client(self, is_connected: Callable[[], bool]) -> bool:
+        """Return whether the client is still connected, and end the request if it is not.
+
+        The node skips the waiting command of a client that has left, and relies on the listener to
+        end its session. But uvicorn never cancels a request.
+        """
+        if not is_connected():
+            self.end()
+        return not self._is_ended
 
     async def execute(self, *commands: list[bytes]) -> list[Any]:
         """Run commands and return their replies, which may show uncommitted data.
@@ -158,7 +169,7 @@ class Calls:
         session = node.open_session(peer_address, local_address, _no_push, lambda: None)
         call = Call(node, self._committer, session, client, ack_headers.acks)
         session.close = call.end
-        session.is_connected = is_connected or session.is_connected
+        session.is_connected = partial(call.check_client, is_connected or session.is_connected)
         node.logins.accept(session, current)
         session.lib_name = OWN_CLIENT
         session.set_protocol(3)  # replies keep their types
@@ -289,7 +300,7 @@ def _half_done() -> Refused:
 
 
 def _ended() -> Refused:
-    return Refused(503, "ended", "CLIENT KILL ended the request, or its user was removed")
+    return Refused(503, "ended", "the client closed its end or was killed, or its user was removed")
 
 
 def _reply_of(deferred: Deferred) -> asyncio.Future[Reply]:

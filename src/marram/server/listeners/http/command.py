@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
-from starlette.requests import ClientDisconnect, Request
+from starlette.requests import Request
 from starlette.responses import Response
 
 from marram.foundation.protocol.replies import NULL_ARRAY, Reply
@@ -138,14 +138,14 @@ async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Reply]:
 async def until_disconnect(request: Request, work: Coroutine[Any, Any, T]) -> T:
     """Return the result of `work`, or cancel it if the client closes its end while it blocks.
 
-    Otherwise BLPOP would pop an element for a client that has left. Raises ClientDisconnect.
+    Otherwise BLPOP would pop an element for a client that has left. Raises Refused.
     """
     working = asyncio.ensure_future(work)
     tasks = [working, asyncio.ensure_future(request.scope[CLIENT_EOF].wait())]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         if not working.done():
-            raise ClientDisconnect
+            raise Refused(500, "outcome_unknown", "the client closed its end before the response")
         return await working
     finally:
         for task in tasks:
