@@ -480,6 +480,18 @@ def test_a_silent_connection_is_closed_after_the_idle_timeout(tmp_path: Path) ->
         assert listener.ask(b"PING") == [b"pong", b""]  # subscribers are silent by nature
 
 
+def test_the_time_in_which_a_client_is_blocked_is_not_idle(tmp_path: Path) -> None:
+    with serving(tmp_path, idle_timeout_s=30) as running, running.connect() as client:
+        client.send(wire(b"PING") + wire(b"BLPOP", b"list", b"0"))
+        client.reply()
+        running.tick(31)
+        with running.connect() as other:
+            other.ask(b"RPUSH", b"list", b"job")
+        assert client.reply() == [b"list", b"job"]
+        running.tick(2)
+        assert client.ask(b"PING") == Simple("PONG")
+
+
 def test_the_idle_timeout_waits_for_the_end_of_a_feed_s_copy(tmp_path: Path) -> None:
     with serving(tmp_path, idle_timeout_s=30) as running, running.connect() as client:
         client.ask(b"SET", b"k", b"v")

@@ -501,7 +501,7 @@ class Connection(PendingReplies):
         """Check the timeouts and the output limits. Called every second."""
         config = self._registry.config
         self._age_s += 1
-        self._idle_s += 1
+        self._idle_s = 0 if self.stalled & DEFERRED else self._idle_s + 1
         timeout_s = self._idle_limit_s()
         if self.stalled & DRAINING and self._idle_s > DRAIN_IDLE_S:
             self._stop_draining()
