@@ -27,7 +27,15 @@ from marram.storage.tools import backup as backup_module
 from marram.storage.tools import waiting
 from marram.storage.tools.backup import backup, extend
 from marram.storage.tools.restore import RestorePoint, parse_restore_point, restore, time_text
-from marram.storage.tools.series import Backup, BackupSeries, backups_in, choose, outdated
+from marram.storage.tools.series import (
+    Backup,
+    BackupSeries,
+    backups_in,
+    choose,
+    is_series,
+    outdated,
+    verify_series,
+)
 from marram.storage.tools.verify import _Verifier, verify_directory, verify_store
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
@@ -362,6 +370,39 @@ def test_setting_the_clock_does_not_move_earlier_times(written: Written, step_ms
         assert written.restored(choose(machine, "/backups", to).path, to) == state
 
 
+@pytest.mark.parametrize("wrong_ms", [-400 * DAY_MS, 2 * DAY_MS])
+def test_a_run_with_a_wrong_clock_costs_no_earlier_backup(written: Written, wrong_ms: int) -> None:
+    machine, series = written.machine, BackupSeries(written.store, "/backups", 3 * 24 * 3600)
+    first = series.run()
+    for step_ms in (wrong_ms, -wrong_ms):
+        machine.set_wall_ms(machine.wall_ms() + step_ms)
+        written.store.watch_clocks()
+        written.write(1)
+        right = series.run()
+    assert backups_in(machine, "/backups")[0] == first
+    written.write(1, every_ms=6 * DAY_MS)
+    series.run()
+    assert backups_in(machine, "/backups")[0].path == right.path
+
+
+def test_the_folder_may_be_a_mount_point(
+    written: Written, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    env, exists = written.env, written.env.exists
+
+    def exists_for_user(path: str) -> bool:
+        if "/lost+found/" in path:
+            raise PermissionError(errno.EACCES, "only root may look", path)
+        return exists(path)
+
+    env.make_dir("/backups/lost+found")
+    monkeypatch.setattr(env, "exists", exists_for_user)
+    assert not is_series(env, "/backups")
+    BackupSeries(written.store, "/backups", 3600).run()
+    assert verify_series(env, "/backups")[0].ok
+    assert "lost+found" not in caplog.text
+
+
 def test_a_replica_without_its_primary_makes_no_further_copies(written: Written) -> None:
     series = BackupSeries(written.store, "/backups", 3600)
     written.write(1)
@@ -508,7 +549,7 @@ def test_pruning_keeps_every_point_in_time_within_the_retention(
         Backup(f"/{start}", b"", 1, start, stop, start, stop, 0, start)
         for start, stop in zip(begun, ends, strict=True)
     ]
-    gone = outdated(backups, now - keep)
+    gone = outdated(backups, now - keep, now)
     kept = [each for each in backups if each not in gone]
     for moment in range(max(1, now - keep), now + 1):
         was_there = any(each.holds(RestorePoint(moment)) for each in backups)

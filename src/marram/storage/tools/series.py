@@ -8,7 +8,8 @@ A scheduled backup is named after its start time, such as 20261220T073000.000Z. 
 also contain manual backups. They are listed and can be restored, but are never changed or removed.
 
 * Every backed-up point within the last `keep_s` seconds stays restorable: a backup is removed only
-  when a newer one of the same store starts before that window. No backup depends on another.
+  when it ends outside that window, and a newer one of the same store starts before the window. No
+  backup depends on another.
 * A new backup starts before the previous one ends, so there is no gap between them.
 * The remains of a backup that a crash or a full disk interrupted are not listed, and the next run
   removes them.
@@ -135,7 +136,7 @@ def backups_in(env: Env, root: str) -> list[Backup]:
 def _list_backups(env: Env, root: str) -> tuple[list[Backup], list[str]]:
     """Return backups_in(), and the names of the backups that cannot be read."""
     found, unreadable = [], []
-    for name in env.list_dir(root) if env.exists(root) else []:
+    for name in _names_in(env, root):
         path = f"{root}/{name}"
         try:
             if env.exists(f"{path}/{layout.VERSION}"):
@@ -148,6 +149,12 @@ def _list_backups(env: Env, root: str) -> tuple[list[Backup], list[str]]:
     found.sort(key=lambda backup: backup.begun_ms)
     newest = {each.history: each.begun_ms for each in sorted(found, key=lambda b: b.is_dated)}
     return sorted(found, key=lambda b: (newest[b.history], b.history, b.begun_ms)), unreadable
+
+
+def _names_in(env: Env, root: str) -> list[str]:
+    """List what may be a backup. Only root can look into the lost+found of a mount point."""
+    names = env.list_dir(root) if env.exists(root) else []
+    return [name for name in names if name != layout.LOST_FOUND]
 
 
 def describe(env: Env, path: str) -> Backup:
@@ -184,9 +191,9 @@ def size_of(env: Env, backup: Backup) -> int:
 
 def is_series(env: Env, path: str) -> bool:
     """Return whether a directory contains stores, but is not one itself. Raises OSError."""
-    if not env.exists(path) or env.exists(f"{path}/{layout.VERSION}"):
+    if env.exists(f"{path}/{layout.VERSION}"):
         return False
-    return any(env.exists(f"{path}/{name}/{layout.VERSION}") for name in env.list_dir(path))
+    return any(env.exists(f"{path}/{name}/{layout.VERSION}") for name in _names_in(env, path))
 
 
 def verify_backup(
@@ -213,7 +220,7 @@ def verify_series(
 ) -> tuple[Report, Reached | None]:
     """Like verify_backup(), for all in a directory. File names are relative to `root`."""
     total, reached = Report(), dict[str, Reached | None]()
-    for name in env.list_dir(root):
+    for name in _names_in(env, root):
         path = f"{root}/{name}"
         if not env.exists(f"{path}/{layout.VERSION}"):
             continue
@@ -328,10 +335,12 @@ def _check_unambiguous(chosen: Backup, found: Sequence[Backup], to: RestorePoint
             )
 
 
-def outdated(backups: Sequence[Backup], since_ms: int) -> list[Backup]:
-    """Return the backups not needed to restore points after `since_ms`. backups: oldest first."""
+def outdated(backups: Sequence[Backup], since_ms: int, now_ms: int) -> list[Backup]:
+    """Return the backups that no point between these times needs. backups: oldest first."""
     begun = [index for index, backup in enumerate(backups) if backup.start_ms <= since_ms]
-    return list(backups[: begun[-1]]) if begun else []
+    # A backup that was made with a wrong clock may look older than the ones before it.
+    earlier = backups[: max(begun, default=0)]
+    return [backup for backup in earlier if not since_ms < backup.stop_ms <= now_ms]
 
 
 class BackupSeries:
@@ -426,14 +435,14 @@ class BackupSeries:
         return [each for each in found if each.is_scheduled and each.history == history]
 
     def _prune(self) -> None:
-        since_ms = self._env.wall_ms() - self._keep_ms
-        for each in outdated(self._own(), since_ms):
+        now_ms = self._env.wall_ms()
+        for each in outdated(self._own(), now_ms - self._keep_ms, now_ms):
             _remove(self._env, each.path)
 
     def _remove_remains(self) -> None:
         """Remove the directories that an interrupted backup or removal left behind."""
         env, root = self._env, self._root
-        for name in env.list_dir(root) if env.exists(root) else []:
+        for name in _names_in(env, root):
             if is_scheduled(name) and not env.exists(f"{root}/{name}/{layout.VERSION}"):
                 _remove(env, f"{root}/{name}")
 
