@@ -980,3 +980,13 @@ def test_nothing_is_uploaded_into_the_directory_of_a_store(world: World) -> None
     with pytest.raises(InvalidArgument, match="has a store or other backups"):
         world.open().upload()
     assert world.env.list_dir("/data/other") == before
+
+
+@pytest.mark.parametrize("place", ["/backups", "/backups/monday"])
+def test_backups_in_a_folder_are_not_taken_for_an_empty_bucket(world: World, place: str) -> None:
+    store = world.open().store
+    backup(store, "/backups/monday")
+    archive = Archive.open(world.env, place)
+    with pytest.raises(InvalidArgument, match="marram restore"):
+        restore_if_empty(archive, "/new", Purpose.NEW_HISTORY)
+    restore_if_empty(archive, store.directory, Purpose.NEW_HISTORY)

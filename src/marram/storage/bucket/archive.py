@@ -24,13 +24,15 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from marram.errors import Corruption, UnsupportedFormat
+from marram.errors import Corruption, InvalidArgument, UnsupportedFormat
 from marram.foundation.env.api import Env
+from marram.foundation.env.layout import VERSION
 from marram.foundation.env.paths import absolute, expand_home, is_url
 from marram.storage.bucket.bucket import Body, Bucket, read_key
 from marram.storage.bucket.objects import DirectoryObjects, Objects, locate
 from marram.storage.bucket.segment import End, Segment, unpack
 from marram.storage.tools.restore import RestorePoint
+from marram.storage.tools.series import is_series
 
 _logger = logging.getLogger("marram.backup")
 
@@ -146,6 +148,12 @@ class Archive:
         return cls(Bucket(env, open_objects(env, url), key))
 
     # -- what there is -----------------------------------------------------------------------------
+
+    def check_place(self, advice: str) -> None:
+        """Raise InvalidArgument for a store or a folder of backups, which would look empty."""
+        env, url = self.bucket.env, self.url
+        if not is_url(url) and (is_series(env, url) or env.exists(f"{url}/{VERSION}")):
+            raise InvalidArgument(f"{url} has a store or other backups than a bucket's: {advice}")
 
     def copies(self) -> list[Copy]:
         """Return all copies, the oldest first."""

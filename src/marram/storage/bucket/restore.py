@@ -161,6 +161,7 @@ def restorable(
     if copies and (only_newest or not found):
         check_copy(archive, copies[-1], newest)
     if newest is None:
+        archive.check_place("give its path to `marram restore`")
         raise NoBackups(f"{archive.url} has no backups")
     if not found:
         raise NotAStore(

@@ -34,8 +34,6 @@ from typing import Final, NamedTuple
 from marram.errors import Corruption, InvalidArgument, LogGone, ReadOnly
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.coding.position import Position
-from marram.foundation.env.layout import VERSION
-from marram.foundation.env.paths import is_url
 from marram.foundation.knobs import knob
 from marram.storage.bucket.archive import STALE_NS, Archive, Copy
 from marram.storage.bucket.copies import (
@@ -55,7 +53,7 @@ from marram.storage.log.reader import end_of
 from marram.storage.log.tail import Frame
 from marram.storage.store.history import Mark
 from marram.storage.store.store import Store
-from marram.storage.tools.series import LONG_LOG, PROBE, RENEW_MS, is_series
+from marram.storage.tools.series import LONG_LOG, PROBE, RENEW_MS
 
 _logger = logging.getLogger("marram.backup")
 
@@ -272,9 +270,8 @@ class Uploader:
 
     def _probe(self) -> None:
         """Raise InvalidArgument if the place is not fit for an archive."""
-        env, objects, url = self._env, self._archive.bucket.objects, self._archive.url
-        if not is_url(url) and (is_series(env, url) or env.exists(f"{url}/{VERSION}")):
-            raise InvalidArgument(f"{url} has a store or other backups: name another directory")
+        objects, url = self._archive.bucket.objects, self._archive.url
+        self._archive.check_place("name another directory")
         if objects.create(PROBE, b"1\n") and objects.create(PROBE, b"2\n"):
             raise InvalidArgument(
                 f"{url} overwrites an object although the request forbids it, so two servers could "
