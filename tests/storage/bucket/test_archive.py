@@ -346,6 +346,23 @@ def test_a_time_that_the_clock_has_skipped_has_all_earlier_writes(world: World) 
     assert world.restored(RestorePoint(time_ms)) == state
 
 
+@pytest.mark.parametrize("step_ms", [-3000, 3000])
+def test_uploads_notice_that_the_clock_was_set(
+    world: World, step_ms: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    writer = world.open()
+    writer.upload()
+    world.env.set_wall_ms(world.env.wall_ms() + step_ms)
+    for is_near_step in (True, False):
+        state = dict(writer.write(4, every_ms=1000))
+        to = RestorePoint(world.env.wall_ms())
+        writer.write(4, every_ms=1000)
+        writer.upload()
+        caplog.clear()
+        assert world.restored(to) == state
+        assert ("may be off by 3000 ms" in caplog.text) == is_near_step
+
+
 def test_a_wrong_or_missing_key_is_told_from_damage(world: World) -> None:
     plain = world.archive.bucket
     sealed, other = (Bucket(world.env, world.objects, key) for key in (KEY, bytes(32)))

@@ -385,6 +385,13 @@ def test_a_run_with_a_wrong_clock_costs_no_earlier_backup(written: Written, wron
     assert backups_in(machine, "/backups")[0].path == right.path
 
 
+def test_a_copy_notices_that_the_clock_was_set(written: Written) -> None:
+    machine = written.machine
+    machine.set_wall_ms(machine.wall_ms() + DAY_MS)
+    backup(written.store, "/backups/copy")
+    assert backups_in(machine, "/backups")[0].stop_ms == machine.wall_ms()
+
+
 def test_the_folder_may_be_a_mount_point(
     written: Written, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -218,7 +218,7 @@ class _Restore:
         header = header_at(origin, generation, origin.epoch)
         header = header._replace(time_ms=copy.wall_ms + contents.ahead_ms)
         self._log, self._sequence = LogWriter.create(env, target, header, 0), origin.sequence
-        played_ms = 0  # by the store's clock
+        played_ms, ahead_ms = 0, contents.ahead_ms  # of the store's clock, before the last segment
         with closing(self._log) as log:
             for segment in self._archive.read(copy.segment, series.end.number):
                 end = segment.end
@@ -231,7 +231,7 @@ class _Restore:
                     continue
                 if end.wall_ms > to.time_ms if to.time_ms else end.mark.sequence > to.sequence:
                     break
-                played_ms = end.time_ms
+                played_ms, ahead_ms = end.time_ms, end.ahead_ms
             if self._end.mark.sequence < origin.sequence:
                 raise Corruption("the log ends before the copy's position", segment.path)
             epoch = epoch_of_restore(env, self._newest.epoch)
@@ -244,6 +244,8 @@ class _Restore:
         reached = reached_by(self._end)
         if to is not None:
             reached = cut_log(env, target, header, to, self._archive.url)
+            if to.time_ms and (step_ms := abs(self._end.ahead_ms - ahead_ms)):
+                _logger.warning("the clock was set near %s, which may be off by %d ms", to, step_ms)
         epoch = self._end.epoch if purpose is Purpose.FOLLOW else epoch
         finish_store(env, target, header.number, header, epoch)
         return reached

@@ -136,6 +136,7 @@ class Uploader:
     def upload(self, *, even_if_idle: bool = False) -> None:
         """Upload all that is committed now, unless the store stops leading."""
         store = self._store
+        store.clock.look()  # a program has no timer that notices a step of the wall clock
         # The time is read first, so that all writes acknowledged before it are committed.
         time_ms, epoch = store.now_ms(), store.epoch
         was_leading, committed = self._is_leading(), store.committed

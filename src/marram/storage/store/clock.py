@@ -15,7 +15,7 @@ only when the primary sends the time. So a key expires there when it does on the
 the machines' clocks differ. A replica that is promoted continues from that time, and if its own
 wall clock disagrees, the wall clock counts as wrong.
 
-Threading: now_ms() from any thread; everything else by one thread at a time.
+Threading: now_ms() and look() from any thread; everything else by one thread at a time.
 """
 
 from __future__ import annotations

@@ -82,6 +82,7 @@ def backup(
     Corruption if a table is damaged; Closed; Moved. After an error the target is as it was.
     """
     store.check_open()
+    store.clock.look()  # a program has no timer that notices a step of the wall clock
     with store.until_closed(), new_directory(store.env, target) as env:
         write_ahead(env, target, store.clock.ahead_ms)
         write_compression(env, target, store.options.compression)
