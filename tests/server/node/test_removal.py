@@ -253,3 +253,19 @@ def test_the_founder_of_a_shard_among_others_stays_removed() -> None:
     assert len(membership(net, "a").shard.connections.shard_ids()) == 1
     for world in net.worlds.values():
         world.store.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", "ab")
+@pytest.mark.parametrize("is_down", [True, False])
+def test_a_voter_that_the_majority_needs_is_not_removed(net: Net, name: str, is_down: bool) -> None:
+    if is_down:
+        net.stop("c")
+    else:
+        net.cut(net.worlds["a"], net.worlds["c"])
+    net.advance(7000)
+    node = membership(net, name).node_id.hex()
+    assert "no majority" in net.worlds["a"].client().error("CLUSTER", "REMOVE", node)
+    remove(net, "c")
+    remove(net, name)
+    assert leader(net, "ab") == "ab".replace(name, "")

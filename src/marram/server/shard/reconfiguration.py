@@ -6,6 +6,8 @@ Each step is one new membership row. The leader's own steps wait until the row b
   number of voters is odd. That takes two rows: one enters the joint consensus, one leaves it.
 * A node that is to be removed, voter or not, is first marked as leaving. Only when that is
   committed is it left out of the row (rule removed-for-good).
+* A voter is removed only if a majority of the others is up. Otherwise the row could be neither
+  committed nor undone (rule members-from-log), and the shard would have no leader.
 
 Not here: the sets and their rules (replication/members.py); what a removed node does
 (membership.py).
@@ -22,6 +24,7 @@ from typing import Final
 from marram.cluster.replication.member_messages import Introduction
 from marram.cluster.replication.members import Kind, Members, Roster, due_changes
 from marram.cluster.replication.primary import Phase
+from marram.cluster.replication.quorum import reached
 from marram.commands.spec import CommandError
 from marram.server.shard.address_book import AddressBook
 from marram.server.shard.member import MemberState
@@ -120,12 +123,20 @@ class Reconfiguration:
         return members
 
     def _remove(self, member: bytes) -> None:
-        """Take the next step of a removal."""
+        """Take the next step of a removal. Raises CommandError, but only for a voter."""
         state = self._state
         members = state.roster.members
         if member in members.voting:
             # First make it a learner: until that change is committed, its vote may be needed.
-            self._change(members.enter([(Kind.LEAVING, member)]))
+            joint = members.enter([(Kind.LEAVING, member)])
+            following = {each: 1 for each in joint.voters if state.is_followed_by(each)}
+            if not reached(following | {state.node_id: 1}, joint.voters):
+                raise CommandError(
+                    f"TRYAGAIN without {self._addresses.name_of(member)}, the shard would have no "
+                    "majority. First start or remove the voters that do not follow the leader: "
+                    "`marram cluster status` names them"
+                )
+            self._change(joint)
         elif member not in members.leaving:
             self._change(members.change([(Kind.LEAVING, member)]))
         elif member != state.node_id:  # a leader that is leaving is about to hand over
