@@ -972,3 +972,16 @@ def test_the_messages_of_a_full_copy_are_cut_by_bytes(net: Net, engine: str, mon
     assert len(rows(replica)) == 40
     assert max(sizes) < 400_000
     assert not replica.node.replication.problems.why_not_ready()
+
+
+@pytest.mark.parametrize("name", "ab")
+@pytest.mark.parametrize("durability", ["sync", "none"])
+def test_either_end_warns_if_its_durability_weakens_ack_levels(
+    net: Net, name: str, durability: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    options = {"a": {}, "b": {}, name: {"durability": durability}}
+    net.world("a", options=options["a"])
+    assert "--durability sync" not in caplog.text
+    net.world("b", "a", options=options["b"])
+    net.settle()
+    assert caplog.text.count("--durability sync") == (durability != "sync")

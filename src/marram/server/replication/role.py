@@ -377,6 +377,7 @@ class ServerRole(ReplicationState):
         self.upstream_connection = UpstreamConnection(self, self, host, port, known, name)
         self.look_for_audience()
         _logger.info("follows %s", self.upstream_connection.name)
+        self._warn_unless_synced()
         self._update_refusals()
         self.upstream_connection.start()
 
@@ -480,6 +481,16 @@ class ServerRole(ReplicationState):
             if other is not link and other.feed.node_id == link.feed.node_id:
                 other.displace()
         _logger.info("replica %s logged in", link.name)
+        self._warn_unless_synced()
+
+    def _warn_unless_synced(self) -> None:
+        """At either end of a link, and without min_acks too: any write may ask for an ack level."""
+        if self._store.options.durability != "sync":
+            _logger.warning(
+                "with durability %s, a power cut here can lose writes that have reached their ack "
+                "level. If you use ack levels or WAITAOF, start this server with --durability sync",
+                self._store.options.durability,
+            )
 
     def copy_begun(self, sequence: int) -> None:
         """Count a full copy that a replica gets as of this position, and back up to there."""
