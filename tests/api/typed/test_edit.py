@@ -4,6 +4,7 @@ import asyncio
 import copy
 import random
 import warnings
+from datetime import date, timedelta
 
 import pytest
 
@@ -97,8 +98,61 @@ def test_edit_has_the_options_of_update_also_with_asyncio(tmp_path):
 
 
 def test_edit_refuses_a_new_value_for_one_that_cannot_change_in_place(users):
-    for value in (1, "a"):
+    for value in (1, "a", None, date.min, timedelta(1)):
         users["ada"] = value
         with pytest.raises(marram.InvalidType, match="use update"):
-            users.edit("ada", lambda old: old * 2)
+            users.edit("ada", lambda old: 2)
         assert users.edit("ada", lambda old: None) == value
+
+
+@pytest.mark.parametrize("method", ["increment", "update"])
+def test_tasks_that_change_one_key_need_two_attempts_each(tmp_path, monkeypatch, method):
+    attempts = []
+
+    async def main():
+        async with marram.open_async(tmp_path, durability="none") as db:
+            write = db.compare_and_set
+
+            async def counted(_, *args, **options):
+                attempts.append(args)
+                await asyncio.sleep(0)
+                return await write(*args, **options)
+
+            monkeypatch.setattr(type(db), "compare_and_set", counted)
+            await db.dict("hits").put("a", 0)
+            by = 1 if method == "increment" else lambda old: old + 1
+            calls = [getattr(db.dict("hits"), method)("a", by) for _ in range(50)]
+            assert sorted(await asyncio.gather(*calls)) == list(range(1, 51))
+
+    asyncio.run(main())
+    assert len(attempts) <= 100
+
+
+def test_tasks_that_wait_for_their_turn_do_not_time_out_one_after_another(tmp_path, monkeypatch):
+    calls, in_flight, peaks = [], [], []
+
+    async def conflict_and_then_time_out(*_, **__):
+        calls.append(None)
+        if len(calls) <= 10:
+            await everyone.wait()
+            return False
+        in_flight.append(None)
+        for _ in range(100):
+            await asyncio.sleep(0)
+        peaks.append(len(in_flight))
+        in_flight.pop()
+        raise marram.Locked("by a transaction")
+
+    async def missing(*_):
+        return None
+
+    async def main():
+        async with marram.open_async(tmp_path, durability="none") as db:
+            monkeypatch.setattr(type(db), "get", missing)
+            monkeypatch.setattr(type(db), "compare_and_set", conflict_and_then_time_out)
+            tasks = [db.dict("hits").increment("a") for _ in range(10)]
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    everyone = asyncio.Barrier(10)
+    asyncio.run(main())
+    assert peaks[:2] == [1, 9]

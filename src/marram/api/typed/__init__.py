@@ -9,4 +9,5 @@ aio_scans.py    their scans, which leave out marram's own keys
 scans.py        its generated twin for threads
 watch.py        the change feed of a view
 sampling.py     the random choice of sample()
+turns.py        the order in which tasks retry after a conflict
 """

@@ -17,7 +17,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from datetime import date, time, timedelta
 from decimal import Decimal
+from enum import Enum
 from itertools import chain, count
 from numbers import Number
 from types import CoroutineType
@@ -62,6 +64,7 @@ OWN_PREFIXES: Final = (b"marram-locks/", b"marram-memo/", b"marram-queues/")
 
 _OWN_RANGES: Final = [(prefix, after_prefix(prefix) or b"") for prefix in OWN_PREFIXES]
 _SCALARS: Final = (str, bytes, Number)
+_IMMUTABLE: Final = (*_SCALARS, type(None), date, time, timedelta, Enum, frozenset)
 _NO_KEY: Final = b""  # no store has it
 _ATTEMPTS: Final = 50  # among eight equal writers, one has needed 47
 _PATIENCE_S: Final = 30.0
@@ -190,7 +193,7 @@ class TypedBase(Copying, Generic[K, V]):
         if isinstance(returned := function(value), CoroutineType):  # it has not changed anything
             returned.close()
             raise InvalidType("edit() does not await its function: give a plain def")
-        if returned is not None and isinstance(value, _SCALARS):
+        if returned is not None and isinstance(value, _IMMUTABLE):
             raise InvalidType(f"the value of {key!r} cannot be changed in place: use update()")
         return value
 

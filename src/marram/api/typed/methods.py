@@ -24,6 +24,7 @@ from marram.api.typed.coding import (
 )
 from marram.api.typed.sampling import Reservoir
 from marram.api.typed.scans import chunks_of
+from marram.api.typed.turns import Turn
 from marram.api.typed.watch import TypedWatch
 from marram.errors import InvalidType, NotFound
 from marram.foundation.arguments import MISSING, Duration, checked_count
@@ -134,13 +135,15 @@ class TypedMethods(TypedBase[K, V]):
         stored_key = self._key_to_write(key)
         if self._has_values_of(int):  # stored as the handle's increment() does
             return cast(V, self._db.increment(stored_key, cast(int, by), ttl=ttl))  # V is int
-        while True:
-            data = self._db.get(stored_key)
-            new = self._sum(key, data, by)
-            options = {"ttl": ttl} if data is None else {"keep_ttl": True}
-            if self._db.compare_and_set(stored_key, data, new, **options):
-                total: V = self._value(key, new)
-                return total
+        with Turn() as turn:
+            while True:
+                data = self._db.get(stored_key)
+                new = self._sum(key, data, by)
+                options = {"ttl": ttl} if data is None else {"keep_ttl": True}
+                if self._db.compare_and_set(stored_key, data, new, **options):
+                    total: V = self._value(key, new)
+                    return total
+                turn.take(self._db, stored_key)
 
     def ttl(self, key: K) -> float | None:
         """Return the seconds until `key` expires, or None if it never does. Raises NotFound."""
@@ -264,14 +267,16 @@ class TypedMethods(TypedBase[K, V]):
     ) -> V:
         stored_key, keep_ttl = self._key_to_write(key), keep_ttl and ttl is None
         apply, attempts = self._edited if is_edit else self._updated, None
-        while True:
-            data = self._db.get(stored_key)
-            if data is None and default is MISSING:
-                raise NotFound(repr(key))
-            # The default is decoded, too, so that the function changes a copy of it.
-            value = apply(key, self._data(default) if data is None else data, function)
-            new = self._data(value)
-            if self._db.compare_and_set(stored_key, data, new, ttl=ttl, keep_ttl=keep_ttl):
-                return value
-            attempts = attempts or Attempts(key, gives_up=is_edit)
-            attempts.count_conflict()
+        with Turn() as turn:
+            while True:
+                data = self._db.get(stored_key)
+                if data is None and default is MISSING:
+                    raise NotFound(repr(key))
+                # The default is decoded, too, so that the function changes a copy of it.
+                value = apply(key, self._data(default) if data is None else data, function)
+                new = self._data(value)
+                if self._db.compare_and_set(stored_key, data, new, ttl=ttl, keep_ttl=keep_ttl):
+                    return value
+                attempts = attempts or Attempts(key, gives_up=is_edit)
+                attempts.count_conflict()
+                turn.take(self._db, stored_key)

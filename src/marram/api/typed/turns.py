@@ -1,0 +1,50 @@
+"""After a conflict on a key, the tasks of a handle retry one at a time.
+
+Otherwise they would all read the same value again, and n tasks would need n * n / 2 attempts.
+
+Not here: atomicity, which compare_and_set() alone provides (aio_methods.py).
+Threading: each object by one thread or task.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Self
+from weakref import WeakValueDictionary
+
+from marram.errors import ConnectionLost, Locked, NotLeader, OutcomeUnknown
+
+if TYPE_CHECKING:
+    import asyncio
+
+_turns: Final[WeakValueDictionary[object, asyncio.Lock]] = WeakValueDictionary()
+
+
+class Turn:
+    """A `with` block around the attempts of one call."""
+
+    _held: asyncio.Lock | None = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def take(self, db: object, key: bytes) -> None:
+        """Threads are too few to need turns."""
+
+    async def async_take(self, db: object, key: bytes) -> None:
+        """Wait for the calls that had their conflict earlier; idempotent."""
+        import asyncio
+
+        if self._held is None:
+            self._name = asyncio.get_running_loop(), id(db), key
+            lock = _turns.setdefault(self._name, asyncio.Lock())
+            await lock.acquire()
+            if _turns.get(self._name) is lock:
+                self._held = lock
+            else:
+                lock.release()
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if self._held is not None:
+            if isinstance(error, ConnectionLost | Locked | NotLeader | OutcomeUnknown):
+                del _turns[self._name]  # all waiters go on, or they would time out one by one
+            self._held.release()
