@@ -210,3 +210,33 @@ with marram.open(sys.argv[1], shared=True) as db, asyncio.Runner() as runner:
 """
     ran = subprocess.run([sys.executable, "-c", script, tmp_path], capture_output=True, check=True)
     assert ran.stdout == b"4\n"
+
+
+def test_only_some_of_many_waiting_tasks_open_a_change_feed(tmp_path, monkeypatch):
+    waiters, feeds = set(), set()
+    all_wait, wait, changed = asyncio.Event(), claims.Claims._wait, claims.changed
+
+    def counted_wait(*args):
+        waiters.add(asyncio.current_task())
+        if len(waiters) == 59:
+            all_wait.set()
+        return wait(*args)
+
+    async def counted_feed(*args):
+        feeds.add(task := asyncio.current_task())
+        assert len(feeds) <= 32
+        await changed(*args)
+        feeds.remove(task)
+
+    async def main():
+        async with marram.open_async(tmp_path, durability="none") as db:
+
+            @db.memoize(ignore=("all_wait",))
+            async def slow():
+                return await all_wait.wait()
+
+            assert all(await asyncio.gather(*(slow() for _ in range(60))))
+
+    monkeypatch.setattr(claims.Claims, "_wait", counted_wait)
+    monkeypatch.setattr(claims, "changed", counted_feed)
+    asyncio.run(main())

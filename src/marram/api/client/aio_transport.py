@@ -67,6 +67,7 @@ class SharedConnection:
         "_more",
         "_on_loss",
         "_parking",
+        "_places",
         "_reading",
         "_retired",
         "_stream",
@@ -90,6 +91,7 @@ class SharedConnection:
         self.near: NearCache | None = None
         self._stream: Stream | None = None
         self._more: list[Stream] = []  # for more snapshots than one connection may have
+        self._places: list[asyncio.Task[Stream]] = []  # the next one's connect, once per free place
         self._locking: list[Stream] = []  # for snapshots with the write lock, one at a time each
         self._parking: list[Stream] = []  # those that no parked call uses at present
         self._reading: SharedConnection | None = None  # see _for_reads()
@@ -147,10 +149,20 @@ class SharedConnection:
             if stream.snapshots < _SNAPSHOTS and not stream.closed:
                 stream.snapshots += 1
                 return stream
-        stream = await self._connect()
-        stream.snapshots = 1
-        self._more.append(stream)
-        return stream
+        # In a burst, as many callers share one connect as its stream will have room for.
+        if not self._places or self._places[-1].done():
+            self._places = [self._begin_connect()] * _SNAPSHOTS
+            self._places[-1].add_done_callback(self._connected_more)
+        connecting = self._places.pop()
+        await asyncio.wait([connecting])  # as in stream()
+        self.check()
+        if not connecting.cancelled():
+            connecting.result()
+        return await self._stream_for_snapshot()
+
+    def _connected_more(self, task: asyncio.Task[Stream]) -> None:
+        if _has_succeeded(task):
+            self._more.append(task.result())
 
     async def _stream_for_lock(self) -> Stream:
         """Return an unused stream for a snapshot with the write lock. Raises as stream()."""

@@ -62,13 +62,17 @@ _logger = logging.getLogger("marram.memo")
 CLAIM: Final = b"/claim"
 FOR_EVER: Final = 2**62
 _OWNERS_MAX: Final = 2  # how many other callers one waits for
-_POLL_S: Final = 0.05  # the polling interval of a task that waits through a blocking handle
+_POLL_S: Final = 0.05  # the polling interval of a task without a change feed, unless many wait
+_FEEDS_MAX: Final = 32  # a change feed takes a connection, so further waiting tasks poll
 _SILENT_S: Final = 2.0  # how long a caller waits before it logs that, and looks for a deadlock
 _WAIT_S: Final = 1.0  # the longest wait for a change, so that the log is on time
 _THREADS_S: Final = 1.0  # how long the threads of a loop last at least, unless it is closed
 
 _computing: ContextVar[frozenset[Any]] = ContextVar("marram_computing", default=frozenset())
 """The results that this thread or task is computing. Waiting for one of them would deadlock."""
+
+_waiting: Final[list[bytes]] = []
+"""The key of each caller in this process that is waiting for a result."""
 
 _executors: Final[WeakValueDictionary[int, Executor]] = WeakValueDictionary()
 """The threads of each loop, by its id. They end when nothing refers to their executor."""
@@ -160,12 +164,16 @@ class Claims:
         return result
 
     async def _wait(self, key: bytes, at: Position | None) -> None:
-        if self._uses_thread:
-            import asyncio
+        _waiting.append(key)
+        try:
+            if self._uses_thread or (self._for_tasks and len(_waiting) > _FEEDS_MAX):
+                import asyncio
 
-            await asyncio.sleep(_POLL_S)
-        else:
-            await changed(self._db, key, at, min(self._hold / 3, _WAIT_S))
+                await asyncio.sleep(min(_POLL_S * max(1, len(_waiting) / _FEEDS_MAX), _WAIT_S))
+            else:
+                await changed(self._db, key, at, min(self._hold / 3, _WAIT_S))
+        finally:
+            _waiting.remove(key)
 
     def _do(self, work: Callable[..., Awaitable[R]], *args: Any) -> Awaitable[R]:
         if not self._uses_thread:
