@@ -153,7 +153,7 @@ def test_times_are_stored_while_a_test_freezes_the_clock_and_afterwards(monkeypa
 
 
 def test_a_sentinel_is_refused_because_all_have_the_same_pickle(db):
-    with pytest.raises(marram.InvalidType, match="key="):
+    with pytest.raises(marram.InvalidType, match=r"key=.* the same pickle"):
         returning(db, int, 1, allow_pickle=True)(object())
 
 

@@ -114,7 +114,9 @@ class ArgumentForms(BoundForms):
     def _by_pickle(self, value: object, path: str, fault: str) -> Form:
         """Return the form of a value that has no other. Raises InvalidType, which says `fault`."""
         more = ". With allow_pickle=True, most objects count by their pickle"
-        if self._allow_pickle and type(value) is not object:  # all sentinels have one pickle
+        if type(value) is object:
+            more = ". allow_pickle=True does not help, because all sentinels have the same pickle"
+        elif self._allow_pickle:
             try:
                 return ["pickle", digest_of_pickle(value)]
             except Exception as error:  # a __reduce__() may raise anything
