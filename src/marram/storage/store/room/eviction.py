@@ -212,7 +212,7 @@ class Eviction:
 
         If the engine does not know them, or many may not be evicted, sampling finds the rest.
         """
-        asked = _POOL
+        asked = 1  # most writes need one victim, and lsm looks up each key that it names
         spaces, sizes = engine.spaces, _sizes_of(engine)
         while (
             size_bytes > 0 and len(chosen) < most and asked <= _NEXT * (len(chosen) + _NEXT_AHEAD)
