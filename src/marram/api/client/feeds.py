@@ -283,8 +283,8 @@ class Feeds:
         timeouts, since_ns = self._lost.setdefault(
             route, (Timeouts(self._timeout_s), self._timeouts.now_ns())
         )
+        route.leave(question.address, error)  # first: the reader may go on after the error
         timeouts.lost(error)
-        route.leave(question.address, error)
         if not self._routes and isinstance(error, ConnectionLost):
             self._wanted = {self._contact(route): None}  # it names this shard, if that still exists
         elif question.feed is not None and question.feed.is_copying:
