@@ -6,6 +6,7 @@ import base64
 import http.client
 import json
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -196,3 +197,13 @@ def test_expired_keys_are_published_to_subscribers(running: Running, client: Cli
         listener.ask(b"SUBSCRIBE", b"__keyevent@0__:expired")
         client.ask(b"SET", b"k", b"v", b"PX", b"1")
         assert listener.reply() == [b"message", b"__keyevent@0__:expired", b"k"]
+
+
+def test_a_stopping_server_lets_an_event_source_resume(running: Running, client: Client):
+    """EventSource gives up at any status but 200."""
+    client.ask(b"SET", b"a", b"1")
+    running.server.node.feeds.is_stopping = True
+    with closing(http.client.HTTPConnection(*running.address("http"), timeout=DEADLINE_S)) as web:
+        web.request("GET", "/v1/watch")
+        response = web.getresponse()
+        assert (response.status, response.read()) == (200, b"retry: 1000\n\nid: 1-1\n\n")

@@ -41,8 +41,8 @@ async def read_changes(
     options = [b"PREFIX", prefix, b"COUNT", b"%d" % _COUNT]
     if snapshot:
         options.append(b"SNAPSHOT")
-    block: list[bytes] = []  # the first CHANGES does not block
-    while not calls.is_stopping:
+    block: list[bytes] = []  # the first CHANGES does not block, and a stopping server runs it too
+    while not (block and calls.is_stopping):
         (reply,) = await call.execute([b"CHANGES", cursor, *options, *block])
         await calls.wait_committed(call, reply)
         cursor, flat = reply
