@@ -106,6 +106,9 @@ def test_a_write_whose_wait_for_the_standby_is_cancelled_is_not_acknowledged():
         primary.session() as sql,
         primary.pooler("transaction") as pooled,
     ):
+        sql.execute("ALTER SYSTEM SET client_min_messages = error")  # hides the server's warning
+        sql.execute("SELECT pg_reload_conf()")
+        eventually(lambda: sql.execute("SHOW client_min_messages").fetchone() == ("error",))
         standby.kill()
         for where in url, f"{pooled}?schema=app":
             with connect(where) as db:
@@ -154,6 +157,20 @@ def test_a_handle_follows_a_switchover_behind_a_pooler_for_each_server():
         primary.kill()  # its pooler still accepts logins
         with marram.connect(url, timeout=1) as late:
             assert late[b"k"] == b"newer"
+
+
+def test_a_handle_finds_the_primary_among_the_hosts_of_a_service_file(tmp_path, monkeypatch):
+    with replicated(is_synchronous=False) as (primary, standby, _), primary.session() as sql:
+        hosts, ports, _ = standby.url_with(primary, "app").partition("?")[2].split("&")
+        (tmp_path / "services").write_text(f"[shop]\n{hosts}\n{ports}\n")
+        monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+        url = "postgresql://marram@/postgres?schema=app"
+        with connect(f"{url}&service=shop") as db:
+            db[b"k"] = b"v"
+        sql.execute("ALTER ROLE marram SET default_transaction_read_only = on")
+        monkeypatch.setenv("PGSERVICE", "shop")
+        with connect(url) as reader:
+            assert reader[b"k"] == b"v"
 
 
 class Load:

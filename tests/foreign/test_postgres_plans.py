@@ -37,3 +37,25 @@ def test_no_statement_reads_all_keys_of_a_store_that_was_analyzed_while_small(db
         call = f"s{number}({nulls})" if nulls else f"s{number}"
         ((explained,),) = sql.execute(f"EXPLAIN (FORMAT JSON) EXECUTE {call}").fetchone()
         assert not reads_all_keys(explained["Plan"]), text
+
+
+@pytest.mark.parametrize("count", [0, 1])
+def test_a_history_that_was_analyzed_while_short_is_trimmed_in_linear_time(db, sql, count):
+    db.put_many({b"%d" % number: b"" for number in range(count)})
+    sql.execute("VACUUM ANALYZE marram_history")
+    sql.execute(postgres_script.setting(_SETTINGS, is_local=False)[0])
+    sql.execute(f"PREPARE trimming AS {postgres_sql.TRIM}")
+    sql.execute("EXECUTE trimming(0, 0)")
+    db.put_many({b"%d" % number: b"" for number in range(500)})
+    db[b"last"] = b""
+    sql.execute("UPDATE marram_head SET oldest = (SELECT max(sequence) FROM marram_history)")
+    ((explained,),) = sql.execute(
+        "EXPLAIN (ANALYZE, FORMAT JSON) EXECUTE trimming(0, 100)"
+    ).fetchone()
+    assert rows_handled(explained["Plan"]) < 2000
+    assert sql.execute("SELECT FROM marram_history").rowcount == 402 + count
+
+
+def rows_handled(plan):
+    own = plan["Actual Loops"] * (plan["Actual Rows"] + plan.get("Rows Removed by Filter", 0))
+    return own + sum(map(rows_handled, plan.get("Plans", ())))

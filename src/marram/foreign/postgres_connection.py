@@ -68,6 +68,7 @@ _SETTINGS: Final = {
     "statement_timeout": "0",
     # Parameters that go ahead are kept as text. With `escape`, 205 MiB would exceed a value's size.
     "bytea_output": "hex",
+    "client_min_messages": "warning",  # see _results()
 }
 """Settings for PostgreSQL, and for YugabyteDB, which has its planner."""
 _SESSION_SETTINGS: Final = {
@@ -77,7 +78,6 @@ _SESSION_SETTINGS: Final = {
     "tcp_keepalives_idle": "10",
     "tcp_keepalives_interval": "2",
     "tcp_keepalives_count": "3",
-    "client_min_messages": "warning",  # see _results()
 }
 """Further settings for those two, where the connection has a session of its own."""
 _COCKROACH_SETTINGS: Final = {"enable_multiple_modifications_of_table": "on"}

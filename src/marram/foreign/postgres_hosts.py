@@ -55,13 +55,16 @@ class Hosts:
 
     def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
         """Raises InvalidArgument if the URL has an option that libpq does not know."""
-        known = {option.keyword.decode() for option in pq.Conninfo.get_defaults()}
-        if not known.issuperset(name for name, _ in target.options):
+        known = {option.keyword.decode(): option.val for option in pq.Conninfo.get_defaults()}
+        if any(name not in known for name, _ in target.options):
             # Not named, because it may be the rest of a password with an "&" in it.
             raise InvalidArgument(
                 "the URL has an unknown option; it takes schema, listen, upgrade, "
                 "and those of libpq"
             )
+        # Only libpq knows the hosts in a service file, so it has to choose among them.
+        given = known | target.parameters()
+        self._any_role = {} if given["service"] and not any(target.hosts) else {_WANTED: "any"}
         self._target = target
         self._timeout_s = timeout_s
         self._failed_ns: dict[Address, int] = {}
@@ -74,7 +77,7 @@ class Hosts:
         parameters = _DEFAULTS | self._target.parameters() | options
         unfit = _UNFIT.get(parameters[_WANTED], ())
         try:
-            attempts = conninfo_attempts(parameters | {_WANTED: "any"} if unfit else parameters)
+            attempts = conninfo_attempts(parameters | self._any_role if unfit else parameters)
         except (psycopg.Error, UnicodeError) as error:
             raise self._failure([error]) from None
         errors: dict[Address, Exception] = {}
@@ -91,7 +94,7 @@ class Hosts:
                 self.try_last(_address(attempt))
         # In the URL's order, so that the exception does not depend on earlier failures.
         failure = self._failure([errors[_address(each)] for each in attempts])
-        may_read = any("in read-only mode" in str(each) for each in errors.values())
+        may_read = any(" read-only" in str(each) for each in errors.values())
         if may_read and "read-only" in unfit and not isinstance(failure, Refused):
             # No host takes this role's writes. On the primary it can at least read.
             return self.log_in(target_session_attrs="primary")

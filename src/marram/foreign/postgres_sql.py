@@ -297,7 +297,9 @@ STILL_MADE: Final = """SELECT made_ms = $2::bigint FROM marram_history
 
 # -- durability and epochs -------------------------------------------------------------------------
 
-MARK: Final = f"INSERT INTO marram_marks SELECT * FROM {_NEWEST} AS last WHERE sequence > {MARKED}"
+MARK: Final = f"""INSERT INTO marram_marks SELECT * FROM {_NEWEST} AS last WHERE sequence > {MARKED}
+    RETURNING set_config('client_min_messages', 'warning', true)"""
+"""Behind a pooler the connection's settings have ended with the first COMMIT, so it repeats one."""
 WROTE: Final = "SELECT WHERE txid_current_if_assigned() IS NOT NULL"
 FLUSH: Final = f"SELECT {_FLUSH}"
 """For a commit that another session has marked: its synchronous_commit may ask for less."""
@@ -586,16 +588,15 @@ RAISE_OLDEST: Final = f"""UPDATE marram_head SET oldest = greatest(oldest, (
     SELECT max(sequence) FROM (SELECT sequence, made_ms FROM marram_history
         WHERE sequence >= $1::bigint ORDER BY sequence LIMIT $2::bigint) AS earliest
     WHERE abs({_NOW} - made_ms) >= 1000 * history_s)) WHERE id = 1"""
-TRIM: Final = f"""DELETE FROM marram_history AS old USING (
-        SELECT key, max(sequence) AS last FROM (
-            SELECT key, sequence, {_bytes_before("value", "sequence")} AS size FROM marram_history
+TRIM: Final = f"""DELETE FROM marram_history WHERE ctid = ANY(ARRAY(
+        SELECT ctid FROM (
+            SELECT ctid, {_bytes_before("value", "sequence")} AS size FROM marram_history
             WHERE sequence BETWEEN $1::bigint AND least((SELECT oldest {_HEAD}), {_NEWEST} - 1)
             ORDER BY sequence LIMIT $2::bigint) AS earliest
-        WHERE size < {PAGE_BYTES} GROUP BY key) AS due
-    WHERE old.key = due.key AND old.sequence <= due.last"""
+        WHERE size < {PAGE_BYTES}))"""
 """The last commit stays, because the next one counts on from its sequence.
 
-With "sequence =" the planner would find each row by its sequence, among all of its commit.
+With a join the planner may search for each row among all of its commit, or of the history.
 """
 TRIM_MARKS: Final = f"""DELETE FROM marram_marks WHERE sequence >= $1::bigint
     AND sequence < {MARKED}
