@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+import marram
 from marram.cluster.replication.effects import FollowTime
 from tests.server.node import harness
 from tests.server.node.replicas import Net, port_of, state
@@ -52,6 +53,58 @@ def test_a_former_primary_takes_a_copy_if_it_has_dropped_a_key_that_was_changed(
     assert state(old) == "STREAMING"
     assert old.client()("LLEN", "list") == (2 if "PERSIST" in change else 0)
     assert full_syncs(old) == ("list" in change)
+    close(net)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_former_primary_checks_its_whole_backlog(restarts: bool) -> None:
+    """The change arrives in one frame with a recent write, or after a restart in the new epoch."""
+    net = Net()
+    old, new = net.world("a", options=LSM), net.world("b", of="a", options=LSM)
+    write_list_that_expires(net, old)
+    net.cut(old, new)
+    new.client()("REPLICAOF", "NO", "ONE")
+    net.settle()
+    if restarts:
+        old.machine.advance(30_000)
+        old.node.tick()
+        old.store.engine.compactor.poke()
+        old.machine.run_background()
+        old = net.crash("a", 1.0, 1, of="b")
+        net.advance(1000)
+        assert old.store.positions.newest_epoch == new.store.epoch
+        net.cut(old, new)
+    new.client()("RPUSH", "list", "c")
+    new.client()("PERSIST", "list")
+    net.advance(30_000)
+    assert not old.store.stats()["lsm"]["tables"]
+    if restarts:
+        old = net.crash("a", 1.0, 1)
+    else:
+        old.client()("REPLICAOF", "b", port_of("b"))
+        net.advance(1000)
+        new.client()("SET", "k", "v")
+    net.heal()
+    net.advance(30_000)
+    assert (old.client()("LLEN", "list"), full_syncs(old)) == (3, 1)
+    close(net)
+
+
+def test_a_stopped_replica_that_is_compacted_keeps_the_keys_that_were_renewed() -> None:
+    net = Net()
+    primary, replica = net.world("a", options=LSM), net.world("b", of="a", options=LSM)
+    write_list_that_expires(net, primary)
+    net.stop("b")
+    primary.client()("RPUSH", "list", "c")
+    primary.client()("PERSIST", "list")
+    replica.machine.advance(30_000)
+    with marram.open("/data", env=replica.machine) as db:
+        db.compact()
+    net.advance(31_000)
+    primary.client()("SET", "k", "v")
+    replica = net.world("b", machine=replica.machine)
+    net.advance(1000)
+    assert (replica.client()("LLEN", "list"), full_syncs(replica)) == (3, 0)
     close(net)
 
 

@@ -147,9 +147,11 @@ class UpstreamConnection:
         self._waiting: deque[FromUpstream] = deque()  # messages that arrived during a stall
         self._logged_trouble = ""
         self._presented: tuple[bytes, bytes] | None = None  # (parameters, secret) of this login
-        # Until now the store may have dropped rows by its own clock, as the primary of this epoch.
+        # Until now the store may have dropped rows by its own clock; 0 once the log is past that.
         self._own_until_ms = self._store.clock.wall_ms() + self._store.clock.ahead_ms
-        self._own_epoch = self._store.positions.newest_epoch
+        # The log's first epoch, because a restart may have interrupted the check after a failover.
+        self._own_epoch = self._store.history.oldest_epoch
+        self._checks_edits = False  # not after a plain restart: see lacks_old_value()
         self._needs_copy = False  # the next login asks for a full sync
         self.name: str = name or self.upstream
 
@@ -498,13 +500,22 @@ class UpstreamConnection:
         self.do(self.follower.appended(store.last, self._now()))
 
     def _check_old_values(self, frame: Frame) -> None:
-        """Raise ValueError if a frame changes a key that the engine may have dropped."""
-        is_late = frame.time_ms < self._store.now_ms()
-        if (is_late or frame.time_ms < self._own_until_ms) and lacks_old_value(
-            self._store.engine.spaces, frame, with_edits=is_late or frame.epoch > self._own_epoch
+        """Raise ValueError if a frame changes a key that the engine may have dropped.
+
+        A frame has the time of its last batch, and its first may be much older. So the first frame
+        past `_own_until_ms` is checked too.
+        """
+        store = self._store
+        if frame.epoch > self._own_epoch or frame.time_ms < store.now_ms():
+            self._own_epoch, self._checks_edits = frame.epoch, True
+            self._own_until_ms = max(self._own_until_ms, store.now_ms())
+        if self._own_until_ms and lacks_old_value(
+            store.engine.spaces, frame, with_edits=self._checks_edits
         ):
             self._needs_copy = True
             raise ValueError("a key that has expired here was changed there: a full copy follows")
+        if frame.time_ms >= self._own_until_ms:
+            self._own_until_ms = 0
 
     def _note_resumed(self) -> None:
         if self._logged_trouble:
@@ -546,7 +557,7 @@ class UpstreamConnection:
         def finish() -> None:
             assert self._installation is not None
             self._installation.finish()
-            self._own_until_ms = 0
+            self._own_until_ms, self._own_epoch = 0, mark.epoch
             self._installation = None
 
         self._report(

@@ -11,10 +11,12 @@ Threading: any thread. One of marram's own needs choice.import_engine() to have 
 from __future__ import annotations
 
 import contextlib
+import math
 
 from marram.errors import OutOfMemory
 from marram.foundation.env.api import Env
 from marram.foundation.env.key_versions import invalidate_all
+from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.env.lock import DirectoryLock
 from marram.foundation.options import Options
 from marram.storage.engines import choice as engines
@@ -40,8 +42,9 @@ def open_store(
     """Open the store in `directory`, an absolute path; create it if the options say so.
 
     holder: a reader for which the old logs are kept, until it moves its hold (History.hold).
-    keeps_expired: see Checkpointer. It is for a server, which may turn out to be a replica: then
-    the primary may have renewed keys that have expired by this machine's clock.
+    keeps_expired: until Checkpointer.drop_expired(). It is for a server, which may turn out to be a
+    replica: then the primary may have renewed keys that have expired by this machine's clock. It is
+    implied for the directory of a replica or of a cluster's node.
     Raises Locked, NotAStore, Corruption, UnsupportedFormat, OSError.
     """
     prepare_directory(env, directory, options)
@@ -64,6 +67,7 @@ def open_store(
         else:
             env, note = readable(env, directory, note)
         recovered = recover(env, directory, note, options, engines.load, is_held=bool(holder))
+        keeps_expired |= any(env.exists(f"{directory}/{name}") for name in (MEMBER, ROLE))
         is_backup = writes and has_history(env, directory, recovered)
         if writes:
             with contextlib.suppress(OSError):  # a full disk must not keep the store closed
@@ -76,6 +80,6 @@ def open_store(
             raise OutOfMemory(why) from error
         raise
     store = kind(directory, env, options, lock, recovered, Eviction)
-    store.checkpointer.keeps_expired = keeps_expired
+    store.checkpointer.keeps_until_ms = math.inf if keeps_expired else 0
     store.start(holder, is_backup=is_backup)
     return store
