@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import pickle
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +16,9 @@ from marram.api.recipes import coroutines
 from marram.cli.cluster.status import ask
 from marram.foundation.coding.slots import SLOTS
 from tests.api.client.faces import Blocking, url_of
-from tests.api.client.spread import await_groups, await_rest, await_voters, group, take
+from tests.api.client.spread import address_of, await_groups, await_rest, await_voters, group, take
 from tests.api.client.test_shards import connected
+from tests.e2e.cluster import until
 from tests.server.serving import serving
 
 pytestmark = pytest.mark.slow
@@ -166,3 +167,28 @@ def test_expire_many_follows_keys_that_have_moved_to_two_new_shards(tmp_path: Pa
             take(other, half)
         await_rest(first, *others)
         assert db.expire_many([b"a", b"b"], 60) == [True, True]
+
+
+def test_an_idle_handle_finds_the_slots_by_a_shard_of_its_url_that_had_none(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        old = stack.enter_context(group(tmp_path / "old"))
+        new = [stack.enter_context(group(tmp_path / name, old)) for name in ("one", "two")]
+        for each in old, *new:
+            await_groups(each, 3)
+        urls = url_of(new[0]), f"{url_of(old)},{address_of(new[0])}", url_of(new[0])
+        *counting, reading = (stack.enter_context(marram.connect(url, timeout=5)) for url in urls)
+        reading.put_many({b"a": b"1", b"b": b"2"})
+        take(new[0], LOW)
+        take(new[1], HIGH)
+        await_rest(old, *new)
+        shard = old.call(lambda server: server.node.replication.membership.shard.shard_id)
+        ask(Target(*new[0].address()), b"CLUSTER", b"REMOVE", shard.hex().encode())
+        old.stop()
+
+        def reads() -> bool:
+            with suppress(marram.ConnectionLost):  # a call does not wait for the only known node
+                return reading.get(b"a") == b"1"
+            return False
+
+        assert [len(db) for db in counting] == [2, 2]
+        until(reads, "a read at the new shards")

@@ -8,7 +8,9 @@ Later calls pass over that shard without waiting, for _DOWN_NS. Meanwhile they h
 its nodes, which renews that time or ends it. A new connection to its leader also ends it.
 
 A shard that seems down may have been removed or replaced, which only the other shards can report. A
-call may end before it has tried all nodes, or pass over them. So a thread asks another shard.
+call may end before it has tried all nodes, or pass over them. So a thread asks another shard. If
+that fails, it asks at the URL's addresses, whose shard may have had no slots so far. No call waits
+for those, because they may have been off for long.
 
 Threading: an Outages by one call. The thread changes only single references of Route and Shards.
 """
@@ -53,9 +55,11 @@ class Outages:
 
 def ask_about(shards: Shards, route: Route) -> None:
     """Update the slot map from another shard than this unreachable one. It blocks."""
-    if target := shards.node_to_ask(route, ConnectionLost(), is_lost=True):
+    seeds = [seed for seed in shards.seeds.others("") if not route.has(seed.address)]
+    for target in filter(None, (shards.node_to_ask(route, ConnectionLost(), is_lost=True), *seeds)):
         with suppress(Error), closing(Connection(target, part_of(None), leads=False)) as made:
             shards.learn(made.topology)
+            return
 
 
 def _look_for_leader(shards: Shards, route: Route) -> None:
