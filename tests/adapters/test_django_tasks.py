@@ -478,24 +478,32 @@ def test_a_task_that_an_earlier_release_has_stored_runs(app: Any, db: Any, how: 
     assert db.ttl(key) > 0
 
 
-def test_a_site_of_the_last_release_works_with_new_workers_and_its_workers_lose_no_task(
-    app: Any,
-) -> None:
-    def in_the_last_release(statement: str) -> str:
-        old = released()
-        environment = old.environment() | {"MARRAM_PLACE": os.environ["MARRAM_PLACE"]}
-        paths = old.variables.get("PYTHONPATH"), os.path.dirname(app.__file__)
-        environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
-        program = f"import django; django.setup(); from tasks_work import add; print({statement})"
-        return subprocess.check_output([old.python, "-c", program], env=environment, text=True)
+def printed_by(old, app: Any, statement: str) -> str:
+    environment = old.environment() | {"MARRAM_PLACE": os.environ["MARRAM_PLACE"]}
+    paths = old.variables.get("PYTHONPATH"), os.path.dirname(app.__file__)
+    environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
+    program = f"import django; django.setup(); from tasks_work import add; print({statement})"
+    return subprocess.check_output([old.python, "-c", program], env=environment, text=True)
 
+
+def test_this_release_and_the_last_run_each_others_tasks(app: Any) -> None:
+    new = app.add.enqueue(1)
+    steps = "add.get_backend().work('default', 0), add.enqueue(3).id"
+    _, waiting = printed_by(released(), app, steps).split()
+    assert app.add.get_result(new.id).return_value == 1
+    app.add.get_backend().work("default", 0)
+    assert printed_by(released(), app, f"add.get_result({waiting!r}).return_value") == "3\n"
+
+
+def test_a_site_of_0_5_works_with_new_workers_and_its_workers_lose_no_task(app: Any) -> None:
+    old = released("599207ce")
     new = app.add.enqueue(1)
     steps = "add.enqueue(2).id, add.get_backend().work('default', 0), add.enqueue(3).id"
-    finished, _, waiting = in_the_last_release(steps).split()
+    finished, _, waiting = printed_by(old, app, steps).split()
     assert app.add.get_result(finished).return_value == 2
     app.add.get_backend().worker().run(until_empty=True)
     assert app.add.get_result(new.id).return_value == 1
-    assert in_the_last_release(f"add.get_result({waiting!r}).return_value") == "3\n"
+    assert printed_by(old, app, f"add.get_result({waiting!r}).return_value") == "3\n"
 
 
 def test_receivers_see_the_exception_of_a_task_also_if_it_exits(app: Any) -> None:
