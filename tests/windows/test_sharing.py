@@ -20,7 +20,6 @@ import pytest
 
 import marram
 from marram.diskcache import Cache
-from marram.errors import UnsupportedSystem
 from marram.foundation.env import processes
 from marram.foundation.env.greeting import GREETING_BYTES, SECRET_BYTES
 from marram.foundation.env.windows import access
@@ -139,10 +138,18 @@ def test_another_users_file_is_not_believed(tmp_path, monkeypatch):
 
 def test_sharing_is_refused_on_a_file_system_without_access_lists(data, monkeypatch):
     monkeypatch.setattr(access, "is_enforced", lambda _: False)
-    with pytest.raises(UnsupportedSystem, match="NTFS"):
-        marram.open(data, shared=True)
-    assert not (data / SOCKET).exists()
-    marram.open(data).close()
+    program = """import sys, marram
+from marram.foundation.env.windows import access
+access.is_enforced = lambda _: False
+marram.open(sys.argv[1], shared=True)"""
+    with marram.open(data, shared=True) as db:  # a lone process needs no socket
+        second = subprocess.run(
+            [sys.executable, "-c", program, data], capture_output=True, check=False
+        )
+        assert b"UnsupportedSystem" in second.stderr
+        assert b"Put it on NTFS" in second.stderr
+        assert not (data / SOCKET).exists()
+        db[b"k"] = b"v"
 
 
 def test_a_request_after_the_owners_stop_causes_no_reset(served, tmp_path):
