@@ -39,7 +39,7 @@ DAY_MS = 24 * 3600 * 1000
 KEEP_MS = 2 * DAY_MS
 ROOT = "/backups"
 STEPS = 50
-ONCE_FAILED = [10139, 10235, 20622]
+ONCE_FAILED = [10139, 10235, 20622, 50260, 50436]
 DAMAGE = Corruption, UnsupportedFormat
 
 State = dict[bytes, bytes]
@@ -83,6 +83,7 @@ class Life:
         self.runs: list[Run] = []
         self.copies: list[tuple[str, Timeline]] = []
         self.is_harmed = False  # a backup was damaged, or written to
+        self.unrecorded: set[str] = set()  # the backups whose backup.end was harmed
         self.went_back = self.was_emptied = False
         self.data, self.timeline = "/data", [(0, {})]
         self.logged_since_ms: int | None = None  # the last run, if the store's log continues it
@@ -207,6 +208,8 @@ class Life:
             env.put_file(path, data[:at])
         else:
             env.mutate(path, at, bytes([data[at] ^ 0x40]))
+        if path.endswith("/backup.end"):
+            self.unrecorded.add(path.removesuffix("/backup.end"))
         intact = at if "/logfile." in path and how != "delete" else 0
         name = path[path.index("/tables/") :] if "/tables/" in path else path  # backups share those
         self._void(lambda had: any(each.endswith(name) and had[each] > intact for each in had))
@@ -224,6 +227,9 @@ class Life:
         except (*DAMAGE, InvalidArgument, NotAStore) as error:
             assert self.is_harmed or self._is_ambiguous(error), error
             return
+        if b"not the store's" in state:
+            self._check_admitted()
+            return
         last = [run for run in self.runs if run.is_finished][-1]
         if state != last.state_at(last.time_ms) and last is self.runs[-1]:
             assert self.is_harmed, "the newest state was not restored"
@@ -240,6 +246,11 @@ class Life:
             return
         assert state in self._states_at(time_ms), "another state than that of the time"
         assert reached.time_ms == time_ms
+
+    def _check_admitted(self) -> None:
+        """Only backup.end tells a program's writes from the store's. If that is lost, it warns."""
+        warning = "was opened without a record of its end, so it may have writes"
+        assert any(f"{path} {warning}" in self.caplog.text for path in self.unrecorded)
 
     def _states_at(self, time_ms: int) -> Iterator[State]:
         """The state at a time, as the next run saw it; or a later one, if that may be lost.
