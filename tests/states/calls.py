@@ -296,7 +296,7 @@ _RECIPES = [
     Call("TypedDB.setdefault", ADDS, lambda s: s.typed.setdefault("n", 2)),
     Call("TypedDB.increment", ADDS, lambda s: s.typed.increment("n")),
     Call("TypedDB.update", ADDS, lambda s: s.typed.update("a", lambda old: old + 10**30)),
-    Call("TypedDB.edit", ADDS, lambda s: s.typed.edit("n", abs, default=1)),
+    Call("TypedDB.edit", ADDS, lambda s: s.typed.edit("n", lambda _: None, default=1)),
     Call("TypedDB.expire", FREES, lambda s: s.typed.expire("a", 2 * HOUR)),
     Call("TypedDB.persist", FREES, lambda s: s.typed.persist("a")),
     Call("TypedDB.delete", FREES, lambda s: s.typed.delete("a")),
