@@ -84,11 +84,11 @@ def test_a_scan_that_fails_leaves_no_snapshot_at_the_other_shards(shards):
 def test_handles_find_the_successor_of_a_shard_whose_nodes_are_silent(shards, tmp_path):
     def by_key():
         with suppress(marram.ConnectionLost):
-            return hasty.get(THERE)
+            return hasty.get(THERE) == b"1"
 
     def by_snapshot():
         with suppress(marram.ConnectionLost), passing.snapshot() as snapshot:
-            return snapshot.get(THERE)
+            return snapshot.get(THERE) == b"1"
 
     first, second = shards
     with ExitStack() as stack:
