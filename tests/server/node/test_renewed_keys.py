@@ -90,7 +90,9 @@ def test_a_former_primary_checks_its_whole_backlog(restarts: bool) -> None:
     close(net)
 
 
-def test_a_stopped_replica_that_is_compacted_keeps_the_keys_that_were_renewed() -> None:
+@pytest.mark.parametrize("is_a_copy", [False, True])
+def test_a_directory_that_is_compacted_before_it_follows_loses_no_key(is_a_copy: bool) -> None:
+    """A replica's directory keeps its expired keys. A backup's copy does not know its future."""
     net = Net()
     primary, replica = net.world("a", options=LSM), net.world("b", of="a", options=LSM)
     write_list_that_expires(net, primary)
@@ -98,13 +100,15 @@ def test_a_stopped_replica_that_is_compacted_keeps_the_keys_that_were_renewed() 
     primary.client()("RPUSH", "list", "c")
     primary.client()("PERSIST", "list")
     replica.machine.advance(30_000)
+    if is_a_copy:
+        replica.machine.remove("/data/role")
     with marram.open("/data", env=replica.machine) as db:
         db.compact()
     net.advance(31_000)
     primary.client()("SET", "k", "v")
-    replica = net.world("b", machine=replica.machine)
-    net.advance(1000)
-    assert (replica.client()("LLEN", "list"), full_syncs(replica)) == (3, 0)
+    replica = net.world("b", of="a", machine=replica.machine)
+    net.advance(2000)
+    assert (replica.client()("LLEN", "list"), full_syncs(replica)) == (3, is_a_copy)
     close(net)
 
 
@@ -122,15 +126,19 @@ def test_a_replica_that_lags_keeps_the_keys_that_its_backlog_renews() -> None:
     close(net)
 
 
-def test_a_new_collection_from_a_memory_primary_needs_no_copy() -> None:
+@pytest.mark.parametrize(("engine", "copies"), [("lsm", 0), ("memory", 1)])
+def test_new_collections_cause_one_copy_at_most(engine: str, copies: int) -> None:
+    """In the memory engine's log, a new collection looks like a change of one that was dropped."""
     net = Net()
-    primary, replica = net.world("a"), net.world("b", of="a", options=LSM)
+    primary = net.world("a", options={"engine": engine})
+    replica = net.world("b", of="a", options=LSM)
     write_list_that_expires(net, primary)
     net.stop("b")
     primary.client()("RPUSH", "new", "a")
-    primary.client()("EXPIRE", "new", 20)
     net.advance(1000)
     replica = net.world("b", machine=replica.machine)
-    net.advance(1000)
-    assert (replica.client()("LLEN", "new"), full_syncs(replica)) == (1, 0)
+    net.advance(2000)
+    primary.client()("RPUSH", "newer", "a")
+    net.advance(2000)
+    assert (replica.client()("EXISTS", "new", "newer"), full_syncs(replica)) == (2, copies)
     close(net)

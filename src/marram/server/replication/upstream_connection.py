@@ -149,9 +149,6 @@ class UpstreamConnection:
         self._presented: tuple[bytes, bytes] | None = None  # (parameters, secret) of this login
         # Until now the store may have dropped rows by its own clock; 0 once the log is past that.
         self._own_until_ms = self._store.clock.wall_ms() + self._store.clock.ahead_ms
-        # The log's first epoch, because a restart may have interrupted the check after a failover.
-        self._own_epoch = self._store.history.oldest_epoch
-        self._checks_edits = False  # not after a plain restart: see lacks_old_value()
         self._needs_copy = False  # the next login asks for a full sync
         self.name: str = name or self.upstream
 
@@ -506,12 +503,9 @@ class UpstreamConnection:
         past `_own_until_ms` is checked too.
         """
         store = self._store
-        if frame.epoch > self._own_epoch or frame.time_ms < store.now_ms():
-            self._own_epoch, self._checks_edits = frame.epoch, True
+        if frame.epoch > store.positions.newest_epoch or frame.time_ms < store.now_ms():
             self._own_until_ms = max(self._own_until_ms, store.now_ms())
-        if self._own_until_ms and lacks_old_value(
-            store.engine.spaces, frame, with_edits=self._checks_edits
-        ):
+        if self._own_until_ms and lacks_old_value(store.engine.spaces, frame):
             self._needs_copy = True
             raise ValueError("a key that has expired here was changed there: a full copy follows")
         if frame.time_ms >= self._own_until_ms:
@@ -557,7 +551,7 @@ class UpstreamConnection:
         def finish() -> None:
             assert self._installation is not None
             self._installation.finish()
-            self._own_until_ms, self._own_epoch = 0, mark.epoch
+            self._own_until_ms = 0
             self._installation = None
 
         self._report(

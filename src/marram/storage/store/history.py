@@ -159,12 +159,6 @@ class History:
         with self._lock:
             return self._logs[0].header.base_sequence
 
-    @property
-    def oldest_epoch(self) -> int:
-        """The epoch of the batch at `oldest`."""
-        with self._lock:
-            return self._logs[0].header.batch_epoch
-
     def newest(self) -> Mark:
         """Return the mark of the newest durable batch."""
         _, _, sequence, epoch, chain = self._positions.point

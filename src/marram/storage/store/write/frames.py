@@ -38,13 +38,13 @@ def check_follows(frame: Frame, last: int, epoch: int) -> None:
         raise ValueError(f"epoch {frame.epoch} after {epoch}")
 
 
-def lacks_old_value(spaces: Sequence[Space], frame: Frame, *, with_edits: bool) -> bool:
+def lacks_old_value(spaces: Sequence[Space], frame: Frame) -> bool:
     """Whether a frame builds on the value of a key that is missing.
 
-    with_edits: an EDIT counts too, although the memory engine also logs one for a new collection.
+    An EDIT counts too, although the memory engine also logs one for a new collection.
     Raises ValueError, Corruption, OSError.
     """
-    kinds = (EXPIRE, PATCH, EDIT) if with_edits else (EXPIRE, PATCH)
+    kinds = (EXPIRE, PATCH, EDIT)
     spaces, changed = list(spaces), set[tuple[Space, bytes]]()
     for batch in batches_of(frame):
         for kind, keyspace, key, _, number, _ in batch.changes if type(batch) is Batch else ():
