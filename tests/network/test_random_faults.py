@@ -142,16 +142,21 @@ class Run:
 
     def owners(self):
         """The server that serves each tag, once every tag has one."""
-        found = {}
+        found, replies = {}, {}
 
         def find():
             asked = ((tag, each) for tag in TAGS for each in self.servers if tag not in found)
             for tag, server in asked:
-                if server.write(f"{tag}probe"):
+                replies[server] = server.ask("SET", f"{tag}probe", "1", timeout=2)
+                if replies[server] == b"OK":
                     found[tag] = server
             return len(found) == len(TAGS)
 
-        within(RECOVERY_S, find, "an owner for each tag")
+        try:
+            within(RECOVERY_S, find, "an owner for each tag")
+        except AssertionError as error:
+            error.add_note(f"the last replies: {replies}")
+            raise
         return found
 
     def begin_moves(self, owners):
