@@ -6,8 +6,13 @@ import pytest
 
 import marram
 from marram.cluster.replication.effects import FollowTime
+from marram.storage.bucket import archive
+from marram.storage.bucket.restore import Purpose, restore
+from marram.storage.bucket.uploader import Uploader
 from tests.server.node import harness
 from tests.server.node.replicas import Net, port_of, state
+from tests.simulated.disk import MemoryEnv
+from tests.storage.bucket.unreliable import Unreliable
 
 LSM = {"engine": "lsm"}
 
@@ -141,4 +146,31 @@ def test_new_collections_cause_one_copy_at_most(engine: str, copies: int) -> Non
     primary.client()("RPUSH", "newer", "a")
     net.advance(2000)
     assert (replica.client()("EXISTS", "new", "newer"), full_syncs(replica)) == (2, copies)
+    close(net)
+
+
+def test_a_buckets_replica_keeps_a_key_whose_renewal_is_committed_after_its_deadline(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    net, machine, objects, url = Net(), MemoryEnv(), Unreliable(), "file:///bucket"
+    monkeypatch.setattr(archive, "open_objects", lambda env, url: objects)
+    primary, backups = net.world("a"), archive.Archive.open(machine, url)
+    uploader = Uploader(primary.store, backups)
+    uploader.upload()
+    restore(backups, "/data", purpose=Purpose.FOLLOW, engine="lsm")
+    replica = net.world("b", of=url, machine=machine)
+    for key in "k", "not renewed":
+        primary.client()("SET", key, "v", "PX", 200)
+    net.advance(100)
+    net.unsynced.add(primary)
+    primary.client()("PERSIST", "k")
+    net.advance(200)
+    uploader.upload()
+    net.unsynced.clear()
+    net.advance(2000)
+    replica.store.compact()
+    uploader.upload()
+    net.advance(2000)
+    assert replica.store.last == primary.store.last
+    assert replica.client()("MGET", "k", "not renewed") == [b"v", None]
     close(net)

@@ -4,6 +4,9 @@ The primary does not know of this replica, which therefore acknowledges nothing.
 bucket is committed, so it is shown to clients at once. The replica lags by up to two intervals: the
 primary's between uploads, and its own between polls.
 
+A segment's time may be later than that of a write which was not committed yet, and which renews a
+key. So the engine drops expired rows only up to the time of the last frame.
+
 Not here: reading the segments (storage/bucket/follower.py), and the role (role.py).
 Threading: the thread that owns the node. Requests run on a worker, which changes nothing.
 """
@@ -15,6 +18,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from marram.errors import Corruption, Error, LogGone
+from marram.foundation.coding.entry import NEVER_MS
 from marram.foundation.knobs import knob
 from marram.server.node.work import Work
 from marram.server.replication.state import ReplicationState
@@ -61,6 +65,7 @@ class BucketLink:
         self._steps: Iterator[_Step] | None = None  # of the running poll
         self._heard_ns = node.env.monotonic_ns()
         self._is_stopped = False
+        self._store.checkpointer.drops_until_ms = 0
 
     def start(self) -> None:
         """Fetch the next frames, and go on from there."""
@@ -70,6 +75,7 @@ class BucketLink:
     def stop(self) -> None:
         """Apply nothing more. A request that is in flight is not waited for."""
         self._is_stopped = True
+        self._store.checkpointer.drops_until_ms = NEVER_MS
 
     def figures(self) -> dict[str, Any]:
         """Return the same figures as for an upstream server. What is missing here is unknown."""
@@ -127,6 +133,7 @@ class BucketLink:
         try:
             for frame in frames:
                 replication.write_frame(frame)
+                store.checkpointer.drops_until_ms = frame.time_ms
             if end is not None:
                 # Not hear_clock(): this time is old, so a promotion must not continue from it.
                 store.clock.hear(end.time_ms)
