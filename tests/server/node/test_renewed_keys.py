@@ -173,4 +173,11 @@ def test_a_buckets_replica_keeps_a_key_whose_renewal_is_committed_after_its_dead
     net.advance(2000)
     assert replica.store.last == primary.store.last
     assert replica.client()("MGET", "k", "not renewed") == [b"v", None]
+
+    replica.client()("REPLICAOF", "NO", "ONE")
+    net.settle()
+    replica.client()("PEXPIRE", "k", 200)
+    replica.store.checkpoint()
+    net.advance(30_000)
+    assert not replica.store.stats()["lsm"]["tables"]
     close(net)

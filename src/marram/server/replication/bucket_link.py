@@ -18,7 +18,6 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from marram.errors import Corruption, Error, LogGone
-from marram.foundation.coding.entry import NEVER_MS
 from marram.foundation.knobs import knob
 from marram.server.node.work import Work
 from marram.server.replication.state import ReplicationState
@@ -75,7 +74,6 @@ class BucketLink:
     def stop(self) -> None:
         """Apply nothing more. A request that is in flight is not waited for."""
         self._is_stopped = True
-        self._store.checkpointer.drops_until_ms = NEVER_MS
 
     def figures(self) -> dict[str, Any]:
         """Return the same figures as for an upstream server. What is missing here is unknown."""
