@@ -7,10 +7,13 @@ from __future__ import annotations
 
 import gc
 import itertools
+import signal
 import subprocess
 import sys
 import threading
+from _thread import interrupt_main
 from contextlib import nullcontext, suppress
+from operator import call
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -213,6 +216,48 @@ def test_a_collection_is_changed_whole_wherever_a_handler_raises(
                 assert len(members) == 1
                 if left:
                     break
+
+
+@pytest.mark.skipif(state() != "compiled", reason="interpreted, every write is shielded")
+@pytest.mark.parametrize("durability", ["sync", "none"])
+@pytest.mark.parametrize("engine", ENGINES)
+def test_an_alarm_is_no_failure_of_the_disk(tmp_path: Path, engine: str, durability: str) -> None:
+    """Its TimeoutError is an OSError. A put() gets it once wherever a handler can run."""
+    seen, raised_at = set(), []
+
+    def interrupt(frame: FrameType, event: str, _: object) -> None:
+        place = frame.f_code.co_qualname, frame.f_lasti
+        is_ours = frame.f_globals["__name__"].startswith("marram.")
+        if is_ours and event in ("call", "c_return") and place not in seen:
+            seen.add(place)
+            raised_at.append(place)
+            raise TimeoutError
+
+    with marram.open(tmp_path / "data", engine=engine, durability=durability) as db:
+        for number in range(400):
+            raised_at.clear()
+            with suppress(TimeoutError):
+                sys.setprofile(interrupt)
+                try:
+                    db.put(b"%d" % number, bytes(100_000 if number % 2 else 10))
+                finally:
+                    sys.setprofile(None)
+                assert not raised_at
+        assert seen and not db.stats()["failure"]
+
+
+@pytest.mark.skipif(state() != "compiled", reason="interpreted, every write is shielded")
+def test_no_handler_runs_while_the_log_checks_its_place(tmp_path: Path) -> None:
+    def alarm(*_: object) -> None:
+        raise TimeoutError
+
+    results, before = [], signal.signal(signal.SIGINT, alarm)
+    try:
+        with marram.open(tmp_path / "data") as db, pytest.raises(TimeoutError):
+            results.extend(map(call, [interrupt_main, db.store.group_commit.log.file.is_in_place]))
+    finally:
+        signal.signal(signal.SIGINT, before)
+    assert results == [None, True]
 
 
 def test_a_lease_can_be_ended_again_wherever_a_handler_raised(tmp_path: Path) -> None:

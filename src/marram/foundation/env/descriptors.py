@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from socket import socket
 
-_STANDARD_MAX: Final = 2
+STANDARD_MAX: Final = 2
 
 
 def above_standard(fd: int) -> int:
     """Return a new descriptor, moved to a higher number if necessary. Raises OSError."""
-    if fd > _STANDARD_MAX:
+    if fd > STANDARD_MAX:
         return fd
     try:
         return above_standard(os.dup(fd))
@@ -30,17 +30,7 @@ def above_standard(fd: int) -> int:
 
 def socket_above_standard(sock: socket) -> socket:
     """Like above_standard(), for a new socket without TLS."""
-    if sock.fileno() > _STANDARD_MAX:
+    if sock.fileno() > STANDARD_MAX:
         return sock
     with sock:
         return socket_above_standard(sock.dup())
-
-
-def would_be_standard(fd: int) -> bool:
-    """Whether a copy of this descriptor would get such a number, or none at all."""
-    try:
-        copy = os.dup(fd)
-    except OSError:
-        return True
-    os.close(copy)
-    return copy <= _STANDARD_MAX

@@ -20,7 +20,7 @@ from threading import get_ident
 from typing import Any, Final
 
 from marram.foundation.env.api import MappedRange
-from marram.foundation.env.descriptors import would_be_standard
+from marram.foundation.env.descriptors import STANDARD_MAX
 from marram.foundation.env.uninterrupted import own_threads
 from marram.foundation.knobs import knob
 from marram.foundation.native.pages import cached, expect, read_ahead, write_back
@@ -171,7 +171,7 @@ class PosixFile:
     def window(self, offset: int, size: int) -> MappedRange | None:
         if not self._has_windows:
             return None
-        if not _NO_COPY and would_be_standard(self.fd):  # mmap() keeps a copy of the descriptor
+        if not _NO_COPY and _would_be_standard(self.fd):  # mmap() keeps a copy of the descriptor
             return None
         # Write the range once with pwrite(), so that any failure happens here, where it can be
         # reported, and without the GIL. This also brings the pages into memory: copying 192 bytes
@@ -239,10 +239,26 @@ class PosixFile:
             self.write(memoryview(_ZEROS)[: stop - offset], offset)
 
 
+def _would_be_standard(fd: int) -> bool:
+    """Whether a copy of this descriptor would get a standard stream's number, or none at all."""
+    try:
+        copy = os.dup(fd)
+    except OSError:
+        return True
+    os.close(copy)
+    return copy <= STANDARD_MAX
+
+
+@functools.cache
+def _link_of(fd: int) -> str:
+    """Cached from a file's opening on: Python runs signal handlers while it formats a number."""
+    return f"/proc/self/fd/{fd}"
+
+
 def place_of(fd: int) -> str:
     """The current path of an open file, or "" if unknown. Removing the file also changes it."""
     try:
-        return os.readlink(f"/proc/self/fd/{fd}")
+        return os.readlink(_link_of(fd))
     except OSError:
         return ""
 

@@ -24,6 +24,7 @@ from collections.abc import Callable
 from contextlib import closing
 from ctypes import byref
 
+from marram.foundation.env.alarms import ignoring
 from marram.foundation.env.api import Child, Env, File, FileBusy, LockedDirectory
 from marram.foundation.env.layout import TABLES
 from marram.foundation.env.runtime import Runtime
@@ -134,11 +135,10 @@ class WindowsEnv(Runtime):
         return shutil.disk_usage(self._place(path)).free
 
     def has_memory(self, size_bytes: int) -> bool:
-        try:
+        with ignoring(OSError, ValueError, OverflowError):
             mmap.mmap(-1, size_bytes).close()  # no page of it is touched
-        except (OSError, ValueError, OverflowError):
-            return False
-        return True
+            return True
+        return False
 
     def lock(self, path: str, *, write: bool = True, alone: bool = True) -> LockedDirectory:
         parent, name = os.path.split(path)

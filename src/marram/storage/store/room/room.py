@@ -39,6 +39,7 @@ from marram.foundation.coding.batch import (
     changes_of,
     clears,
 )
+from marram.foundation.env.alarms import is_alarm
 from marram.foundation.env.api import Env
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import TRANSIENT_ERRORS
@@ -428,6 +429,8 @@ class Room:
                 log.max_growth = self._reserve.claim(missing_bytes, size_bytes) if is_data else 0
             self.has_grown = log.reserve(pending, spare) or self.has_grown
         except OSError as error:
+            if is_alarm(error):
+                raise
             if error.errno not in TRANSIENT_ERRORS:
                 self._group_commit.fail(error)
                 self._group_commit.check_not_failed()
