@@ -21,6 +21,8 @@ from typing import Any
 import pytest
 
 import marram
+from marram.api.codecs.declared import field_types
+from marram.api.codecs.differences import Part, differences
 from marram.api.recipes.leases import Lease
 from marram.compiled import state
 from tests.depth import deep
@@ -258,6 +260,51 @@ def test_no_handler_runs_while_the_log_checks_its_place(tmp_path: Path) -> None:
     finally:
         signal.signal(signal.SIGINT, before)
     assert results == [None, True]
+
+
+def _time_out(*_: object) -> Any:
+    raise TimeoutError
+
+
+def test_an_alarm_does_not_make_a_job_undecodable(tmp_path: Path) -> None:
+    with marram.open(tmp_path / "data") as db:
+        db.queue("jobs", bytes).put(b"sound")
+        with pytest.raises(TimeoutError):
+            db.queue("jobs", marram.Codec(bytes, _time_out)).entries()
+
+
+def test_an_alarm_is_no_fault_of_a_memoized_argument(tmp_path: Path) -> None:
+    class Slow:
+        __reduce__ = _time_out
+
+    with marram.open(tmp_path / "data") as db, pytest.raises(TimeoutError):
+        db.memoize(name="one", allow_pickle=True)(lambda _: 1)(Slow())
+
+
+def test_an_alarm_does_not_hide_a_closure_variable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    number = 1
+    monkeypatch.setattr("marram.api.memo.bound.json_of", _time_out)
+    with marram.open(tmp_path / "data") as db, pytest.raises(TimeoutError):
+        db.memoize(name="one")(lambda: number)()
+
+
+@pytest.mark.parametrize("method", ["__eq__", "__reduce_ex__"])
+def test_an_alarm_is_no_difference_between_values(method: str) -> None:
+    slow = type("Slow", (), {method: _time_out})
+    with pytest.raises(TimeoutError):
+        list(differences(Part(slow(), slow())))
+
+
+def test_an_alarm_does_not_hide_an_annotation(tmp_path: Path) -> None:
+    def task(value: _time_out()) -> None:
+        pass
+
+    with pytest.raises(TimeoutError):
+        field_types(type("Slow", (), {"__annotations__": task.__annotations__}))
+    with marram.open(tmp_path / "data") as db, pytest.raises(TimeoutError):
+        db.queue("jobs").task(name="slow")(task).enqueue(1)
 
 
 def test_a_lease_can_be_ended_again_wherever_a_handler_raised(tmp_path: Path) -> None:

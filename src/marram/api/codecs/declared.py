@@ -21,6 +21,8 @@ from functools import lru_cache
 from types import FunctionType, MemberDescriptorType, UnionType
 from typing import Any, Final, NamedTuple, TypeVar
 
+from marram.foundation.env.alarms import is_alarm
+
 T = TypeVar("T")
 
 _GENERATED: Final = ("__create_fn__.", "<lambda>")
@@ -78,7 +80,9 @@ def field_types(kind: Any, *, include_extras: bool = False) -> dict[str, Any]:
         return {name: field.annotation for name, field in kind.model_fields.items()}
     try:
         return typing.get_type_hints(kind, include_extras=include_extras)
-    except Exception:  # an annotation may be any text
+    except Exception as error:  # an annotation may be any text
+        if is_alarm(error):
+            raise
         if sys.version_info >= (3, 14):  # reading __annotations__ would evaluate them
             from annotationlib import Format, get_annotations
 

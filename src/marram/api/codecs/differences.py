@@ -20,6 +20,7 @@ from numbers import Number
 from typing import Any, Final, NamedTuple
 
 from marram.api.codecs.declared import other_attributes, stored_fields, unread_fields
+from marram.foundation.env.alarms import ignoring
 
 SEQUENCES: Final = (list, tuple, deque, set, frozenset)
 CONTAINERS: Final = (Mapping, *SEQUENCES)
@@ -169,7 +170,7 @@ def _by_stored_name(value: Any, fields: dict[str, Any]) -> dict[str, Any]:
 
 def are_equal(one: object, other: object) -> bool:
     """Return one == other; False if that raises."""
-    with suppress(Exception):  # arrays and tensors have no truth value, and each its own error
+    with ignoring(Exception):  # arrays and tensors have no truth value, and each its own error
         return bool(one == other)
     return False
 
@@ -183,7 +184,7 @@ def _is_kept(given: Any, found: Any) -> bool:
     """Return whether two values are equal, the same instant or digits, or have the same state."""
     if are_equal(given, found):
         return type(given) is type(found) or not all(isinstance(e, Enum) for e in (given, found))
-    with suppress(Exception):  # they cannot be compared in that way
+    with ignoring(Exception):  # they cannot be compared in that way
         if isinstance(given, datetime):  # == fails in the hour that a zone repeats
             return not given - found
         if isinstance(given, Number):

@@ -31,6 +31,7 @@ from marram.api.memo.layers import is_from_library
 from marram.api.memo.pickles import digest_of_pickle
 from marram.api.recipes.warning import warn
 from marram.errors import InvalidType
+from marram.foundation.env.alarms import is_alarm
 from marram.foundation.native.stack import check_stack
 
 CHOSEN: Final = "key="
@@ -120,6 +121,8 @@ class ArgumentForms(BoundForms):
             try:
                 return ["pickle", digest_of_pickle(value)]
             except Exception as error:  # a __reduce__() may raise anything
+                if is_alarm(error):
+                    raise
                 more = f". Its pickle cannot count either: {error}"
         if path.startswith(CHOSEN):
             raise InvalidType(

@@ -63,6 +63,7 @@ from marram.api.memo.layers import (
 )
 from marram.api.recipes.warning import warn
 from marram.errors import InvalidType
+from marram.foundation.env.alarms import is_alarm
 
 # These tables name a class by its package and its own name, so that none has to be imported.
 _LOCKS: Final = ("Barrier", "Condition", "Event", "Lock", "RLock", "Semaphore")
@@ -381,7 +382,9 @@ class BoundForms(Forms):
             json_of(form)  # raises for an int that has too many digits for str()
         except InvalidType:  # the refusal of an argument
             raise
-        except Exception:  # it contains itself, or is a proxy that is not bound yet
+        except Exception as error:  # it contains itself, or is a proxy that is not bound yet
+            if is_alarm(error):
+                raise
             form = self._unknown(value, path)
         finally:
             self._keyless = outer

@@ -38,6 +38,7 @@ from marram.api.codecs.shapes import shape_of
 from marram.api.codecs.signatures import resolved, signature_of
 from marram.api.codecs.values import REFUSALS, Codec, value_codec
 from marram.errors import InvalidType
+from marram.foundation.env.alarms import ignoring
 from marram.foundation.native.json_text import loads
 
 _BINARY: Final = "$base64"
@@ -230,10 +231,9 @@ def _is_binary(stored: object) -> bool:
 
 def _kind_of(annotation: object, names: dict[str, Any]) -> object:
     """Return the type that an annotation names. names: those of its module."""
-    try:
+    with ignoring(Exception):  # it may have names that exist only for type checkers
         return resolved(annotation, names)
-    except Exception:  # it may have names that exist only for type checkers
-        return Any
+    return Any
 
 
 def _names_in(kind: object, outer: tuple[object, ...] = ()) -> list[str]:

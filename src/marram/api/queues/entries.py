@@ -22,6 +22,7 @@ from marram.foundation.coding.queue_keys import (
     read_deliveries,
     read_lease,
 )
+from marram.foundation.env.alarms import is_alarm
 
 V = TypeVar("V")
 
@@ -113,6 +114,8 @@ def _value_of(values: Codec[V], data: bytes, id_: str) -> V | Undecodable:
     try:
         value: V = decoded(values, data, id_)
     except Exception as error:  # a program's own codec may raise anything
+        if is_alarm(error):
+            raise
         return Undecodable(data, error)
     return value
 
