@@ -27,6 +27,7 @@ from marram.api.recipes.leases import Lease
 from marram.compiled import state
 from tests.depth import deep
 from tests.server.serving import DEADLINE_S
+from tests.system import linux_only
 
 SIGNALS = deep(300)
 DURABILITIES = ("sync", "interval", "none")
@@ -249,6 +250,7 @@ def test_an_alarm_is_no_failure_of_the_disk(tmp_path: Path, engine: str, durabil
 
 
 @pytest.mark.skipif(state() != "compiled", reason="interpreted, every write is shielded")
+@linux_only("elsewhere that check runs interpreted")
 def test_no_handler_runs_while_the_log_checks_its_place(tmp_path: Path) -> None:
     def alarm(*_: object) -> None:
         raise TimeoutError
