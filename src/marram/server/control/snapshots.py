@@ -71,8 +71,9 @@ CONFLICT: Final = "CONFLICT something that was read has been written or has expi
 # How many keys one SNAPSHOT COUNT or KEYS examines, in 1 to 2 ms.
 _COUNTED_KEYS: Final = knob("commands.snapshots.counted_keys", 8192)
 _PASSED_BYTES: Final = 1024  # reading so much of an expired value takes as long as passing a key
-# Clearly more than the memory engine deletes. Deleting all keys, or with lsm, takes no time.
-_DELETED_KEYS_PER_MS: Final = 6000 if compiled.state() == "compiled" else 1500
+# A little more than the memory engine deletes on a fast processor, and twice as much as on a slow
+# one. Deleting all keys, or with lsm, takes no time.
+_DELETED_KEYS_PER_MS: Final = 3800 if compiled.state() == "compiled" else 1500
 
 Range = tuple[bytes, bytes | None]
 
