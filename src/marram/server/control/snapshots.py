@@ -322,7 +322,7 @@ def _check_deletions(context: Context, ranges: list[Args]) -> None:
     if count > limit:
         raise CommandError(
             f"ERR deleting {count} keys at once would outlast the election timeout: delete "
-            f"adjacent ranges of up to {limit // 6} keys, each in a batch of its own"
+            "adjacent ranges of up to 100000 keys, each in a batch of its own"
         )
 
 
