@@ -471,7 +471,7 @@ def test_open_warns_of_an_address_without_a_scheme(tmp_path, monkeypatch, caplog
     for name in ("./db:7379", "2026-12-31T12:30", tmp_path / "db:7379"):
         asyncio.run(open_twice(name))
     assert not caplog.text
-    for name in ("db:7379", "[::1]:7379", "a:7379,b", "a:7379/1", "ada:secret@db:7379"):
+    for name in ("db:7379", "[::1]:7379", "a:7379,b", ":7379/1?tls=1", "ada:secret@db:7379"):
         caplog.clear()
         asyncio.run(open_twice(name))
         assert caplog.text.count("marram://") == 2 and "secret" not in caplog.text
