@@ -209,7 +209,7 @@ class Handle(Retrying):
         The decorated function gets a forget() with the same arguments, and forget_all().
 
         ttl: how long a result is kept, in seconds.
-        key: gets a call's arguments, and returns a value that identifies it in their place.
+        key: is called with the function's arguments. Its result replaces them in the cache key.
         ignore: the names of arguments and bound values that don't affect the result.
         name: identifies the function, in place of its module and name.
         version: changing it invalidates all results.

@@ -210,7 +210,7 @@ class AsyncTypedMethods(TypedBase[K, V]):
         """Atomically remove the keys that scan() yields for these arguments; by default, all.
 
         Collections below the view's prefix are kept, unless they are created during this call.
-        With over 100 of them, or on a server of 0.2, so are keys that are added during the call.
+        If there are over 100 such collections, keys that are added during the call are kept too.
         """
         bounds = self._range(prefix, start, stop)
         kept = None

@@ -107,7 +107,7 @@ def _tls_options(function: Any) -> Any:
     type=click.IntRange(1, 10_000),
     default=1000,
     metavar="N",
-    help="Keys per round trip; raise it if the Redis is far away [1000].",
+    help="Keys per round trip; increase it if the Redis is far away [1000].",
 )
 @click.option(
     "--ask-redis-password",

@@ -82,7 +82,7 @@ class Worker:
 
         queue: or a task. `value` is then a dict of its arguments, if it has any.
         name: identifies the schedule within its queue.
-        every: seconds, counted from 1970, so 3600 is at each full hour.
+        every: seconds. 3600 means at each full hour (UTC), not an hour after the worker starts.
         cron: an expression such as "30 2 * * *", in the time zone `zone`. It needs marram[cron].
 
         A time is skipped while the previous job waits or runs. After downtime, one job is put.
