@@ -1,6 +1,7 @@
 """The seeds that CI runs: `make stress SEEDS=ci`."""
 
 OF_FAULTS = (
+    1,  # a handle that had met only one node went over to a stranger at an address of its URL
     14,  # a task that was connecting during close() got CancelledError
     28,  # after an outage, a scan asked only a shard without slots, and a feed followed that shard
     50,  # the test did not expect the longer time to live of a lease that etcd's keys share
@@ -31,7 +32,6 @@ OF_FAULTS = (
 """Those that have found a fault."""
 
 _COVERING = (
-    1,
     6,
     8,
     9,

@@ -192,3 +192,17 @@ def test_an_idle_handle_finds_the_slots_by_a_shard_of_its_url_that_had_none(tmp_
 
         assert [len(db) for db in counting] == [2, 2]
         until(reads, "a read at the new shards")
+
+
+def test_a_handle_that_has_met_one_node_passes_over_a_stranger_in_its_url(tmp_path: Path) -> None:
+    with group(tmp_path / "old") as old, group(tmp_path / "other") as stranger:
+        await_groups(old, 1)
+        await_groups(stranger, 1)
+        with marram.connect(f"{url_of(old)},{address_of(stranger)}") as db:
+            db.put(b"a", b"1")
+            with group(tmp_path / "new", old) as new:
+                await_groups(old, 2)
+                take(new, range(SLOTS))
+                await_rest(old, new)
+                assert db.count() == 1
+                assert db.get(b"a") == b"1"

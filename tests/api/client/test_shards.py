@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterable, Iterator
-from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +13,7 @@ import pytest
 
 import marram
 from marram.api.client.calls import Slice, Slices
-from marram.api.client.leader import Member, SlotRange, Topology
+from marram.api.client.leader import Member, OtherCluster, SlotRange, Topology, check_cluster
 from marram.api.client.readers import RemoteTransactionReader
 from marram.api.client.shards import Merge, Part, Shards, cover_all_slots
 from marram.api.client.url import Target
@@ -448,6 +448,23 @@ def test_a_url_may_name_nodes_of_several_shards() -> None:
     assert groups.slots is not None
     assert groups.slots.count(groups.home) == SLOTS - 100
     assert [route.target.address for route in groups.routes] == ["h:98", "h:97"]
+
+
+@pytest.mark.parametrize(
+    ("others", "first", "is_kept"),
+    [
+        pytest.param([("h", 2)], topology(b"a", (0, 16383, b"a")), True, id="two addresses"),
+        pytest.param([("h", 2)], topology(b""), True, id="a user without CLUSTER"),
+        pytest.param([("h", 2)], topology(b"a"), False, id="a shard that has not joined"),
+        pytest.param([], topology(b"a", (0, 16383, b"a")), False, id="a lone server"),
+        pytest.param([], topology(b"a", (0, 16383, b"b")), True, id="two nodes"),
+    ],
+)
+def test_a_handle_keeps_to_its_first_cluster(others, first, is_kept) -> None:
+    groups = Shards(Target("h", 1, others=tuple(others)))
+    groups.learn(first._replace(shard_ids=frozenset([b"own"])), groups.home)
+    with pytest.raises(OtherCluster) if is_kept else nullcontext():
+        check_cluster(groups.home.target, Topology(b"z", [], frozenset([b"other"])))
 
 
 def test_a_shard_found_through_a_follower_is_not_counted_twice() -> None:
