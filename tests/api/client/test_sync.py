@@ -494,6 +494,16 @@ def test_a_pickled_handle_is_its_url_and_connects_when_used(running):
             assert pickle.loads(pickle.dumps(copy.list(b"l"))).key == b"l"
 
 
+def test_a_pickled_handle_keeps_the_address_that_it_has_left(tmp_path):
+    with serving(tmp_path / "one") as first, serving(tmp_path / "two") as second:
+        hosts = second.address(), first.address()
+        with marram.connect(f"{url_of(first)},127.0.0.1:{hosts[0][1]}") as db:
+            first.stop()
+            db.ping()
+            with pickle.loads(pickle.dumps(db)) as copy:
+                assert copy.target.hosts == hosts
+
+
 FORK = """
 import os, sys, marram
 db = marram.connect(sys.argv[1])
