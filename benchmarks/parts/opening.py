@@ -19,7 +19,7 @@ _TEXT = """\
 This is the time from `open()` to the first value, for rows of 16 + 100 bytes. The store was
 closed cleanly, its files are in the page cache, and the library is already imported. The
 `memory` engine reads all rows when it opens, while a B-tree reads only a few pages. Each store is
-opened three times. With `lsm`, the first opening after the load took up to a second; it is the low
+opened three times. With `lsm`, the first opening after the load took about a second; it is the low
 end of the range."""
 
 _ENGINES = {"marram": "memory", "marram lsm": "lsm"}
