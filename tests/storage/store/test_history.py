@@ -58,6 +58,19 @@ def busy_store(env: MemoryEnv, engine: str = "memory", seed: int = 1, **options:
 # -- marks -----------------------------------------------------------------------------------------
 
 
+def test_a_mark_is_of_its_own_batch_while_another_thread_commits(monkeypatch) -> None:
+    def newest_and_then_a_commit() -> Mark:
+        mark = newest()
+        put(store, b"key")
+        return mark
+
+    with closing(busy_store(MemoryEnv())) as store, monkeypatch.context() as patch:
+        newest = store.history.newest
+        expected = newest()
+        patch.setattr(store.history, "newest", newest_and_then_a_commit)
+        assert store.history.mark(expected.sequence) == expected
+
+
 @pytest.mark.parametrize("engine", VARIANTS)
 def test_a_mark_is_the_crc_of_all_batches_before_it_wherever_groups_and_logs_end(
     engine: str,

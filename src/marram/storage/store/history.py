@@ -169,8 +169,9 @@ class History:
 
         This may read a log up to that batch. Raises Corruption, OSError.
         """
-        if sequence == self.newest().sequence:
-            return self.newest()
+        newest = self.newest()  # once, because a commit may change it at any time
+        if sequence == newest.sequence:
+            return newest
         try:
             log, limit = self._log_of(sequence)
         except (LogGone, InvalidArgument):
