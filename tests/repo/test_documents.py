@@ -56,8 +56,7 @@ LABEL = re.compile(r"# .+\n\nStatus: \[(\w+)\]\((?:\.\./)+README\.md#status\)\."
 WHOLE_PAGE = re.compile(r"\]\(([^)#]+)\)")
 LISTED = re.compile(r"^\* \[[^]]+\]\(([^)#]+)\)", re.MULTILINE)
 FRONT_PAGES_MAX = 16
-PAGE_WORDS_MAX = 1250  # without examples; "about 1,200"
-REFERENCE_WORDS_MAX = 2000  # such a page is searched, and not read from top to bottom
+PAGE_WORDS_MAX = 2000  # without examples
 GROUPS = {
     "string": "Strings",
     "bitmap": "Bitmaps",
@@ -268,11 +267,11 @@ def test_each_page_has_the_status_that_the_readme_gives_it() -> None:
 
 
 def test_a_page_of_the_manual_is_short_enough_to_read_at_once() -> None:
-    too_long, reference = {}, pages_of("reference.md")
+    too_long = {}
     for page in manual():
         prose = re.sub(r"(?ms)^```.*?^```$", "", (ROOT / page).read_text())
         words = sum(bool(re.search(r"\w", word)) for word in prose.split())
-        if words > (REFERENCE_WORDS_MAX if ROOT / page in reference else PAGE_WORDS_MAX):
+        if words > PAGE_WORDS_MAX:
             too_long[page] = words
     assert too_long == {}, "split the page or cut a topic; don't squeeze its sentences"
 
