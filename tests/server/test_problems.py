@@ -27,6 +27,8 @@ from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.foundation.protocol.resp import RequestParser
 from marram.server.metrics import Metrics
 from marram.server.node.access.passwords import Password
+from marram.server.node.access.rights import digest_of
+from marram.server.node.reports.problems import Note
 from marram.server.node.settings import ReplicationSettings, Settings
 from marram.server.shard.figures import Figures
 from tests.cli.running import Cli
@@ -361,6 +363,33 @@ def test_a_corrected_password_needs_no_restart(shard: Shard, cli: Cli, state: st
     cli.ok("cluster", "handover", "--connect", "a:7379", "c:7379")
     shard.advance(3000)
     assert cli.ok("cluster", "status", "--connect", "a:7379").endswith("All is well.\n")
+
+
+def test_a_note_of_any_node_replaces_all_is_well_and_is_no_problem(
+    shard: Shard, cli: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shard.begin()
+    problems = shard.worlds["c"].node.replication.problems
+    monkeypatch.setattr(problems, "own", lambda: [Note("odd", "is odd", "Even it")])
+    shard.advance(3000)
+    shown = cli.ok("cluster", "status", "--connect", "b:7379")
+    assert re.search(rf"\nNote: node {shard.id_of('c')} .*is odd. Even it\n$", shown)
+    for at in ("b:7379", "c:7379"):
+        found = json.loads(cli.ok("cluster", "status", "--connect", at, "--json"))
+        assert (found["healthy"], found["problems"], found["details"]) == (True, [], [])
+        findings = json.loads(cli("doctor", "--connect", at, "--json").out)
+        assert [each["name"] for each in findings if each["level"] == "note"] == ["odd"]
+    assert not problems.why_not_ready()
+    assert b"odd" not in shard.ask("c", "INFO", "problems").data
+    assert sum("is odd" in line for line in shard.log) == 1
+
+
+def test_nodes_whose_users_differ_are_a_note(shard: Shard, cli: Cli) -> None:
+    shard.begin()
+    shard.worlds["c"].node.users.set_default_password(digest_of(b"other"))
+    shown = cli.ok("cluster", "status", "--connect", "b:7379")
+    assert re.search(f"Note: node {shard.id_of('c')} .* differs from .* in user default", shown)
+    assert "All is well" not in shown
 
 
 def test_the_oldest_problem_is_first(shard: Shard, cli: Cli) -> None:

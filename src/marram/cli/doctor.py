@@ -10,7 +10,7 @@ none. Each is a function of the figures that returns a Finding, or None, also if
 missing.
 
 Findings are printed worst first, and among equals the oldest first, because that often causes the
-others. One of level ADVICE, such as a setting that only costs speed, does not change the exit code.
+others. Notes, and advice such as on a setting that only costs speed, do not change the exit code.
 
 Threading: the main thread.
 """
@@ -18,6 +18,7 @@ Threading: the main thread.
 from __future__ import annotations
 
 import os
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
@@ -57,8 +58,9 @@ class Level(IntEnum):
     """How urgent a finding is."""
 
     ADVICE = 1
-    SOON = 2
-    NOW = 3
+    NOTE = 2
+    SOON = 3
+    NOW = 4
 
 
 class Finding(NamedTuple):
@@ -498,18 +500,22 @@ _NAMES: Final = {
 
 
 def examine(figures: Figures) -> list[Finding]:
-    """Return the server's problems and the findings of all checks, the worst and oldest first."""
-    names = ("marram", "machine", "server", "memory", "lsm", "replication", "cluster", "problems")
-    whole = {name: figures.get(name, {}) for name in names}
+    """Return what the server reports and what the checks find, the worst and oldest first."""
+    whole: Figures = defaultdict(dict, figures)
+    listed = {
+        Level.NOW: whole["cluster"].get("details") or _listed_in(whole["problems"]),
+        Level.NOTE: whole["cluster"].get("notes") or _listed_in(whole["notes"]),
+    }
     found = [
         Finding(
-            Level.NOW,
+            level,
             _NAMES.get(each["reason"], each["reason"].replace("_", " ")),
             each["text"],
             each["advice"] or "see `marram cluster status`",
             each["since_ms"],
         )
-        for each in whole["cluster"].get("details") or _problems_in(whole["problems"])
+        for level, findings in listed.items()
+        for each in findings
     ]
     reported = {finding.name for finding in found}
     reported |= {"disk nearly full"} if "disk full" in reported else set()
@@ -521,8 +527,8 @@ def _urgency(finding: Finding) -> tuple[int, bool, int]:
     return -finding.level, not finding.since_ms, finding.since_ms
 
 
-def _problems_in(section: dict[str, Any]) -> list[dict[str, Any]]:
-    """The problems in INFO's fields problem0_reason, problem0_text, and so on."""
+def _listed_in(section: dict[str, Any]) -> list[dict[str, Any]]:
+    """The problems or notes in INFO's fields problem0_reason, problem0_text, and so on."""
     problems: dict[str, dict[str, Any]] = {}
     for name, value in section.items():
         number, _, field = name.partition("_")
@@ -566,16 +572,17 @@ def doctor(location: Location, as_json: bool, key_file: str) -> int:
             click.echo(f"        {each.advice}")
         if not found:
             click.echo("All is well.")
-    return int(any(each.level > Level.ADVICE for each in found))
+    return int(any(each.level > Level.NOTE for each in found))
 
 
 def _of_server(target: Target) -> Figures:
     from marram.api.client.figures import info_sections
-    from marram.cli.cluster.status import ask, ask_status
+    from marram.cli.cluster.notes import status_with_notes
+    from marram.cli.cluster.status import ask
 
     figures = info_sections(ask(target, b"INFO", b"everything"))
     if figures["cluster"]["cluster_enabled"]:
-        figures["cluster"] |= ask_status(target)
+        figures["cluster"] |= status_with_notes(target)
     return figures
 
 

@@ -5,6 +5,7 @@ A shard is one Raft group. The JSON of CLUSTER STATUS calls it a group, and its 
     command.py         marram cluster: try, status, handover, replace, remove, rebalance, recover
     each_shard.py      sends a maintenance call to each shard, and backs up all of them
     status.py          asks the nodes for the cluster's status
+    notes.py           collects the nodes' notes, and compares the nodes
     rebalance.py       moves slots between shards
     lost_shards.py     checks that a shard is really lost before it is replaced or removed
     local_cluster.py   runs a cluster as child processes on this machine

@@ -3,14 +3,15 @@
 The user, password and TLS settings that were given for one node are used for all of them. A node of
 the last release sends its problems only as sentences, and does not say which nodes follow it.
 
-Not here: finding the problems (server/shard/problems.py), and printing them (command.py).
+Not here: finding the problems (server/shard/problems.py), notes (notes.py), and printing them
+(command.py).
 Threading: the main thread.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -132,10 +133,9 @@ def ask_status(server: Target, *, compares: bool = True) -> Json:
         except Error as error:
             unchecked = f"the shards' users and functions could not be compared: {error}"
     problems.sort(key=lambda each: (not each["since_ms"], each["since_ms"]))
-    sentences = [". ".join(filter(None, (each["text"], each["advice"]))) for each in problems]
     return first | {
         "healthy": not problems,
-        "problems": sentences,
+        "problems": [sentences_of(each) for each in problems],
         "details": problems,
         "groups": shards,
         "unchecked": unchecked,
@@ -143,8 +143,13 @@ def ask_status(server: Target, *, compares: bool = True) -> Json:
 
 
 def problem(reason: str, text: str, advice: str) -> Json:
-    """An entry of `details` for a problem that no node has reported; its age is unknown."""
+    """An entry of `details` or `notes` that no node has reported; its age is unknown."""
     return {"reason": reason, "text": text, "advice": advice, "node": "", "since_ms": 0}
+
+
+def sentences_of(finding: Json) -> str:
+    """The text of a problem or a note, with its advice."""
+    return ". ".join(filter(None, (finding["text"], finding["advice"])))
 
 
 def status_of(node: Target) -> Json:
@@ -156,18 +161,31 @@ def status_of(node: Target) -> Json:
 
 def definitions_of(server: Target, shard: Json) -> dict[str, object]:
     """A shard's users and function libraries, by names such as "user ada". Raises Error."""
-    leader, found = target_at(server, *leaders(shard)), dict[str, object]()
-    users = reply_of(leader, b"ACL", b"LIST")
+    leader = target_at(server, *leaders(shard))
+    found = users_of(leader)
     libraries = reply_of(leader, b"FUNCTION", b"LIST", b"WITHCODE")
-    if not isinstance(users, list) or not isinstance(libraries, list):
-        raise ProtocolError(f"{leader.address} does not list its users and functions")
-    for line in users:
-        _, name, *rules = wire_to_text(line).split()
-        passwords = {rule for rule in rules if rule.startswith("#")}  # their order means nothing
-        found[f"user {name}"] = passwords, [rule for rule in rules if rule not in passwords]
+    if not isinstance(libraries, list):
+        raise ProtocolError(f"{leader.address} does not list its functions")
     for library in libraries:
         found[f"library {wire_to_text(library[b'library_name'])}"] = library[b"library_code"]
     return found
+
+
+def users_of(node: Target) -> dict[str, object]:
+    """A node's users, by names such as "user ada", as values to compare. Raises Error."""
+    lines, found = reply_of(node, b"ACL", b"LIST"), dict[str, object]()
+    if not isinstance(lines, list):
+        raise ProtocolError(f"{node.address} does not list its users")
+    for line in lines:
+        _, name, *rules = wire_to_text(line).split()
+        passwords = {rule for rule in rules if rule.startswith("#")}  # their order means nothing
+        found[f"user {name}"] = passwords, [rule for rule in rules if rule not in passwords]
+    return found
+
+
+def differing(first: Mapping[str, object], second: Mapping[str, object]) -> set[str]:
+    """The names that only one of the two has, or whose values differ."""
+    return {name for name in {*first, *second} if first.get(name) != second.get(name)}
 
 
 def _with_silent(shard: Json, ids: set[str]) -> Json:
@@ -207,10 +225,7 @@ def _of_slots(shards: list[Json]) -> Iterator[Json]:
 def _of_definitions(server: Target, shards: list[Json]) -> Iterator[Json]:
     """The problem of users or functions that differ between the shards. Raises Error."""
     first, *others = [definitions_of(server, shard) for shard in shards if leaders(shard)] or [{}]
-    names = {
-        name for other in others for name in first | other if first.get(name) != other.get(name)
-    }
-    if names:
+    if names := {name for other in others for name in differing(first, other)}:
         at = ", ".join(leader for shard in shards for leader in leaders(shard))
         text = f"the shards differ in {', '.join(sorted(names))}"
         yield problem("shards_differ", text, how_to_define(at))

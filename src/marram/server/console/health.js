@@ -18,6 +18,11 @@ export function problemsOf(stats) {
   return [...ranked(stats.server.problems), ...found.map((text) => ({ text, kind: "warning" }))];
 }
 
+/** The notes that the server lists, as {text, kind}. A working installation may have them. */
+export function noted(notes) {
+  return notes.map(({ text, advice }) => ({ text: `Note: ${text}. ${advice}.`, kind: "warning" }));
+}
+
 /** The problems that the server lists, as {text, kind}. Those that make requests fail come first. */
 export function ranked(problems) {
   return problems.toSorted((one, other) => !one.refuses - !other.refuses).map(({ text, advice, refuses }) => ({

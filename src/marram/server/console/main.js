@@ -79,6 +79,7 @@ function Side({ view, stats, login, onHelp, onLogOut }) {
   const problems = stats.data ? problemsOf(stats.data) : [];
   const [state, words] = stats.error?.status === 0 ? ["bad", "no answer"]
     : problems.length ? [problems[0].kind, many(problems.length, "problem")]
+    : stats.data?.server.notes.length ? ["warning", many(stats.data.server.notes.length, "note")]
     : stats.data ? ["good", "all is well"] : ["", ""];
   return html`<aside>
     <a class="brand" href=${linkTo("overview")}><img src="/page/icon.svg" alt="" width="26" height="26" />marram</a>

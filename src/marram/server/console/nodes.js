@@ -3,7 +3,7 @@
 import { html, useRef } from "./preact-htm-3.1.1.js";
 import { askAll } from "./api.js";
 import { count, moment, size, span } from "./format.js";
-import { ranked } from "./health.js";
+import { noted, ranked } from "./health.js";
 import { Facts, Notice, Panel, Problem, Table, useLive } from "./parts.js";
 
 const SLOTS = 16384;
@@ -26,7 +26,7 @@ export function Nodes({ stats }) {
 }
 
 function Cluster({ found }) {
-  const { groups } = found, problems = ranked(found.details);
+  const { groups } = found, problems = [...ranked(found.details), ...noted(found.notes)];
   const elections = groups[0].elections ?? [];
   const names = Object.fromEntries(groups.flatMap((group) =>
     group.members.map((member) => [member.node, addressOf(member, "resp")])));

@@ -4,7 +4,7 @@ import { html, useRef } from "./preact-htm-3.1.1.js";
 import { request } from "./api.js";
 import { Chart } from "./chart.js";
 import { count, few, size, span } from "./format.js";
-import { problemsOf } from "./health.js";
+import { noted, problemsOf } from "./health.js";
 import { Notice, Problem, useLive } from "./parts.js";
 
 const KEPT = 900;
@@ -15,7 +15,7 @@ export function Overview({ stats }) {
   if (!stats.data || !samples.data) return html`<p class="empty">Loading …</p>`;
   const now = stats.data, recent = samples.data, times = recent.time_ms;
   const last = (name) => recent[name].at(-1);
-  const problems = problemsOf(now);
+  const problems = [...problemsOf(now), ...noted(now.server.notes)];
   const perSecond = (value) => `${few(value)}/s`;
   return html`<div class="view">
     ${problems.map(({ text, kind }) => html`<${Notice} key=${text} kind=${kind}>${text}<//>`)}

@@ -1,7 +1,7 @@
 """The replies of INFO and MEMORY STATS.
 
 A field that Redis has too has Redis's name and meaning. marram's own fields are in the sections
-Marram, Lsm, Store, Problems and Machine, with their units in their names. Key counts are the
+Marram, Lsm, Store, Problems, Notes and Machine, with their units in their names. Key counts are the
 engine's estimates, which need no lookups; DBSIZE gives the exact count.
 
 Not here: the counters, and the fields of the sections Replication (server/replication/figures.py)
@@ -22,6 +22,7 @@ from marram.foundation.coding.batch import DATABASES
 from marram.foundation.native.elements import unfreed
 from marram.server.assembly import Node
 from marram.server.node.parameters import policy_name
+from marram.server.node.reports.problems import Problem
 from marram.server.node.reports.process import usage
 from marram.server.node.rows import Row
 from marram.server.node.settings import COMPATIBLE_VERSION
@@ -263,10 +264,18 @@ def _store(node: Node) -> Fields:
 
 
 def _problems(node: Node) -> Fields:
+    return _numbered("problem", node.replication.problems.present())
+
+
+def _notes(node: Node) -> Fields:
+    return _numbered("note", node.replication.problems.notes())
+
+
+def _numbered(kind: str, findings: Sequence[Problem]) -> Fields:
     return {
-        f"problem{number}_{name}": _field(value)
-        for number, problem in enumerate(node.replication.problems.present())
-        for name, value in problem.as_json().items()
+        f"{kind}{number}_{name}": _field(value)
+        for number, finding in enumerate(findings)
+        for name, value in finding.as_json().items()
     }
 
 
@@ -408,6 +417,7 @@ _SECTIONS: Final[dict[str, tuple[Callable[[Node], Fields | None], bool]]] = {
     "Lsm": (_lsm, True),
     "Store": (_store, False),
     "Problems": (_problems, False),
+    "Notes": (_notes, False),
     "Machine": (_machine, False),
     "Stats": (_stats, True),
     "Replication": (_replication, True),

@@ -92,8 +92,8 @@ class Figures:
     def status(self) -> dict[str, Any]:
         """The values behind `marram cluster status`. lag: in batches; None if it is not known.
 
-        `problems` has a sentence or two for each problem, and `details` has its fields. `slot_map`
-        is the text that gossip sends.
+        `problems` has a sentence or two for each problem, and `details` has its fields. `notes`
+        has the fields of each note. `slot_map` is the text that gossip sends.
         """
         membership = self._membership
         members = self.members()
@@ -122,6 +122,7 @@ class Figures:
             "healthy": not problems,
             "problems": [str(each) for each in problems],
             "details": [each.as_json() for each in problems],
+            "notes": [each.as_json() for each in membership.problems.notes()],
             "node": membership.node_id.hex(),
             "groups": [own, *others],
             "slot_map": membership.shard.whole_map().encode().decode(),

@@ -10,7 +10,13 @@ in REASONS and yield it from one of the functions that find problems.
 * A problem is logged once when two checks in a row have found it, and once when it is over. So an
   ordinary election, which takes milliseconds, logs none.
 
-Not here: the problems of replication and of a shard (replication/problems.py, shard/problems.py).
+A finding that a working installation may have, as during a rollout, is a Note. The same functions
+yield it, and it is logged alike. `status`, `doctor` and the console show it in place of "All is
+well", but exit codes, `healthy`, /readyz and /metrics ignore it. Notes are sent in fields of their
+own, so that a command line of an earlier release does not take them for problems.
+
+Not here: the problems of replication and of a shard (replication/problems.py, shard/problems.py);
+the notes about differences between nodes (cli/cluster/notes.py).
 Threading: the thread that owns the node.
 """
 
@@ -104,8 +110,19 @@ class Problem(NamedTuple):
         return self._asdict() | {"node": self.node.hex(), "refuses": self.refuses}
 
 
+class Note(Problem):
+    """A finding that a working installation may have. Its reason is not one of REASONS."""
+
+    __slots__ = ()
+
+    @property
+    def refuses(self) -> str:
+        """No request fails because of a note."""
+        return ""
+
+
 class Problems:
-    """Finds a server's problems, remembers when each began, and logs them.
+    """Finds a server's problems and notes, remembers when each began, and logs them.
 
     spare_bytes: the free disk space at the last check, once the store's reserve is full.
     certificate_expires_s: returns when the TLS certificate in use expires, in seconds since 1970;
@@ -118,7 +135,7 @@ class Problems:
         find: Callable[[], Iterable[Problem]],
         count_rejected: Callable[[], int],
     ) -> None:
-        """find: returns all present problems, including those of own().
+        """find: returns all present problems and notes, including those of own().
 
         count_rejected: returns how many connections the listeners have refused.
         """
@@ -138,16 +155,14 @@ class Problems:
 
     def present(self) -> list[Problem]:
         """The present problems. The oldest is first, because it often causes the others."""
-        now_ms, before = self._node.env.wall_ms(), self._since_ms
-        found = [
-            each._replace(since_ms=before.get((each.reason, each.node), now_ms))
-            for each in self._find()
-        ]
-        self._since_ms = {(each.reason, each.node): each.since_ms for each in found}
-        return sorted(found, key=lambda each: each.since_ms)
+        return [each for each in self._findings() if not isinstance(each, Note)]
+
+    def notes(self) -> list[Note]:
+        """The present notes, the oldest first."""
+        return [each for each in self._findings() if isinstance(each, Note)]
 
     def lasting(self) -> Iterable[Problem]:
-        """The problems that the last two checks have both found."""
+        """The problems and notes that the last two checks have both found."""
         return self._logged.values()
 
     def why_not_ready(self, *, for_reads: bool = False) -> str:
@@ -166,8 +181,17 @@ class Problems:
         if rejected > self._rejected:
             self._rejected_ns = now_ns
         self._rejected = rejected
-        self._log({(each.reason, each.node): each for each in self.present()})
+        self._log({(each.reason, each.node): each for each in self._findings()})
         return True
+
+    def _findings(self) -> list[Problem]:
+        now_ms, before = self._node.env.wall_ms(), self._since_ms
+        found = [
+            each._replace(since_ms=before.get((each.reason, each.node), now_ms))
+            for each in self._find()
+        ]
+        self._since_ms = {(each.reason, each.node): each.since_ms for each in found}
+        return sorted(found, key=lambda each: each.since_ms)
 
     # -- this server's own problems ----------------------------------------------------------------
 
