@@ -355,3 +355,28 @@ def test_options_that_would_break_a_clusters_guarantees_are_refused() -> None:
     ):
         with pytest.raises(InvalidArgument, match=named):
             ServerConfig(cluster="new", **options)
+
+
+@pytest.mark.parametrize("service", ["MARRAM", "MARRAM_HTTP"])
+def test_the_variables_of_a_kubernetes_service_and_of_a_program_are_no_options(
+    service: str,
+) -> None:
+    links = {
+        "SERVICE_HOST": "10.0.0.11",
+        "SERVICE_PORT": "7379",
+        "SERVICE_PORT_RESP": "7379",
+        "PORT": "tcp://10.0.0.11:7379",
+        "PORT_7379_TCP": "tcp://10.0.0.11:7379",
+        "PORT_7379_TCP_PROTO": "tcp",
+        "PORT_7379_TCP_PORT": "7379",
+        "PORT_7379_TCP_ADDR": "10.0.0.11",
+    }
+    environ = {f"{service}_{name}": text for name, text in links.items()}
+    assert load({}, {**environ, "MARRAM_URL": "marram://db"}) == load({}, {})
+    assert "did you mean" in refusal({}, {**environ, "MARRAM_PORT": "7000"})
+
+
+def test_a_choice_may_be_in_capitals_and_an_empty_number_is_not_given(toml) -> None:  # type: ignore[no-untyped-def]
+    environ = {"MARRAM_LOG_LEVEL": "DEBUG", "MARRAM_MAX_BYTES": ""}
+    config = load({}, environ, toml("max_bytes = 4096"))
+    assert (config.log_level, config.max_bytes) == ("debug", 4096)

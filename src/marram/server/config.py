@@ -7,7 +7,8 @@ how and where). store_options() and node_settings() hand their values back.
 load() reads the values. A later source overrides an earlier one: the defaults, a flat TOML file,
 the MARRAM_* environment variables, the flags.
 
-* Nothing is ignored: an unknown name is an error, which suggests the closest known one.
+* An unknown name is an error, which suggests the closest known one. The exceptions are the
+  variables that Kubernetes sets for a Service, and MARRAM_URL, which programs keep their URL in.
 * A secret never appears in a message or in repr().
 * A listener beyond loopback needs a password, or the option that explicitly allows having none.
 
@@ -385,12 +386,18 @@ _BY_NAME: Final = {each.name: each for each in OPTIONS}
 
 # -- sources -------------------------------------------------------------------------------------
 
+_SERVICE_LINK: Final = (
+    r"\w+_(SERVICE_HOST|SERVICE_PORT\w*|PORT_\d+_(TCP|UDP|SCTP)\w*)=|\w+_PORT=(tcp|udp|sctp)://"
+)
+"""What Kubernetes sets for a Service named marram or marram-*. One named marram-http even sets
+MARRAM_HTTP_PORT, so that only the value tells it from the option."""
+
 
 def load(
     flags: Mapping[str, Any],
     environ: Mapping[str, str],
     file: str | None = None,
-    other_variables: Iterable[str] = ("MARRAM_CONFIG", *compiled.VARIABLES),
+    other_variables: Iterable[str] = ("MARRAM_CONFIG", "MARRAM_URL", *compiled.VARIABLES),
     defaults: Mapping[str, Any] | None = None,
 ) -> ServerConfig:
     """Return the configuration from the defaults, the file, the environment and the flags.
@@ -418,7 +425,7 @@ def load(
         values |= source
     for name, file_name in PASSWORD_FILES.items():
         if values.get(file_name):
-            values[name] = _read_password(values[file_name], file_name)
+            values[name] = read_password(values[file_name], file_name)
     return ServerConfig(**values)
 
 
@@ -445,7 +452,9 @@ def convert(declared: Declaration, value: Any, source: str) -> Any:
     if syntax is LIST:
         return tuple(value)
     choices = declared.server_choices
-    if choices and value not in choices:
+    if choices and value.lower() in choices:
+        return value.lower()
+    if choices:
         raise refusal(f"one of {', '.join(choices)}{_suggestion(value, choices)}")
     if declared.is_number and value != OFF:
         if not value >= declared.minimum:  # this also refuses nan
@@ -508,9 +517,15 @@ def _from_environment(environ: Mapping[str, str], others: frozenset[str]) -> dic
     values = {}
     for variable, text in environ.items():
         if variable.startswith("MARRAM_") and variable not in others:
+            if re.match(_SERVICE_LINK, f"{variable}={text}"):
+                continue
             name = variable.removeprefix("MARRAM_").lower()
             found = _find(name, "environment: ", as_variable)
-            values[found.name] = convert(found, text, variable)
+            try:
+                values[found.name] = convert(found, text, variable)
+            except InvalidArgument:
+                if text:  # a template leaves a variable empty if it has no value for it
+                    raise
     return values
 
 
@@ -541,7 +556,7 @@ def _suggestion(word: object, known: Iterable[str]) -> str:
     return f" (did you mean {close}?)" if close else ""
 
 
-def _read_password(path: str, name: str) -> str:
+def read_password(path: str, name: str) -> str:
     """Return the file's first line.
 
     UTF-8's byte order mark stays before it, because servers of 0.3 and clients that read the same
