@@ -10,6 +10,7 @@ import pytest
 
 import marram
 from marram.api.client.url import parse_url
+from marram.cli.options import make_location
 from marram.foreign.url import parse_foreign_url
 from marram.server.config import load
 from tests.cli.running import Cli
@@ -74,3 +75,14 @@ def test_an_unknown_option_of_a_url_is_not_repeated(query):
         with pytest.raises(marram.InvalidArgument) as refused:
             parse(f"{scheme}://db?{query}")
         assert "hush" not in str(refused.value)
+
+
+def test_a_command_takes_the_password_from_a_file_as_the_server_does(cli, monkeypatch):
+    monkeypatch.delenv("MARRAM_PASSWORD", raising=False)
+    monkeypatch.setenv("MARRAM_PASSWORD_FILE", "secret")
+    missing = cli("get", "k", "--connect", "127.0.0.1:1")
+    assert missing.code == 1 and "cannot read MARRAM_PASSWORD_FILE secret" in missing.error
+    Path("secret").write_text("hush\n")
+    assert make_location(None, "127.0.0.1:1").target().password == "hush"
+    monkeypatch.setenv("MARRAM_PASSWORD", "other")
+    assert make_location(None, "127.0.0.1:1").target().password == "other"

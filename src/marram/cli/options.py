@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import binascii
 import os
+import re
 import sys
 from base64 import b64decode, b64encode
 from collections.abc import Callable
@@ -187,7 +188,8 @@ def _connect_options(function: Callable[..., R], *, required: bool = False) -> C
     return click.option(
         "--ask-password",
         is_flag=True,
-        help="Ask for the password, unless the URL has one; MARRAM_PASSWORD is used otherwise.",
+        help="Ask for the password, unless the URL has one "
+        "[MARRAM_PASSWORD, or the file in MARRAM_PASSWORD_FILE].",
     )(decorated)
 
 
@@ -207,11 +209,23 @@ def make_location(
         return Location(expand_home(directory), None, keyspace)
     if directory is not None:
         raise click.UsageError("give --dir or --connect, not both")
+    if re.fullmatch(r"[1-9]\d{0,4}", address):  # it would be taken for a host
+        raise click.UsageError(f"--connect takes HOST:PORT, such as 127.0.0.1:{address}")
     if ask_password:
         password = click.prompt("Password", hide_input=True, err=True)
     else:
-        password = os.environ.get("MARRAM_PASSWORD", "")
+        password = password_from_environment()
     return Location(None, address, keyspace, password)
+
+
+def password_from_environment() -> str:
+    """Return MARRAM_PASSWORD, or else that in MARRAM_PASSWORD_FILE. Raises InvalidArgument."""
+    password, path = os.environ.get("MARRAM_PASSWORD", ""), os.environ.get("MARRAM_PASSWORD_FILE")
+    if password or not path:
+        return password
+    from marram.server.config import read_password
+
+    return read_password(expand_home(path), "MARRAM_PASSWORD_FILE")
 
 
 def new_directory(path: str) -> str:

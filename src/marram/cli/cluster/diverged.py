@@ -15,7 +15,13 @@ from contextlib import closing
 import click
 
 from marram.cli.imports.skipped import SkippedKeys, skipped_text
-from marram.cli.options import Location, UserPath, json_option, print_json, write_bytes
+from marram.cli.options import (
+    UserPath,
+    json_option,
+    make_location,
+    print_json,
+    write_bytes,
+)
 from marram.cli.sink import Batches, ServerSink
 from marram.errors import NotAStore
 from marram.foundation.coding.batch import (
@@ -168,7 +174,7 @@ def _report(written: int, skipped: dict[str, SkippedKeys], as_json: bool) -> Non
 def _replay(left: dict[_KeyId, Change], address: str, *, missing: bool) -> int:
     """Apply each key's PUT or DELETE to a server; return the number of keys."""
     count = 0
-    with Location(None, address, 0, os.environ.get("MARRAM_PASSWORD", "")).connect() as db:
+    with make_location(None, address).connect() as db:
         sink = ServerSink(db)
         now_ms = sink.now_ms()
         for keyspace in sorted({change[1] for change in left.values()}):

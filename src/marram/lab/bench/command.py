@@ -11,7 +11,6 @@ Threading: the main thread; workers are processes.
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -21,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from marram.cli.options import UserPath
+from marram.cli.options import UserPath, password_from_environment
 from marram.errors import InvalidArgument
 from marram.foundation.options import DURABILITIES, ENGINES
 from marram.lab.bench.comparisons.command import (
@@ -82,7 +81,7 @@ class _Sizes(click.ParamType[tuple[int, int]]):
 @click.option(
     "--ask-password",
     is_flag=True,
-    help="Ask for the server's password; MARRAM_PASSWORD is used otherwise.",
+    help="Ask for the server's password [MARRAM_PASSWORD, or the file in MARRAM_PASSWORD_FILE].",
 )
 @click.option(
     "--dir",
@@ -303,7 +302,7 @@ def _named_servers(
     if ask_password:
         password = click.prompt("Password", hide_input=True, err=True)
     else:
-        password = os.environ.get("MARRAM_PASSWORD", "")
+        password = password_from_environment()
     try:
         endpoints = [parse_endpoint(address, password) for address in addresses]
     except InvalidArgument as error:
