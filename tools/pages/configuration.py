@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from marram.cli.serve import flags_of, grouped_options, shown_default
-from marram.foundation.options import AUTO, Declaration, Options, declarations
+from marram.foundation.options import Declaration, Options, declarations
 from tools.pages.markdown import contents, prose, table
 
 INTRODUCTION = """# Configuration
@@ -60,7 +60,7 @@ def row(option: Declaration) -> list[str]:
         meaning.append(f"`CONFIG SET {option.redis.split()[0]}` changes it.")
     if option.name in OF_STORE:
         name = f"**{name}**"
-        if option.server_default not in (option.default, AUTO):
+        if option.server_default != option.default:
             default += f"; with `open()` {shown_default(option, option.default)}"
     return [name, default, " ".join(meaning)]
 

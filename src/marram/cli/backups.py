@@ -245,11 +245,17 @@ class _Row(NamedTuple):
 
 def _listed(root: str) -> list[_Row]:
     from marram.foundation.env import posix_env
+    from marram.foundation.env.layout import VERSION
     from marram.storage.tools.series import backups_in, size_of
 
     env = posix_env()
     if not env.exists(root):  # the disk may not be mounted, so don't report "no backups"
         raise InvalidArgument(f"{root} does not exist")
+    if env.exists(f"{root}/{VERSION}"):
+        raise InvalidArgument(
+            f"{root} is a single backup or a store, and --list is for a series of backups: "
+            "`marram stats --dir` shows what it holds"
+        )
     return [
         _Row(each.name, each.start_ms, each.stop_ms, each.start, each.stop, size_of(env, each))
         for each in backups_in(env, root)

@@ -141,6 +141,6 @@ def version_line(*, as_json: bool) -> str:
 
 def no_such_command(name: str) -> str:
     """Return the error message for an unknown command."""
-    close = closest(name, COMMANDS)
+    close = {"set": "put", "help": "--help"}.get(name) or closest(name, COMMANDS)
     hint = f" Did you mean {close!r}?" if close else ""
     return f"No such command {without_password(name)!r}.{hint}"

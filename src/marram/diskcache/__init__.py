@@ -65,6 +65,7 @@ from marram.diskcache.recipes import (
     throttle,
 )
 from marram.errors import Unsupported
+from marram.foundation.env.installation import pip_command
 
 if TYPE_CHECKING:
     from marram.diskcache.aio import AsyncCache as AsyncCache
@@ -136,4 +137,4 @@ if not TYPE_CHECKING:  # with a __getattr__, a type checker would accept any nam
         try:
             return getattr(import_module(f"{__name__}.{_LAZY[name]}"), name)
         except ModuleNotFoundError as error:  # so that hasattr() works, as with diskcache
-            raise AttributeError(f"{name} needs Django: pip install django") from error
+            raise AttributeError(f"{name} needs Django: {pip_command('django')}") from error

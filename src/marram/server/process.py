@@ -24,6 +24,7 @@ from typing import Any, Final
 from marram.errors import Error, InvalidArgument
 from marram.foundation.env import posix_env
 from marram.foundation.env.current import system
+from marram.foundation.env.installation import pip_command
 from marram.foundation.env.layout import TABLES
 from marram.foundation.native.elements import defer_freeing
 from marram.foundation.options import AUTO
@@ -172,7 +173,7 @@ def _loop_factory(name: str) -> Callable[[], asyncio.AbstractEventLoop]:
         import uvloop
     except ImportError:
         if name == "uvloop":
-            raise StartFailed("uvloop is not installed; try 'pip install uvloop'") from None
+            raise StartFailed(f"uvloop is not installed: {pip_command('uvloop')}") from None
         return asyncio.SelectorEventLoop
     return uvloop.new_event_loop
 

@@ -23,6 +23,7 @@ from typing import Any, Final, get_args, get_origin
 from marram.api.codecs.columns import are_alike, arrays_of
 from marram.api.codecs.declared import other_attributes
 from marram.errors import Unsupported
+from marram.foundation.env.installation import pip_command
 
 _PLAIN_KINDS: Final = "biufcmMSU"  # numpy's letters for numbers, times and fixed-width strings
 _HEADER: Final = re.compile(rb"[<>|][A-Za-z]\d+(\[\w+\])?( \d+)*\n")
@@ -50,7 +51,7 @@ class Arrays:
         try:
             self._numpy = import_module("numpy")
         except ModuleNotFoundError as error:
-            raise Unsupported('the codec "numpy" needs numpy: pip install numpy') from error
+            raise Unsupported(f'the codec "numpy" needs numpy: {pip_command("numpy")}') from error
         self._scalar = self._scalar_of(kind)
         self._header = lru_cache(64)(self._write_header)
         self._layout = lru_cache(64)(self._read_header)

@@ -36,6 +36,7 @@ from marram.api.codecs.plain_classes import (
 )
 from marram.errors import Error, InvalidArgument, InvalidType
 from marram.former_names import former_module
+from marram.foundation.env.installation import pip_command
 
 if TYPE_CHECKING:
     from marram.api.codecs.arrays import Arrays
@@ -207,7 +208,7 @@ def _class_of(name: str) -> Any:
     try:
         kind = getattr(import_module(module), attribute)
     except ModuleNotFoundError:
-        raise NotAllowed(f"the value has a {name}: pip install {module}") from None
+        raise NotAllowed(f"the value has a {name}: {pip_command(module)}") from None
     # A test may have put a subclass there for a while, to freeze the clock.
     return next((each for each in reversed(kind.__mro__) if each.__name__ == attribute), kind)
 
@@ -256,7 +257,7 @@ def _zone(kind: Any, key: str) -> Any:
     try:
         return kind(_zone_key(key))
     except (OSError, KeyError):
-        raise ValueError(f"this system has no time zone {key!r}: pip install tzdata") from None
+        raise ValueError(f"this system has no time zone {key!r}: {pip_command('tzdata')}") from None
 
 
 @cache

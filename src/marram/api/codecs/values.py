@@ -49,6 +49,7 @@ from marram.api.codecs.differences import nested_parts
 from marram.errors import Error, InvalidType, Unsupported
 from marram.former_names import former_module
 from marram.foundation.coding.entry import WrongType
+from marram.foundation.env.installation import pip_command
 from marram.foundation.native.json_text import dumps, loads, loads_many
 from marram.foundation.native.stack import check_stack
 
@@ -256,7 +257,7 @@ def _msgpack() -> _Functions:
     try:
         msgpack = import_module("msgspec").msgpack
     except ModuleNotFoundError as error:
-        raise Unsupported('the codec "msgpack" needs msgspec: pip install msgspec') from error
+        raise Unsupported(f'the codec "msgpack" needs msgspec: {pip_command("msgspec")}') from error
 
     def encode(value: Any) -> bytes:
         data: bytes = msgpack.encode(value)

@@ -24,11 +24,11 @@ class Copying:
     def __copy__(self) -> object:
         raise InvalidType(
             f"a copy of this {type(self).__name__} would change the same stored data: "
-            "read its contents with copy() or scan(), or use this object itself"
+            "read its contents into a dict, list or set, or use this object itself"
         )
 
     def __deepcopy__(self, memo: object) -> NoReturn:
         raise InvalidType(
             f"this {type(self).__name__} cannot be deep-copied, because writes to the copy would "
-            "not be stored: read its contents with copy() or scan(), or use this object itself"
+            "not be stored: read its contents into a dict, list or set, or use this object itself"
         )

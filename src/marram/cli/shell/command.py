@@ -3,7 +3,8 @@
 Owns these three modes and their exit codes. Not here: running a line (session.py).
 
     on a terminal   line editing (prompt.py); errors in red; exit code 0
-    piped           one reply per line, with errors among the replies on stdout; exit code 0
+    piped           one reply per line, with errors among the replies on stdout; their number
+                    on stderr; exit code 0
     -c "COMMAND"    one command; an error goes to stderr and makes the exit code 1
 
 Threading: the main thread.
@@ -99,6 +100,9 @@ def shell(
 
     Words are separated by spaces and taken literally; quotes matter at the start of a word only:
     "a b\\n\\xff" or 'a b'. The value of PUT or SET may be JSON with spaces.
+
+    Piped commands go on after an error. Standard error then says how many failed, and the exit code
+    is 0 all the same. With -c, a command that fails makes it 1.
     """
     from marram.cli.shell.backends import Embedded, Remote
 
@@ -133,12 +137,15 @@ def _run_one(backend: Backend, command: str, *, as_json: bool) -> int:
 
 def _run_piped(backend: Backend, *, as_json: bool) -> None:
     session = Session(backend, PlainPrinter(as_json=as_json, errors_to_stderr=False))
+    failed = 0
     for line in _lines(sys.stdin.buffer):
-        session.execute(line)
+        failed += not session.execute(line)
         sys.stdout.flush()
         if session.finished:
             click.echo(backend.goodbye)
-            return
+            break
+    if failed:
+        click.echo(f"{failed} of the commands failed", err=True)
 
 
 def _lines(source: Iterable[bytes]) -> Iterator[str]:

@@ -1,4 +1,6 @@
-"""The command that adds an extra to this installation of marram, for error messages.
+"""The commands that add an extra or a package to this installation, for error messages.
+
+They name the running interpreter: after `pipx install`, a plain `pip` is another Python's.
 
 Threading: any thread.
 """
@@ -10,11 +12,19 @@ import sys
 
 
 def install_command(extra: str) -> str:
-    """Return the command that installs an extra. An environment that uv has made has no pip."""
+    """Return the command that installs one of marram's extras."""
+    return pip_command(f'"marram[{extra}]"')
+
+
+def pip_command(package: str) -> str:
+    """Return the command that installs a package. An environment that uv has made has no pip."""
     try:
         with open(os.path.join(sys.prefix, "pyvenv.cfg"), "rb") as file:
             is_of_uv = any(line.startswith(b"uv = ") for line in file)
     except OSError:
         is_of_uv = False
-    installer = f'uv pip install --python "{sys.executable}"' if is_of_uv else "pip install"
-    return f'{installer} "marram[{extra}]"'
+    if is_of_uv:
+        return f'uv pip install --python "{sys.executable}" {package}'
+    python = sys.executable or "python"
+    quote = '"' if " " in python else ""  # only then: PowerShell does not run a quoted name
+    return f"{quote}{python}{quote} -m pip install {package}"
