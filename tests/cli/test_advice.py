@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 
 import pytest
@@ -40,3 +41,26 @@ def test_the_advice_to_install_names_the_running_interpreter(monkeypatch, tmp_pa
     assert install_command("cli") == '"/my tools/python" -m pip install "marram[cli]"'
     (tmp_path / "pyvenv.cfg").write_text("uv = 0.9.0\n")
     assert install_command("cli") == 'uv pip install --python "/my tools/python" "marram[cli]"'
+
+
+def test_an_import_accounts_for_the_commands_of_an_append_only_log(cli, tmp_path):
+    def imported(aux, rest, *flags):
+        unchecked = bytes(8)
+        file = b"REDIS0010\xfa%b\x00\x01k\x01v\xff%b%b" % (aux, unchecked, rest)
+        return cli("import", "-", *flags, stdin=file)
+
+    base, snapshot = b"\x08aof-base\xc0\x01", b"\x08aof-base\xc0\x00"
+    command, way = b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n", "import from that server"
+    for rest in (b"", b"5a" * 20):
+        assert imported(snapshot, rest) == (0, b"OK (1 key copied, 2 bytes)\n", b"")
+    done = imported(base, b"")
+    assert done.code == 0 and "lacks the writes since" in done.error and way in done.error
+    assert way in json.loads(imported(base, b"", "--json").text)["warnings"][0]
+    assert "from byte 35, was ignored" in imported(snapshot, b"REDIS0010").error
+    for done in (
+        imported(base, command),
+        imported(b"\x0caof-preamble\xc0\x01", b"#TS:1\r\n" + command),
+        cli("import", "-", stdin=command),
+        cli("import", tmp_path),
+    ):
+        assert done.code and not done.out and way in done.error

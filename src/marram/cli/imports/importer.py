@@ -32,6 +32,7 @@ class Tally:
     gone: it had expired or was deleted before it was read.
     others: skipped because its type is unsupported, or changed during the import.
     unfit: skipped because the store can't hold it, for example because it is too long.
+    warnings: why the source may have more than was read.
     """
 
     copied: int = 0
@@ -40,6 +41,7 @@ class Tally:
     gone: int = 0
     others: dict[str, SkippedKeys] = field(default_factory=dict)  # by type
     unfit: dict[str, SkippedKeys] = field(default_factory=dict)  # by reason
+    warnings: list[str] = field(default_factory=list)
 
 
 class Importer:
@@ -91,6 +93,8 @@ def report(tally: Tally, outcome: dict[str, Any], skips: bool, as_json: bool) ->
     """
     skipped = [(name, keys) for name, keys in tally.others.items() if name == CHANGED or not skips]
     ok = not skipped and not tally.unfit
+    for warning in tally.warnings:
+        click.echo(f"Warning: {warning}", err=True)
     if as_json:
         print_json({"ok": ok, **_figures(tally), **outcome})
     else:
@@ -152,4 +156,5 @@ def _figures(tally: Tally) -> dict[str, Any]:
         "gone": tally.gone,
         "other_types": {name: skipped.figures() for name, skipped in tally.others.items()},
         "unfit": {name: skipped.figures() for name, skipped in tally.unfit.items()},
+        **({"warnings": tally.warnings} if tally.warnings else {}),
     }

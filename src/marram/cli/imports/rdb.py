@@ -22,11 +22,9 @@ from marram.cli.sink import BATCH_ROWS, longest
 from marram.commands.glob import Glob
 from marram.foundation.knobs import knob
 from marram.storage.interchange.dump import Row
-from marram.storage.interchange.rdb_file import Library, OtherKey, read_file
+from marram.storage.interchange.rdb_file import Doubt, Item, Library, OtherKey, read_file
 
 _BATCH_BYTES: Final = knob("imports.rdb.batch_bytes", 16 << 20)
-
-_Items = Iterator[Row | Library | OtherKey]
 
 
 class Selection(NamedTuple):
@@ -42,7 +40,7 @@ class Selection(NamedTuple):
     pattern: bytes | None
 
 
-def begin_file(stream: BinaryIO) -> _Items:
+def begin_file(stream: BinaryIO) -> Iterator[Item]:
     """Return a file's items. The first is read now, so a wrong file fails before a store is made.
 
     Raises InvalidArgument if it is not an RDB file, or its beginning is damaged.
@@ -53,7 +51,7 @@ def begin_file(stream: BinaryIO) -> _Items:
 
 
 def copy_file(
-    items: _Items, importer: Importer, selection: Selection, on_progress: Callback | None
+    items: Iterator[Item], importer: Importer, selection: Selection, on_progress: Callback | None
 ) -> int:
     """Copy a file's keys; return the number of its function libraries, which are skipped.
 
@@ -67,6 +65,9 @@ def copy_file(
     for found in items:
         if isinstance(found, Library):
             libraries += 1
+            continue
+        if isinstance(found, Doubt):
+            tally.warnings.append(found.text)
             continue
         database, key = found[:2]
         if selection.database not in (None, database) or (glob and not glob.matches(key)):

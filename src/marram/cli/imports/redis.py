@@ -49,6 +49,7 @@ from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.env.paths import expand_home
 from marram.foundation.knobs import knob
 from marram.storage.interchange.dump import Row
+from marram.storage.interchange.rdb_file import FROM_A_LOG
 
 _PIECE_BYTES = knob("imports.redis.piece_bytes", 16 << 20)
 # A value this small is always read in the first pass, even in a large batch.
@@ -144,6 +145,8 @@ def import_(
     It is safe to repeat; with --keep-existing it resumes an interrupted import.
     """
     url = expand_home(url)
+    if os.path.isdir(url):
+        raise click.UsageError(f"{url} is a folder: give an RDB file in it, or {FROM_A_LOG}")
     is_file = "://" not in url and (url == "-" or os.path.isfile(url))
     where = RedisUrl() if is_file else _source_url(url, ask_redis_password)
     number = _database(where, database, chosen)

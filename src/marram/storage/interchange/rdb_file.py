@@ -8,6 +8,9 @@
 Files are streamed in both directions: only one piece and one value are in memory at a time. Each
 value is validated before it is yielded, but the file's checksum can only be checked at the end.
 
+Redis also begins its append-only log with such a file. The commands that follow are not read, so
+the reader says that they are missing: by an error if they are in the file, and else by a Doubt.
+
 Not here: the encoding of values (rdb.py, rdb_reading.py), and where the rows come from or go.
 
 Threading: pure functions.
@@ -45,6 +48,10 @@ _HEAD: Final = re.compile(rb"(?:REDIS|VALKEY)([0-9]{3,4})")
 _HEAD_BYTES: Final = 9
 _CHECKSUM_VERSION: Final = 5
 _READ_BYTES: Final = knob("interchange.rdb_file.read_bytes", 1 << 20)
+_END_MARK: Final = re.compile(rb"[0-9a-f]{40}|\0*")  # what `redis-cli --rdb -` or a tape may add
+_COMMANDS: Final = (b"*", b"#")  # how a command, or an annotation, begins in an append-only log
+FROM_A_LOG: Final = "start Redis on its append-only files, and import from that server"
+"""How to import the data of an append-only log."""
 _LIBRARY, _AUX, _COUNTS, _UNTIL_MS, _UNTIL_S, _DATABASE, _END = (
     0xF5,
     0xFA,
@@ -102,6 +109,15 @@ class OtherKey(NamedTuple):
     type_name: str
 
 
+class Doubt(NamedTuple):
+    """A reason why the file's keys may not be all that its source has."""
+
+    text: str
+
+
+Item = Row | Library | OtherKey | Doubt
+
+
 class _FileReader(Reader):
     """A Reader that refills its buffer from a stream, and keeps a running checksum."""
 
@@ -126,6 +142,11 @@ class _FileReader(Reader):
             self._fill(size)
         return super().take(size)
 
+    def peek(self, size: int) -> bytes:
+        """Return the next `size` bytes, or as many as are left, without consuming them."""
+        self._fill(size)
+        return self._data[:size]
+
     def _fill(self, size: int) -> None:
         """Buffer `size` bytes if the stream has them. A false length allocates nothing ahead."""
         self._checksum, self._before = self.checksum(), self.offset
@@ -137,23 +158,24 @@ class _FileReader(Reader):
         self._data, self._at = b"".join(parts), 0
 
 
-def read_file(stream: BinaryIO) -> Iterator[Row | Library | OtherKey]:
+def read_file(stream: BinaryIO) -> Iterator[Item]:
     """Yield the rows, libraries and keys of other types in an RDB file, in the file's order.
 
     Raises InvalidArgument if it is not an RDB file; or, with the offset, if it is damaged or has an
     unknown encoding. The items yielded before that were well-formed.
     """
     reader = _FileReader(stream)
-    try:
-        head = reader.take(_HEAD_BYTES)
-    except ValueError:
-        head = b""
+    head = reader.peek(_HEAD_BYTES)
+    if re.match(rb"\*[0-9]+\r\n|#TS:|file ", head):  # the last begins the log's manifest
+        raise InvalidArgument(f"it is not an RDB file, but of an append-only log: {FROM_A_LOG}")
     match = _HEAD.fullmatch(head)
     if match is None:
         raise InvalidArgument("it is not an RDB file: it does not begin with REDIS and a version")
+    reader.take(_HEAD_BYTES)
     reader.version = int(match[1])
     try:
         yield from _read(reader)
+        yield from _read_rest(reader)
     except NewerForm as error:
         raise InvalidArgument(
             f"the file is from a newer server than this release knows, or damaged: at byte "
@@ -185,7 +207,6 @@ _PARTS: Final[_Parts] = {
     0xF7: skip_module,  # a module's auxiliary data
     0xF8: Reader.length,  # a key's idle time (LRU)
     0xF9: lambda reader: reader.take(1),  # a key's access frequency (LFU)
-    _AUX: lambda reader: (reader.string(), reader.string()),
     _COUNTS: lambda reader: (reader.length(), reader.length()),
 }
 _REDIS_PARTS: Final[_Parts] = {
@@ -197,7 +218,7 @@ _REDIS_PARTS: Final[_Parts] = {
 _VALKEY_PARTS: Final[_Parts] = {**_PARTS, 0xF3: _refuse_slot_import}
 
 
-def _read(reader: _FileReader) -> Iterator[Row | Library | OtherKey]:
+def _read(reader: _FileReader) -> Iterator[Item]:
     parts = _VALKEY_PARTS if reader.version >= VALKEY_VERSION else _REDIS_PARTS
     database = deadline_ms = 0
     while (code := reader.take(1)[0]) != _END:
@@ -209,6 +230,12 @@ def _read(reader: _FileReader) -> Iterator[Row | Library | OtherKey]:
             deadline_ms = 1000 * int.from_bytes(reader.take(4), "little")
         elif code == _LIBRARY:
             yield Library(reader.string())
+        elif code == _AUX:
+            if (reader.string(), reader.string()) == (b"aof-base", b"1"):
+                yield Doubt(
+                    "the file is the base of an append-only log, and lacks the writes since that "
+                    f"log's last rewrite. To get them, {FROM_A_LOG}"
+                )
         elif code in parts:
             parts[code](reader)
         else:
@@ -226,3 +253,15 @@ def _read(reader: _FileReader) -> Iterator[Row | Library | OtherKey]:
     stated = int.from_bytes(reader.take(8), "little")
     if stated not in (0, computed):  # 0: the writer had checksums turned off
         raise ValueError("the checksum is wrong")
+
+
+def _read_rest(reader: _FileReader) -> Iterator[Doubt]:
+    """Account for what follows the checksum."""
+    rest = reader.peek(64)
+    if rest.startswith(_COMMANDS):
+        raise InvalidArgument(
+            f"the file is an append-only log, whose commands from byte {reader.offset} on cannot "
+            f"be imported: {FROM_A_LOG}"
+        )
+    if not _END_MARK.fullmatch(rest):
+        yield Doubt(f"what follows the end of the RDB data, from byte {reader.offset}, was ignored")
