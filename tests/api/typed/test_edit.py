@@ -2,9 +2,11 @@
 
 import asyncio
 import copy
+import dataclasses
 import random
 import warnings
 from datetime import date, timedelta
+from typing import NamedTuple
 
 import pytest
 
@@ -156,3 +158,38 @@ def test_tasks_that_wait_for_their_turn_do_not_time_out_one_after_another(tmp_pa
     everyone = asyncio.Barrier(10)
     asyncio.run(main())
     assert peaks[:2] == [1, 9]
+
+
+@dataclasses.dataclass(frozen=True)
+class Order:
+    is_paid: bool = False
+
+
+class Point(NamedTuple):
+    x: int
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "function"),
+    [
+        (Order, Order(), lambda order: dataclasses.replace(order, is_paid=True)),
+        (Point, Point(1), lambda point: point._replace(x=2)),
+        ("auto", {"a": 1}, lambda user: {**user, "b": 2}),
+        ("auto", [2, 1], sorted),
+    ],
+)
+def test_edit_warns_if_its_function_only_returns_a_changed_copy(users, kind, value, function):
+    view = users._db.dict("values", kind)
+    view["k"] = value
+    with pytest.warns(RuntimeWarning, match=r"changed copy .* use update\(\)") as warned:
+        assert view.edit("k", function) == view["k"] == value
+    assert [each.filename for each in warned] == [__file__]
+
+
+def test_edit_is_quiet_if_the_result_is_a_part_or_the_same_or_the_value_has_changed(users):
+    users["ada"] = {"settings": {"a": 1}, "old": {"b": 2}}
+    users.edit("ada", lambda user: user.setdefault("settings", {}))
+    users.edit("ada", lambda user: user.pop("old"))
+    users.edit("ada", dict)
+    users.edit("ada", lambda user: {"not storable": object()})
+    assert users["ada"] == {"settings": {"a": 1}}

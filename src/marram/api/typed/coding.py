@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -195,7 +196,20 @@ class TypedBase(Copying, Generic[K, V]):
             raise InvalidType("edit() does not await its function: give a plain def")
         if returned is not None and isinstance(value, _IMMUTABLE):
             raise InvalidType(f"the value of {key!r} cannot be changed in place: use update()")
+        if type(returned) is type(value) and self._is_changed_copy(returned, value, key, data):
+            warn(
+                f"edit() has not changed a value of {self._prefix!r}, because it ignores the "
+                "changed copy that its function returns. To store that, use update()"
+            )
         return value
+
+    def _is_changed_copy(self, returned: Any, value: V, key: K, data: bytes) -> bool:
+        """Return whether `value` is still as stored, and `returned` is another that could be."""
+        if returned is value or id(returned) in nested_parts(value):
+            return False
+        with suppress(InvalidType):
+            return self._data(returned) != self._data(value) == self._data(self._value(key, data))
+        return False
 
     def _updated(self, key: K, data: bytes, function: Callable[[V], V | None]) -> V:
         """Return what update() is to store. Raises InvalidArgument, WrongType."""

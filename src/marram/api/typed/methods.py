@@ -86,8 +86,9 @@ class TypedMethods(TypedBase[K, V]):
     ) -> V:
         """Change a value in place, atomically; keep its time to live, and return it.
 
-        function: gets the value, and changes it. Its result is ignored. If another writer changes
-        the key meanwhile, it is called again with that writer's value.
+        function: gets the value, and changes it. Its result is ignored, with a warning if it is a
+        changed copy. If another writer changes the key meanwhile, it is called again with that
+        writer's value.
         default, ttl, keep_ttl: as for update().
 
         Raises Conflict, and has stored nothing, after both 50 attempts and 30 seconds.
