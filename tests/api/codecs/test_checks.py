@@ -805,3 +805,29 @@ def test_a_drawn_value_is_refused_or_comes_back_as_documented(kind):
         assert as_documented(found, **how) == as_documented(value, **how), seed
         stored += 1
     assert len(seeds) / 3 < stored < len(seeds)
+
+
+class Post(BaseModel):
+    tags: list[str | None] = []
+    day: str | date = ""
+    token: SecretStr | None = None
+
+    @pydantic.field_serializer("tags")
+    def without_gaps(self, tags):
+        return [tag for tag in tags if tag]
+
+    @pydantic.field_serializer("token")
+    def as_stars(self, token):
+        return token and str(token)
+
+
+def test_a_serializer_may_drop_items_but_excuses_no_other_field_and_no_masked_secret():
+    codec = value_codec(dict[str, Post])
+    warn_once.cache_clear()
+    with pytest.warns(RuntimeWarning, match="Post.tags does not come back"):
+        data = encoded(codec, {"a": Post(tags=[None, "tea"])}, "value")
+    assert codec.decode(data)["a"].tags == ["tea"]
+    with pytest.raises(marram.InvalidType, match="members of a union"):
+        encoded(codec, {"a": Post(day=date(2026, 1, 2))}, "value")
+    with pytest.raises(marram.InvalidType, match="stored as stars"):
+        encoded(codec, {"a": Post(token=SecretStr("hush"))}, "value")

@@ -3,6 +3,7 @@
 codec.py          Codec, the type of them all
 values.py         the codec for a format or a type
 signatures.py     the types that a function names
+aliases.py        what a type alias stands for
 checks.py         refuses an encoding that has lost data
 differences.py    compares a value with what it is read back as
 expected.py       the members of a union that one part of a value may be

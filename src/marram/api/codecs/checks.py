@@ -50,10 +50,17 @@ _JSON: Final = (bool, float, int, str, NoneType, list, dict)
 _UNREADABLE: Final = (ValueError, TypeError, LookupError, AttributeError)
 _NO_FIELD: Final = "because the declared class has no such field: add it, or drop the key"
 _NOT_KEPT: Final = "because JSON does not keep it: convert it first"
+_MASKED: Final = (
+    "because a secret is stored as stars: reveal it in a field_serializer, or exclude the field"
+)
 _RUNS_AGAIN: Final = (
     "because each read runs __post_init__(), __init__(), setters and validators again. Move that "
     "code to a function that creates the object"
 )
+
+
+HasSerializer = Callable[[frozenset[object] | None], bool]
+"""Returns whether the program's code writes a value, or its fields of these names; None for all."""
 
 
 class Changed(ValueError):
@@ -79,11 +86,11 @@ def check_stored(
     data: bytes,
     codec: Codec[Any],
     kind: object,
-    has_serializer: Callable[[], bool] = bool,
+    has_serializer: HasSerializer = lambda fields: False,
 ) -> None:
     """Check the JSON of a value. Raises Changed, or warns.
 
-    kind: its declared type. has_serializer: returns whether the program's code writes a part of it.
+    kind: its declared type.
     """
     found = again = _read_back(data, codec.decode)
     if not (changes := [*differences(Part(value, found))]):
@@ -99,9 +106,12 @@ def check_stored(
         elif isinstance(part.given, Iterator):
             warn_once(f"{_field_of(part)} is an iterator, which a write uses up: give a list")
         elif not _is_conversion(part, expected := _expected(part, kind)):
-            if cause := _cause_of(part, expected):
+            cause = _cause_of(part, expected)
+            # The cause is a guess, and wrong if the program's serializer has written this part.
+            places = frozenset(each.place for each in (part, *_wholes(part)))
+            if cause and (cause is _MASKED or not (is_stable and has_serializer(places))):
                 raise _changed(part, cause)
-            if not (is_stable and (has_serializer() or _may_be_meant(part, expected))):
+            if not (is_stable and (has_serializer(None) or _may_be_meant(part, expected))):
                 raise _changed(part, _NOT_KEPT if again is found else _RUNS_AGAIN)
             warn_once(
                 f"{_field_of(part)} does not come back from the store as it was written, because "
@@ -199,10 +209,7 @@ def _cause_of(part: Part, expected: Expected) -> str:
         is_subclass = fields_of(whole.given) and type(whole.given) is not type(whole.found)
         return "because its class is not declared: name it, as in a union" if is_subclass else ""
     if hasattr(given, "get_secret_value") and _is_masked(given, found):
-        return (
-            "because a secret is stored as stars: reveal it in a field_serializer, or exclude "
-            "the field"
-        )
+        return _MASKED
     if was and becomes and was != becomes and (found is not None or _is_null(given)):
         return (
             "because JSON does not tell these members of a union apart: declare one, or give each "

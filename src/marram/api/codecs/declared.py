@@ -18,9 +18,10 @@ import sys
 import typing
 from collections.abc import Iterable
 from functools import lru_cache
-from types import FunctionType, MemberDescriptorType, UnionType
+from types import FunctionType, MemberDescriptorType
 from typing import Any, Final, NamedTuple, TypeVar
 
+from marram.api.codecs.aliases import unaliased, with_parts
 from marram.foundation.env.alarms import is_alarm
 
 T = TypeVar("T")
@@ -180,18 +181,26 @@ def classes_named(annotations: Iterable[Any], *, are_newest: bool = False) -> li
 
     are_newest: take the newest definitions of the fields' classes.
     """
-    pending = list(annotations)
+    pending = list(map(unaliased, annotations))
     found: dict[type, None] = {}
     for kind in pending:
         if (origin := typing.get_origin(kind)) is not None:
             pending += (origin, *typing.get_args(kind))
         elif isinstance(kind, typing.NewType):
-            pending.append(kind.__supertype__)
+            pending.append(unaliased(kind.__supertype__))
         elif isinstance(kind, type) and kind not in found:
             found[kind] = None
-            hints = field_types(kind).values() if has_fields(kind) else ()
+            hints = map(unaliased, field_types(kind).values() if has_fields(kind) else ())
             pending += map(with_newest, hints) if are_newest else hints
     return list(found)
+
+
+def has_alias(annotation: Any) -> bool:
+    """Return whether an alias is in an annotation, or in a class that marram's own codec writes."""
+    classes = filter(has_fields, classes_named([annotation]))
+    own = [kind for kind in classes if not (is_model(kind) or hasattr(kind, "__struct_fields__"))]
+    hints = [annotation, *(hint for kind in own for hint in field_types(kind).values())]
+    return any(unaliased(hint) is not hint for hint in hints)
 
 
 def binding_of(kind: type) -> Binding:
@@ -214,7 +223,4 @@ def with_newest(annotation: Any) -> Any:
     if origin is None:
         found = newest(annotation) if isinstance(annotation, type) else annotation
         return annotation if lost_fields(annotation, found) else found
-    new_parts = tuple(map(with_newest, parts))
-    if all(new is old for new, old in zip(new_parts, parts, strict=True)):
-        return annotation
-    return (typing.Union if origin is UnionType else origin)[new_parts]
+    return with_parts(annotation, tuple(map(with_newest, parts)))

@@ -10,11 +10,11 @@ Threading: frozen values.
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator, Mapping
-from contextlib import suppress
 from functools import lru_cache
 from types import UnionType
-from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Final, Literal, TypeVar, Union, get_args, get_origin
 
+from marram.api.codecs.aliases import filled
 from marram.api.codecs.declared import field_types, has_fields, is_named_tuple, is_typed_dict
 
 _field_types: Final = lru_cache(256)(field_types)
@@ -79,22 +79,11 @@ def _members_of(annotations: Iterable[object]) -> Iterator[tuple[type, tuple[obj
         elif isinstance(origin, TypeVar):
             yield from _members_of([*origin.__constraints__, origin.__bound__])
         elif inner := getattr(origin, "__supertype__", getattr(origin, "__value__", None)):
-            yield from _members_of([_filled(inner, origin, parts)])  # NewType, `type` statement
+            yield from _members_of([filled(inner, origin, parts)])  # NewType, `type` statement
 
 
 def _type_of_field(kind: type, parts: tuple[object, ...], place: object) -> object:
     types = _field_types(kind)
     if isinstance(place, int) and is_named_tuple(kind):
-        return _filled(dict(enumerate(types.values())).get(place), kind, parts)
-    return _filled(types.get(str(place)), kind, parts)
-
-
-def _filled(annotation: Any, generic: object, parts: tuple[object, ...]) -> object:
-    """Return an annotation within generic[parts], with these in place of its type variables."""
-    given = dict(zip(getattr(generic, "__parameters__", ()), parts, strict=False))
-    if isinstance(annotation, TypeVar):
-        return given.get(annotation, annotation)
-    if given and get_origin(annotation) is not None:
-        with suppress(TypeError, AttributeError):  # it has no type variables
-            return annotation[tuple(given.get(each, each) for each in annotation.__parameters__)]
-    return annotation
+        return filled(dict(enumerate(types.values())).get(place), kind, parts)
+    return filled(types.get(str(place)), kind, parts)

@@ -35,6 +35,7 @@ from operator import index
 from typing import Any, Final, NamedTuple, get_args, get_origin
 from uuid import UUID  # noqa: TID251 - only the type
 
+from marram.api.codecs.aliases import unaliased
 from marram.api.codecs.columns import BYTES, END, ESCAPED, INT, TEXT, datetimes, read_fields
 from marram.api.codecs.declared import real_class
 from marram.api.codecs.values import CODECS, Codec, T, value_codec
@@ -82,6 +83,7 @@ def key_codec(kind: Any) -> Codec[Any]:
         if kind not in ("str", "bytes"):
             return value_codec(kind)
         kind = str if kind == "str" else bytes
+    kind = unaliased(kind)
     if get_origin(kind) is tuple and get_args(kind):
         item, begin = _tuple(list(map(_item, get_args(kind))))
     else:
@@ -118,7 +120,7 @@ class _Item(NamedTuple):
 def _item(kind: Any) -> _Item:
     """Return the encoding of a type. Raises InvalidType."""
     if hasattr(kind, "__supertype__"):  # a NewType
-        return _item(kind.__supertype__)
+        return _item(unaliased(kind.__supertype__))
     if isinstance(kind, type) and kind is not bool:
         if real_class(kind) in _ITEMS:
             return _ITEMS[real_class(kind)]

@@ -44,6 +44,7 @@ from itertools import chain, cycle, islice
 from numbers import Number
 from typing import Any, Final
 
+from marram.api.codecs.aliases import is_alias, unaliased
 from marram.api.codecs.checks import check_unread
 from marram.api.codecs.columns import if_all
 from marram.api.codecs.declared import (
@@ -91,6 +92,8 @@ def _shape(kind: Any, known: dict[Any, Shape]) -> Shape:
     """Build a Shape. known: the classes seen so far, so that recursive types terminate."""
     if hasattr(kind, "__supertype__"):  # a NewType
         return _shape(kind.__supertype__, known)
+    if is_alias(kind) and (value := unaliased(kind)) is not kind:
+        return known.get(kind) or _recursive(kind, value, known)
     shape = leaf_of(kind) or _container(kind, known)
     if shape is not None:
         return shape
@@ -99,6 +102,13 @@ def _shape(kind: Any, known: dict[Any, Shape]) -> Shape:
     if isinstance(kind, type) and (dataclasses.is_dataclass(kind) or is_named_tuple(kind)):
         return known.get(kind) or _record(kind, known)
     raise NoShape(f"no codec for {kind!r}")
+
+
+def _recursive(alias: Any, value: Any, known: dict[Any, Shape]) -> Shape:
+    """Return the Shape of an alias whose value may have the alias itself."""
+    known[alias] = Shape(lambda part: shape.write(part), lambda part: shape.read(part))  # noqa: PLW0108 - it is built next
+    shape = _shape(value, known)
+    return shape
 
 
 def _container(kind: Any, known: dict[Any, Shape]) -> Shape | None:
@@ -399,9 +409,10 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
 
 def _hints(kind: type) -> dict[str, Any]:
     try:
-        return {name: with_newest(hint) for name, hint in typing.get_type_hints(kind).items()}
+        hints = typing.get_type_hints(kind)
     except NameError as error:
         raise InvalidType(f"{kind.__name__}: {error}; its types have to be global names") from error
+    return {name: with_newest(unaliased(hint)) for name, hint in hints.items()}
 
 
 def _check_redefined(value: object, kind: type, fields: list[str]) -> None:

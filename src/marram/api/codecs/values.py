@@ -24,13 +24,15 @@ import json
 import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import lru_cache, partial
 from importlib import import_module
 from typing import Any, Final, NamedTuple, TypeVar, get_args
 
+from marram.api.codecs.aliases import unaliased
 from marram.api.codecs.arrays import Arrays, is_array
 from marram.api.codecs.checks import (
     Changed,
+    HasSerializer,
     check_json,
     check_keys,
     check_msgpack,
@@ -140,6 +142,7 @@ def value_codec(kind: Any) -> Codec[Any]:
     """
     if isinstance(kind, Codec):
         return kind
+    kind = unaliased(kind, keeps_extras=True)
     codec = _Declared(kind)
     if not codec.bindings:
         return codec.present
@@ -279,7 +282,7 @@ def _shaped(kind: Any, *, is_read_back: bool) -> _Functions:
     codec = Codec[Any](
         lambda value: to_json(shape.write(value)), lambda data: shape.read(loads(data))
     )
-    write = partial(_encode_checked, codec, kind, bool) if is_read_back else codec.encode
+    write = partial(_encode_checked, codec, kind, lambda _: False) if is_read_back else codec.encode
 
     def encode(value: Any) -> bytes:
         try:
@@ -291,7 +294,7 @@ def _shaped(kind: Any, *, is_read_back: bool) -> _Functions:
 
 
 def _encode_checked(
-    codec: Codec[T], kind: object, has_serializer: Callable[[], bool], value: T
+    codec: Codec[T], kind: object, has_serializer: HasSerializer, value: T
 ) -> bytes:
     """Encode a value, and read it back. A refusal names a format that would keep it."""
     data = codec.encode(value)
@@ -320,7 +323,9 @@ def _pydantic(kind: Any) -> _Functions:
 
     # Write the fields' own names: a model may use other aliases for input than for output.
     dump = partial(adapter.dump_json, by_alias=False, round_trip=True, warnings="error")
-    has_serializer = cache(lambda: _has_serializer(adapter.core_schema))
+    has_serializer = lru_cache(256)(
+        lambda names: _has_serializer(_only_fields(adapter.core_schema, names))
+    )
     return _Functions(partial(_encode_checked, Codec(dump, decode), kind, has_serializer), decode)
 
 
@@ -334,6 +339,19 @@ def _has_serializer(schema: object) -> bool:
             if (own and not is_pydantics) or is_excluded or node.get("serialization_exclude_if"):
                 return True
     return False
+
+
+def _only_fields(schema: object, names: frozenset[object] | None) -> object:
+    """Return pydantic's schema with only the fields of these names; for None, with all."""
+    if isinstance(schema, list | tuple):
+        return [_only_fields(each, names) for each in schema]
+    if names is None or type(schema) is not dict:
+        return schema
+    if schema.get("type") == "dataclass-field" and schema["name"] not in names:
+        return None
+    if type(fields := schema.get("fields")) is dict:
+        schema = {**schema, "fields": [fields[name] for name in names.intersection(fields)]}
+    return {key: _only_fields(each, names) for key, each in schema.items() if key != "default"}
 
 
 def _msgspec(kind: Any) -> _Functions:

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from types import FunctionType, UnionType
 from typing import Any
 
+from marram.api.codecs.aliases import unaliased
 from marram.api.codecs.declared import (
     classes_named,
     field_types,
@@ -54,7 +55,7 @@ def fields_form(outer: type, form_of: Callable[[object], Form]) -> list[Form]:
         [
             name_of(kind),
             [
-                [name, annotation_form(hint)]
+                [name, annotation_form(unaliased(hint, keeps_extras=True))]
                 for name, hint in field_types(kind, include_extras=True).items()
             ],
             [[name, *map(form_of, values)] for name, values in _settings(kind).items()],

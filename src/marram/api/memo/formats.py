@@ -19,6 +19,7 @@ from functools import partial
 from types import UnionType
 from typing import Any, Final, Union, get_args, get_origin
 
+from marram.api.codecs.aliases import unaliased
 from marram.api.codecs.auto import MARK
 from marram.api.codecs.differences import SCALARS, Part, are_equal, differences
 from marram.api.codecs.values import Codec, KindCodec, encoded, value_codec
@@ -35,7 +36,7 @@ _OPEN: Final = (Any, object, dict, list, tuple, set, frozenset, Mapping, Mutable
 def annotated_codec(function: Callable[..., object]) -> Codec[Any]:
     """Return the codec of a function's return annotation. Raises InvalidType."""
     try:
-        kind = return_type(function)
+        kind = unaliased(return_type(function))
         return value_codec("auto" if kind is Any else kind)
     except InvalidType as error:
         raise InvalidType(f"{error}. {_OR_PICKLE}") from error

@@ -17,6 +17,9 @@ A job outlasts the code that has stored it, so it does not rely on the reader's 
   text, so only an annotation with the same outline reads such a value, and it decodes no other as
   base 64.
 
+Under an annotation with a type alias, plain data is stored as "auto". Release 0.7 has no codec for
+an alias, so its programs may pass any plain data there, and its workers read no other encoding.
+
 Not here: which functions a queue has (registry.py), and the keys (docs/formats/queue.md).
 Threading: any thread.
 """
@@ -33,6 +36,8 @@ from inspect import BoundArguments, Parameter
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin
 
+from marram.api.codecs.aliases import unaliased
+from marram.api.codecs.declared import has_alias
 from marram.api.codecs.plain import NotPlain
 from marram.api.codecs.shapes import shape_of
 from marram.api.codecs.signatures import resolved, signature_of
@@ -149,7 +154,11 @@ class Function:
 
     @cached_property
     def _codecs(self) -> dict[str, Codec[Any]]:
-        return {name: _codec_of(kind) for name, kind in self._kinds.items()}
+        return {name: _codec_of(unaliased(kind)) for name, kind in self._kinds.items()}
+
+    @cached_property
+    def _aliased(self) -> set[str]:
+        return {name for name, kind in self._kinds.items() if has_alias(kind)}
 
     @cached_property
     def _outlines(self) -> dict[str, str]:
@@ -160,6 +169,9 @@ class Function:
     def _write(self, typed: dict[str, str], parameter: str, label: str, value: object) -> object:
         """Return a value as it is stored. Add its label and outline to `typed` if it needs that."""
         codec = self._codecs[parameter]
+        if parameter in self._aliased:
+            with suppress(*REFUSALS):
+                return _embedded(_AUTO.encode(value))
         try:
             data = codec.encode(value)
         except REFUSALS as error:
@@ -167,7 +179,7 @@ class Function:
             if isinstance(error, NotPlain):
                 cause = (
                     f"a {error.kind.__name__} is not plain data; convert it, or annotate it with "
-                    "a dataclass or a model that its module defines"
+                    f"a dataclass or a model that its module defines{_flaw(self._kinds[parameter])}"
                 )
             what = f"{_what(parameter)} of {self.name}()"
             raise InvalidType(f"{what} cannot be stored: {cause}") from error
@@ -179,6 +191,8 @@ class Function:
     def _read(self, whole: Mapping[str, Any], parameter: str, label: str, stored: Any) -> Any:
         """Return the value that `stored` stands for. whole: the job or the record that has it."""
         codec, typed = self._codecs[parameter], whole.get("typed", ())
+        if parameter in self._aliased and label not in typed:
+            codec = _AUTO
         had_bytes, has_bytes = dict(whole.get("base64", {})).get(label), self._outlines[parameter]
         if codec is _AUTO and label in typed:
             raise ValueError(
@@ -265,3 +279,13 @@ def _codec_of(kind: Any) -> Codec[Any]:
         with suppress(InvalidType):
             return value_codec(kind)
     return _AUTO
+
+
+def _flaw(kind: object) -> str:
+    """Return why an annotation has no codec, as the end of a message; "" if there is none."""
+    if kind not in (Parameter.empty, Any, object):
+        try:
+            value_codec(kind)
+        except InvalidType as error:
+            return f". Its annotation does not do: {str(error).partition(': pass value=')[0]}"
+    return ""
