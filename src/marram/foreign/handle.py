@@ -23,6 +23,7 @@ from marram.api.client.aio_remote import AsyncRemoteDB
 from marram.api.client.calls import Slices
 from marram.api.client.schemes import is_postgres
 from marram.api.handles.acks import Acks, checked_acks
+from marram.api.handles.bypasses import note_write
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.counting import added
 from marram.api.handles.job_steps import JobSteps
@@ -123,6 +124,7 @@ class AsyncForeignDB(AsyncRemoteDB):
         acks: int | Acks = 0,
     ) -> None:
         self._ack_level(acks)
+        note_write(self)
         key, value, ttl_ms = checked_key(key), checked_value(value), ttl_ms_of(ttl, keep_ttl)
         keys = self._keys
         if ttl_ms != KEEP_TTL:
@@ -135,6 +137,7 @@ class AsyncForeignDB(AsyncRemoteDB):
 
     async def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
         self._ack_level(acks)
+        note_write(self)
         return await self._keys.commit([(DELETE, checked_key(key), None, 0)]) > 0
 
     async def ping(self) -> None:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from marram.api.embedded.transaction import HeldLock
 from marram.api.handles.acks import Acks
+from marram.api.handles.bypasses import OPEN, note_write
 from marram.api.handles.conditional import Outcome, Values
 from marram.errors import Closed
 from marram.foundation.arguments import LOCK_WAIT_S, Columns, Duration, lock_wait_ms
@@ -41,6 +42,7 @@ else:
 T = TypeVar("T")
 
 _fork = mark  # HOT: compiled, a variable of C
+_open_blocks = OPEN  # HOT: likewise
 
 
 class WriteLock(Protocol):
@@ -135,6 +137,8 @@ class SharedKeyMethods:
         Raises InvalidType, InvalidArgument or StoreFull if nothing has changed, and OutcomeUnknown
         if the write may have happened.
         """
+        if _open_blocks:
+            note_write(self)
         local = self._local
         if local is not None and not keep_ttl and acks == 0:
             try:
@@ -179,6 +183,8 @@ class SharedKeyMethods:
         acks: int | Acks = 0,
     ) -> Outcome:
         """Write one atomic batch if keys have the expected values, as DB.commit_if() does."""
+        if _open_blocks:
+            note_write(self)
         local = self._local
         try:
             if local is not None and not acks:

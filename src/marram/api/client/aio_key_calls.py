@@ -23,6 +23,7 @@ from marram.api.client.refusals import may_need_deadlines
 from marram.api.client.router import Transport
 from marram.api.client.step_calls import is_declined, may_ask, step_call
 from marram.api.handles.acks import Acks
+from marram.api.handles.bypasses import note_write
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.counting import added
 from marram.api.handles.writes import KEEP_TTL
@@ -66,6 +67,7 @@ class AsyncKeyCalls(AsyncRemoteDB):
         keep_ttl: bool = False,
         acks: int | Acks = 0,
     ) -> None:
+        note_write(self)
         call = acked(calls.put(key, value, ttl, keep_ttl), acks)
         near = self._home.near
         if near is not None and ttl is None and not keep_ttl:
@@ -73,6 +75,7 @@ class AsyncKeyCalls(AsyncRemoteDB):
         await self._send(call)
 
     async def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
+        note_write(self)
         return await self._send(acked(calls.delete(key), acks))
 
     async def ping(self) -> None:
@@ -154,6 +157,8 @@ class AsyncKeyCalls(AsyncRemoteDB):
         return await self._send(Call([(b"PERSIST", key)], read_bool, writes=True, key=key))
 
     async def _run(self, call: Call[T], /) -> T:
+        if call.writes:
+            note_write(self)
         return await self._send(in_one_step(call))
 
     async def _step(

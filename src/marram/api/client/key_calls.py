@@ -24,6 +24,7 @@ from marram.api.client.remote import RemoteDB
 from marram.api.client.router import Transport
 from marram.api.client.step_calls import is_declined, may_ask, step_call
 from marram.api.handles.acks import Acks
+from marram.api.handles.bypasses import note_write
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.counting import added
 from marram.api.handles.writes import KEEP_TTL
@@ -65,6 +66,7 @@ class KeyCalls(RemoteDB):
         keep_ttl: bool = False,
         acks: int | Acks = 0,
     ) -> None:
+        note_write(self)
         call = acked(calls.put(key, value, ttl, keep_ttl), acks)
         near = self._home.near
         if near is not None and ttl is None and not keep_ttl:
@@ -72,6 +74,7 @@ class KeyCalls(RemoteDB):
         self._send(call)
 
     def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
+        note_write(self)
         return self._send(acked(calls.delete(key), acks))
 
     def ping(self) -> None:
@@ -153,6 +156,8 @@ class KeyCalls(RemoteDB):
         return self._send(Call([(b"PERSIST", key)], read_bool, writes=True, key=key))
 
     def _run(self, call: Call[T], /) -> T:
+        if call.writes:
+            note_write(self)
         return self._send(in_one_step(call))
 
     def _step(

@@ -11,6 +11,7 @@ from marram.storage.engines.memory.engine cimport MemoryEngine
 from marram.storage.engines.memory.space cimport Space
 
 cdef ForkMark _fork
+cdef set _open_blocks
 
 
 cdef class KeyMethods:

@@ -22,6 +22,7 @@ from functools import partial
 from typing import Any, TypeVar, overload
 
 from marram.api.handles.acks import Acks
+from marram.api.handles.bypasses import OPEN, note_write
 from marram.errors import Behind, InvalidArgument, Moved, Reentered, StoreFailed, StoreFull
 from marram.foundation.arguments import (
     Duration,
@@ -48,6 +49,7 @@ from marram.storage.store.write.writer import Writer
 T = TypeVar("T")
 
 _fork = mark  # HOT: compiled, a variable of C
+_open_blocks = OPEN  # HOT: likewise
 
 Wait = Callable[[int], None]
 """How a method waits until a sequence number is committed, before it returns its result.
@@ -143,6 +145,8 @@ class KeyMethods:
         Raises InvalidType, InvalidArgument or StoreFull if nothing has changed, and OutcomeUnknown
         if the write may have happened.
         """
+        if _open_blocks:
+            note_write(self)
         if keep_ttl or acks != 0:  # HOT: compiled, comparing with 0 is cheaper than a truth test
             if acks:
                 raise no_replicas_error()
@@ -185,6 +189,8 @@ class KeyMethods:
 
     def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
         """Delete `key`; return whether it existed."""
+        if _open_blocks:
+            note_write(self)
         if acks:
             raise no_replicas_error()
         key = check_key(key, self._max_key)

@@ -32,6 +32,7 @@ from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from marram.api.embedded.key_methods import KeyMethods
+from marram.api.handles.bypasses import OPEN, OfStore, note_write
 from marram.foundation.coding.position import Position
 from marram.foundation.env import uninterrupted
 from marram.foundation.env.api import Env
@@ -48,7 +49,7 @@ T = TypeVar("T")
 P = ParamSpec("P")
 
 
-class _OfStore(Protocol):
+class _OfStore(OfStore, Protocol):
     _store: Store
 
     @property
@@ -79,16 +80,19 @@ def shielded_update(method: Callable[Concatenate[S, P], T]) -> Callable[Concaten
 
 def shielded_write(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
     """Shield a method that stays in compiled modules, and takes microseconds unless it waits."""
-    return method if cython.compiled else _deferring(method, writes=True)
+    return method if cython.compiled else _deferring(method, writes=True, notes=True)
 
 
 def _deferring(
-    method: Callable[Concatenate[S, P], T], *, writes: bool
+    method: Callable[Concatenate[S, P], T], *, writes: bool, notes: bool = False
 ) -> Callable[Concatenate[S, P], T]:
+    """notes: keep rule note-each-write, which the method cannot on the helper's thread."""
     from marram.foundation.env import deferred_signals
 
     @wraps(method)
     def call(self: S, *args: P.args, **kwargs: P.kwargs) -> T:
+        if OPEN and notes:
+            note_write(self)
         store, work = self._store, partial(method, self, *args, **kwargs)
         run, group_commit = store.env.uninterrupted, store.group_commit
         if run is not uninterrupted.run or (writes and group_commit.sync_each):

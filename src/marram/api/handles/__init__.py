@@ -12,6 +12,7 @@ Each method, once:
 Their parts:
 
     writes.py               what batches and transactions collect
+    bypasses.py             warns of one that ends unused, while the program wrote past it
     pending.py              how a transaction's scans show its own writes
     scans.py                the arguments and the iterators of scans
     pairs.py                items() and values()

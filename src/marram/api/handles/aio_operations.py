@@ -6,7 +6,8 @@ back end overrides if it can do the work in one step. A store checks its own lim
 
 get(), put() and delete() are their own primitives, because one more call would double their time.
 
-To add a method, write it here with such a default, and run `python tools/generate.py`.
+To add a method, write it here with such a default, and run `python tools/generate.py`. One that
+writes keeps rule note-each-write.
 
 Not here: collections, locks, queues and typed views (api/aio_handle.py), which build on these.
 Threading: as the back end.
@@ -24,6 +25,7 @@ from marram.api.handles.acks import Acks, checked_acks
 from marram.api.handles.aio_operators import AsyncHandleOperators
 from marram.api.handles.aio_readers import AsyncBatch, AsyncReader, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.awaitables import Opening
+from marram.api.handles.bypasses import note_write
 from marram.api.handles.conditional import Outcome, Values, checked_steps, checked_values
 from marram.api.handles.counting import added, check_step
 from marram.api.handles.loading import Items
@@ -149,6 +151,7 @@ class AsyncOperations(AsyncHandleOperators):
         key, level = checked_key(key), self._ack_level(acks)
         expected = None if expected is None else to_bytes(expected, "expected value")
         new = None if new is None else checked_value(new)
+        note_write(self)
         return await self._compare_and_set(key, expected, new, ttl_ms_of(ttl, keep_ttl), level)
 
     async def increment(
@@ -160,6 +163,7 @@ class AsyncOperations(AsyncHandleOperators):
         A missing key counts as 0, or raises NotFound with create=False.
         Raises InvalidArgument if the value is not an integer, or the sum does not fit in 64 bits.
         """
+        note_write(self)
         total = await self._increment(checked_key(key), check_step(by), ttl_ms_of(ttl), create)
         if total is None:
             raise NotFound(repr(key))
@@ -170,6 +174,7 @@ class AsyncOperations(AsyncHandleOperators):
 
         If the key is missing, return `default`, or raise NotFound if no default is given.
         """
+        note_write(self)
         value = await self._pop(checked_key(key))
         if value is None and default is MISSING:
             raise NotFound(repr(key))
@@ -180,6 +185,7 @@ class AsyncOperations(AsyncHandleOperators):
 
         Raises NotFound if the keyspace is empty.
         """
+        note_write(self)
         while (key := await self._first_key()) is not None:
             value = await self._pop(key)
             if value is not None:  # else another writer was faster
@@ -196,6 +202,7 @@ class AsyncOperations(AsyncHandleOperators):
             if value is None:
                 raise
             return value
+        note_write(self)
         return await self._setdefault(key, default)
 
     # -- times to live -----------------------------------------------------------------------------
@@ -214,6 +221,7 @@ class AsyncOperations(AsyncHandleOperators):
 
         seconds: another name of `ttl`.
         """
+        note_write(self)
         return await self._expire(checked_key(key), expiry_ms(ttl, seconds))
 
     async def expire_many(self, keys: Sequence[bytes], ttl: Duration) -> list[bool]:
@@ -223,12 +231,14 @@ class AsyncOperations(AsyncHandleOperators):
         """
         wanted = [checked_key(key) for key in keys]
         different = list(dict.fromkeys(wanted))
+        note_write(self)
         found = await self._expire_many(different, expiry_ms(ttl, NOT_GIVEN))
         exists = dict(zip(different, found, strict=True))
         return [exists[key] for key in wanted]
 
     async def persist(self, key: bytes) -> bool:
         """Remove the time to live of `key`; return whether it had one."""
+        note_write(self)
         return await self._persist(checked_key(key))
 
     # -- many keys ---------------------------------------------------------------------------------
@@ -254,6 +264,7 @@ class AsyncOperations(AsyncHandleOperators):
         ttl_ms, level = ttl_ms_of(ttl), self._ack_level(acks)
         pairs = Columns(*checked_columns(items, MAX_KEY_BYTES, MAX_VALUE_BYTES))
         if pairs:
+            note_write(self)
             await self._put_many(pairs, ttl_ms, level)
 
     async def commit_if(
@@ -274,10 +285,12 @@ class AsyncOperations(AsyncHandleOperators):
         The result's `values` are the sums, or after a mismatch the present values of `expected`.
         """
         timeout_s = LOCK_WAIT_S if timeout is LOCK_WAIT_S else lock_wait_ms(timeout) / 1000
+        note_write(self)
         return await self._commit_if(expected, writes, add, 0, timeout_s, self._ack_level(acks))
 
     async def clear(self) -> None:
         """Delete every key of this keyspace, atomically; with several shards, shard by shard."""
+        note_write(self)
         await self._clear()
 
     async def count(
@@ -417,7 +430,7 @@ class AsyncOperations(AsyncHandleOperators):
         level, lock_s = self._ack_level(acks), lock_wait_ms(timeout) / 1000 if exclusive else None
 
         async def opened() -> AsyncTransaction:
-            return AsyncTransaction(self, await self._begin(level, lock_s, ()))
+            return AsyncTransaction(self, await self._begin(level, lock_s, ()), exclusive)
 
         return Opening(opened)
 

@@ -23,6 +23,7 @@ from marram.api.handles.aio_operators import (
     AsyncSnapshotOperators,
     AsyncTransactionOperators,
 )
+from marram.api.handles.bypasses import OfStore, note_end, note_opening, note_write, warn_of_unused
 from marram.api.handles.pending import Overlay
 from marram.api.handles.scans import (
     CHUNK_ROWS,
@@ -104,7 +105,7 @@ class AsyncReader(ABC):
         """Release the reader, and the write lock if it has that; idempotent."""
 
 
-class AsyncBatchTarget(Protocol):
+class AsyncBatchTarget(OfStore, Protocol):
     """What a batch needs of its handle; see aio_operations.py."""
 
     @property
@@ -121,7 +122,7 @@ class AsyncBatchTarget(Protocol):
 class AsyncBatch(BatchWrites):
     """Collects changes, and commits them atomically when its `async with` block ends normally."""
 
-    __slots__ = ("_acks", "_db")
+    __slots__ = ("__weakref__", "_acks", "_db", "_mark")
 
     def __init__(self, db: AsyncBatchTarget, acks: Acks | None = None) -> None:
         """The same as db.batch()."""
@@ -130,6 +131,7 @@ class AsyncBatch(BatchWrites):
         BatchWrites.__init__(self, db._limits)
         self._db = db
         self._acks = acks
+        self._mark = note_opening(self)
 
     async def __aenter__(self) -> Self:
         self._db._check_open()
@@ -141,7 +143,10 @@ class AsyncBatch(BatchWrites):
     async def end(self, *, commits: bool) -> None:
         """Commit the collected changes, or discard them."""
         writes, self._writes = self._writes, None
+        if note_end(self._mark) and writes == []:
+            warn_of_unused("batch")
         if commits and writes:
+            note_write(self._db)
             await self._db._commit_batch(writes, self._acks)
 
 
@@ -262,9 +267,20 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
     must be in one shard, as for a snapshot.
     """
 
-    __slots__ = ("_db", "_done", "_has_ended", "_has_failed", "_is_repeated", "_shows_writes")
+    __slots__ = (
+        "__weakref__",
+        "_db",
+        "_done",
+        "_has_ended",
+        "_has_failed",
+        "_is_repeated",
+        "_mark",
+        "_shows_writes",
+    )
 
-    def __init__(self, db: AsyncBatchTarget, reader: AsyncReader) -> None:
+    def __init__(
+        self, db: AsyncBatchTarget, reader: AsyncReader, is_exclusive: bool = False
+    ) -> None:
         """Use transaction() of a handle."""
         self._db = db  # also keeps a shared store open, which closes with its last handle
         self._reader = reader
@@ -273,6 +289,8 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
         self._has_failed = False  # commit() has begun, and has not succeeded
         self._is_repeated = False  # it has conflicted, and run() goes on with another one
         self._shows_writes = True  # also after the commit, but not once they are discarded
+        # A write that bypasses an exclusive one waits for it, and raises Locked.
+        self._mark = None if is_exclusive else note_opening(self)
 
     def put(
         self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
@@ -301,6 +319,9 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
             return
         try:
             self._has_ended, self._has_failed, self._shows_writes = True, True, False
+            self._warn_if_unused()
+            if self._done.writes:
+                note_write(self._db)
             await self._reader.commit(self._done)
             self._has_failed, self._shows_writes = False, True
         except Conflict:
@@ -312,9 +333,12 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
 
     async def rollback(self) -> None:
         """Discard the writes. A `with` block does this when it ends with an exception."""
-        if not self._has_ended:
-            self._has_ended, self._shows_writes = True, False
-        await self._reader.close()
+        try:
+            if not self._has_ended:
+                self._has_ended, self._shows_writes = True, False
+                self._warn_if_unused()
+        finally:
+            await self._reader.close()
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None and not self._has_ended:
@@ -324,6 +348,11 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
 
     def _rows(self, chunks: AsyncChunks) -> AsyncRows:
         return async_closable_rows(chunks)
+
+    def _warn_if_unused(self) -> None:
+        done = self._done
+        if note_end(self._mark) and not (done.keys or done.ranges or done.writes):
+            warn_of_unused("transaction")
 
     def _check_writable(self) -> None:
         if self._has_ended:

@@ -7,7 +7,8 @@ back end overrides if it can do the work in one step. A store checks its own lim
 
 get(), put() and delete() are their own primitives, because one more call would double their time.
 
-To add a method, write it here with such a default, and run `python tools/generate.py`.
+To add a method, write it here with such a default, and run `python tools/generate.py`. One that
+writes keeps rule note-each-write.
 
 Not here: collections, locks, queues and typed views (api/handle.py), which build on these.
 Threading: as the back end.
@@ -22,6 +23,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar, overload
 
 from marram.api.handles.acks import Acks, checked_acks
+from marram.api.handles.bypasses import note_write
 from marram.api.handles.conditional import Outcome, Values, checked_steps, checked_values
 from marram.api.handles.counting import added, check_step
 from marram.api.handles.loading import Items
@@ -145,6 +147,7 @@ class Operations(HandleOperators):
         key, level = checked_key(key), self._ack_level(acks)
         expected = None if expected is None else to_bytes(expected, "expected value")
         new = None if new is None else checked_value(new)
+        note_write(self)
         return self._compare_and_set(key, expected, new, ttl_ms_of(ttl, keep_ttl), level)
 
     def increment(
@@ -156,6 +159,7 @@ class Operations(HandleOperators):
         A missing key counts as 0, or raises NotFound with create=False.
         Raises InvalidArgument if the value is not an integer, or the sum does not fit in 64 bits.
         """
+        note_write(self)
         total = self._increment(checked_key(key), check_step(by), ttl_ms_of(ttl), create)
         if total is None:
             raise NotFound(repr(key))
@@ -166,6 +170,7 @@ class Operations(HandleOperators):
 
         If the key is missing, return `default`, or raise NotFound if no default is given.
         """
+        note_write(self)
         value = self._pop(checked_key(key))
         if value is None and default is MISSING:
             raise NotFound(repr(key))
@@ -176,6 +181,7 @@ class Operations(HandleOperators):
 
         Raises NotFound if the keyspace is empty.
         """
+        note_write(self)
         while (key := self._first_key()) is not None:
             value = self._pop(key)
             if value is not None:  # else another writer was faster
@@ -192,6 +198,7 @@ class Operations(HandleOperators):
             if value is None:
                 raise
             return value
+        note_write(self)
         return self._setdefault(key, default)
 
     # -- times to live -----------------------------------------------------------------------------
@@ -210,6 +217,7 @@ class Operations(HandleOperators):
 
         seconds: another name of `ttl`.
         """
+        note_write(self)
         return self._expire(checked_key(key), expiry_ms(ttl, seconds))
 
     def expire_many(self, keys: Sequence[bytes], ttl: Duration) -> list[bool]:
@@ -219,12 +227,14 @@ class Operations(HandleOperators):
         """
         wanted = [checked_key(key) for key in keys]
         different = list(dict.fromkeys(wanted))
+        note_write(self)
         found = self._expire_many(different, expiry_ms(ttl, NOT_GIVEN))
         exists = dict(zip(different, found, strict=True))
         return [exists[key] for key in wanted]
 
     def persist(self, key: bytes) -> bool:
         """Remove the time to live of `key`; return whether it had one."""
+        note_write(self)
         return self._persist(checked_key(key))
 
     # -- many keys ---------------------------------------------------------------------------------
@@ -248,6 +258,7 @@ class Operations(HandleOperators):
         ttl_ms, level = ttl_ms_of(ttl), self._ack_level(acks)
         pairs = Columns(*checked_columns(items, MAX_KEY_BYTES, MAX_VALUE_BYTES))
         if pairs:
+            note_write(self)
             self._put_many(pairs, ttl_ms, level)
 
     def commit_if(
@@ -268,10 +279,12 @@ class Operations(HandleOperators):
         The result's `values` are the sums, or after a mismatch the present values of `expected`.
         """
         timeout_s = LOCK_WAIT_S if timeout is LOCK_WAIT_S else lock_wait_ms(timeout) / 1000
+        note_write(self)
         return self._commit_if(expected, writes, add, 0, timeout_s, self._ack_level(acks))
 
     def clear(self) -> None:
         """Delete every key of this keyspace, atomically; with several shards, shard by shard."""
+        note_write(self)
         self._clear()
 
     def count(
@@ -410,7 +423,7 @@ class Operations(HandleOperators):
         level, lock_s = self._ack_level(acks), lock_wait_ms(timeout) / 1000 if exclusive else None
 
         def opened() -> Transaction:
-            return Transaction(self, self._begin(level, lock_s, ()))
+            return Transaction(self, self._begin(level, lock_s, ()), exclusive)
 
         return opened()
 

@@ -19,6 +19,7 @@ from itertools import islice
 from typing import Final, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.acks import Acks
+from marram.api.handles.bypasses import OfStore, note_end, note_opening, note_write, warn_of_unused
 from marram.api.handles.operators import (
     HandleOperators,
     SnapshotOperators,
@@ -103,7 +104,7 @@ class Reader(ABC):
         """Release the reader, and the write lock if it has that; idempotent."""
 
 
-class BatchTarget(Protocol):
+class BatchTarget(OfStore, Protocol):
     """What a batch needs of its handle; see operations.py."""
 
     @property
@@ -120,7 +121,7 @@ class BatchTarget(Protocol):
 class Batch(BatchWrites):
     """Collects changes, and commits them atomically when its `with` block ends normally."""
 
-    __slots__ = ("_acks", "_db")
+    __slots__ = ("__weakref__", "_acks", "_db", "_mark")
 
     def __init__(self, db: BatchTarget, acks: Acks | None = None) -> None:
         """The same as db.batch()."""
@@ -129,6 +130,7 @@ class Batch(BatchWrites):
         BatchWrites.__init__(self, db._limits)
         self._db = db
         self._acks = acks
+        self._mark = note_opening(self)
 
     def __enter__(self) -> Self:
         self._db._check_open()
@@ -140,7 +142,10 @@ class Batch(BatchWrites):
     def end(self, *, commits: bool) -> None:
         """Commit the collected changes, or discard them."""
         writes, self._writes = self._writes, None
+        if note_end(self._mark) and writes == []:
+            warn_of_unused("batch")
         if commits and writes:
+            note_write(self._db)
             self._db._commit_batch(writes, self._acks)
 
 
@@ -261,9 +266,18 @@ class Transaction(_Reads, TransactionOperators):
     must be in one shard, as for a snapshot.
     """
 
-    __slots__ = ("_db", "_done", "_has_ended", "_has_failed", "_is_repeated", "_shows_writes")
+    __slots__ = (
+        "__weakref__",
+        "_db",
+        "_done",
+        "_has_ended",
+        "_has_failed",
+        "_is_repeated",
+        "_mark",
+        "_shows_writes",
+    )
 
-    def __init__(self, db: BatchTarget, reader: Reader) -> None:
+    def __init__(self, db: BatchTarget, reader: Reader, is_exclusive: bool = False) -> None:
         """Use transaction() of a handle."""
         self._db = db  # also keeps a shared store open, which closes with its last handle
         self._reader = reader
@@ -272,6 +286,8 @@ class Transaction(_Reads, TransactionOperators):
         self._has_failed = False  # commit() has begun, and has not succeeded
         self._is_repeated = False  # it has conflicted, and run() goes on with another one
         self._shows_writes = True  # also after the commit, but not once they are discarded
+        # A write that bypasses an exclusive one waits for it, and raises Locked.
+        self._mark = None if is_exclusive else note_opening(self)
 
     def put(
         self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
@@ -300,6 +316,9 @@ class Transaction(_Reads, TransactionOperators):
             return
         try:
             self._has_ended, self._has_failed, self._shows_writes = True, True, False
+            self._warn_if_unused()
+            if self._done.writes:
+                note_write(self._db)
             self._reader.commit(self._done)
             self._has_failed, self._shows_writes = False, True
         except Conflict:
@@ -311,9 +330,12 @@ class Transaction(_Reads, TransactionOperators):
 
     def rollback(self) -> None:
         """Discard the writes. A `with` block does this when it ends with an exception."""
-        if not self._has_ended:
-            self._has_ended, self._shows_writes = True, False
-        self._reader.close()
+        try:
+            if not self._has_ended:
+                self._has_ended, self._shows_writes = True, False
+                self._warn_if_unused()
+        finally:
+            self._reader.close()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None and not self._has_ended:
@@ -323,6 +345,11 @@ class Transaction(_Reads, TransactionOperators):
 
     def _rows(self, chunks: Chunks) -> Rows:
         return closable_rows(chunks)
+
+    def _warn_if_unused(self) -> None:
+        done = self._done
+        if note_end(self._mark) and not (done.keys or done.ranges or done.writes):
+            warn_of_unused("transaction")
 
     def _check_writable(self) -> None:
         if self._has_ended:

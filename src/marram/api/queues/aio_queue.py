@@ -31,6 +31,7 @@ from typing import (
 )
 
 from marram.api.codecs.values import Codec, KindCodec, encoded, value_codec
+from marram.api.handles.bypasses import note_write
 from marram.api.handles.writes import BatchWrites
 from marram.api.queues.aio_jobs import AsyncJob
 from marram.api.queues.claims import Claims
@@ -144,6 +145,7 @@ class AsyncQueue(Generic[V]):
             return (await self._add_unique(id_, due_ms, data, on)).decode()
         job, state = (self._keys.job + id_, data), (self._keys.waiting(id_, due_ms), b"0")
         if on is None and self._terms.sql is not None:
+            note_write(self._db)
             await self._terms.sql.add(*job, *state)
         else:
             await self._write([job, state], on)
