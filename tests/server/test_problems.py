@@ -27,7 +27,6 @@ from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.foundation.protocol.resp import RequestParser
 from marram.server.metrics import Metrics
 from marram.server.node.access.passwords import Password
-from marram.server.node.access.rights import digest_of
 from marram.server.node.reports.problems import Note
 from marram.server.node.settings import ReplicationSettings, Settings
 from marram.server.shard.figures import Figures
@@ -386,9 +385,10 @@ def test_a_note_of_any_node_replaces_all_is_well_and_is_no_problem(
 
 def test_nodes_whose_users_differ_are_a_note(shard: Shard, cli: Cli) -> None:
     shard.begin()
-    shard.worlds["c"].node.users.set_default_password(digest_of(b"other"))
+    assert shard.ask("c", "CONFIG", "SET", "requirepass", "other") == OK
+    shard.worlds["c"].settings.replication = ReplicationSettings()
     shown = cli.ok("cluster", "status", "--connect", "b:7379")
-    assert re.search(f"Note: node {shard.id_of('c')} .* differs from .* in user default", shown)
+    assert re.search(f"Note: the users of node {shard.id_of('c')} .* in user default", shown)
     assert "All is well" not in shown
 
 

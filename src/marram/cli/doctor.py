@@ -51,7 +51,8 @@ _DEEP_LEVEL0: Final = 12  # three times what makes a compaction due
 _LONG_LOG_BYTES: Final = 256 << 20  # twice what makes a checkpoint due by default, on either engine
 
 Figures = dict[str, dict[str, Any]]
-"""INFO's fields by section. The section "cluster" also has the reply of CLUSTER STATUS."""
+"""INFO's fields by section. The section "cluster" also has the reply of CLUSTER STATUS, and
+"replication" the notes about the replicas."""
 
 
 class Level(IntEnum):
@@ -309,6 +310,8 @@ def shard_of_two(figures: Figures) -> Finding | None:
 
 def lagging_replica(figures: Figures) -> Finding | None:
     """A replica lags by 10 seconds or more, or is disconnected from its primary."""
+    from marram.cli.cluster.notes import replicas_in
+
     info = figures["replication"]
     is_alone = info.get("link_state", "connected") != "connected"
     if is_alone and not figures["cluster"].get("cluster_enabled"):  # a shard elects its leader
@@ -319,10 +322,8 @@ def lagging_replica(figures: Figures) -> Finding | None:
             "check the primary, or `marram promote` this replica",
         )
     behind = {f"{info.get('primary_address', 'its primary')}": info.get("lag_seconds", 0)}
-    for name, text in info.items():
-        fields = dict(part.partition("=")[::2] for part in str(text).split(","))
-        if name.startswith("slave") and "lag_seconds" in fields:
-            behind[f"{fields['ip']}:{fields['port']}"] = float(fields["lag_seconds"])
+    for fields in replicas_in(info):
+        behind[f"{fields['ip']}:{fields['port']}"] = float(fields["lag_seconds"])
     worst = max(behind, key=lambda name: behind[name])
     if behind[worst] < 10:
         return None
@@ -377,7 +378,7 @@ def few_files(figures: Figures) -> Finding | None:
 
 
 def expiring_certificate(figures: Figures) -> Finding | None:
-    """The TLS certificate expires within 21 days, or has expired."""
+    """The TLS certificate, or another of its chain, expires within 21 days, or has expired."""
     expires_s = figures["machine"].get("certificate_expires")
     if expires_s is None:
         return None
@@ -388,7 +389,7 @@ def expiring_certificate(figures: Figures) -> Finding | None:
     return Finding(
         Level.SOON if days >= 3 else Level.NOW,
         "certificate",
-        f"the TLS certificate {when}",
+        f"the TLS certificate, or another of its chain, {when}",
         "replace the file: the server reloads it automatically",
     )
 
@@ -504,7 +505,8 @@ def examine(figures: Figures) -> list[Finding]:
     whole: Figures = defaultdict(dict, figures)
     listed = {
         Level.NOW: whole["cluster"].get("details") or _listed_in(whole["problems"]),
-        Level.NOTE: whole["cluster"].get("notes") or _listed_in(whole["notes"]),
+        Level.NOTE: whole["cluster"].get("notes")
+        or _listed_in(whole["notes"]) + whole["replication"].get("notes", []),
     }
     found = [
         Finding(
@@ -577,12 +579,14 @@ def doctor(location: Location, as_json: bool, key_file: str) -> int:
 
 def _of_server(target: Target) -> Figures:
     from marram.api.client.figures import info_sections
-    from marram.cli.cluster.notes import status_with_notes
+    from marram.cli.cluster.notes import notes_of_replicas, status_with_notes
     from marram.cli.cluster.status import ask
 
     figures = info_sections(ask(target, b"INFO", b"everything"))
     if figures["cluster"]["cluster_enabled"]:
         figures["cluster"] |= status_with_notes(target)
+    else:
+        figures["replication"]["notes"] = notes_of_replicas(target, figures["replication"])
     return figures
 
 

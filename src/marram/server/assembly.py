@@ -128,7 +128,7 @@ class Node(Pipeline):
         self.peak_bytes: int = 0
         self.expired_before: tuple[int, int] = 0, 0  # keys, fields; at the last CONFIG RESETSTAT
         self._started_ns = env.monotonic_ns()
-        self._password: Password | None = None  # the one that `users` was last given
+        self._password: Password | None = settings.password  # the one that `users` knows
         self._context = make_context(self)
         self.member: MemberReplication | None = self._make_member(cluster, other_shard)
         """`replication`, if this node is in a cluster."""
@@ -251,7 +251,7 @@ class Node(Pipeline):
         self.observers.listen()
         if settings.password is not self._password:
             self._password = settings.password
-            self.users.set_default_password(settings.password.digest if settings.password else "")
+            self.users.password_changed()
         limits_us = (settings.slowlog_us, settings.latency_ms * 1000 or -1)
         self._long_us = min((limit for limit in limits_us if limit >= 0), default=_NO_LIMIT_US)
         self._time_all = 0 <= settings.slowlog_us < _TIMED_BELOW_US or settings.latency_ms > 0

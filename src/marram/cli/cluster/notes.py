@@ -1,7 +1,8 @@
 """The notes of a whole cluster: those that each node reports, and the differences between nodes.
 
-Every connected node is asked, with commands that a node of the last release has too. To compare
-something else, add a function of the nodes' answers to _COMPARISONS.
+A primary outside a cluster is compared with its replicas in the same way. Every connected server is
+asked, with commands that the last release has too. To compare something else, add a function of the
+servers' answers to _COMPARISONS.
 
 Not here: what a note is (server/node/reports/problems.py), and the problems (status.py).
 Threading: the main thread.
@@ -9,8 +10,10 @@ Threading: the main thread.
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from marram.api.client.figures import info_sections
@@ -23,10 +26,14 @@ from marram.cli.cluster.status import (
     differing,
     problem,
     status_of,
+    summary_of,
     target_at,
     users_of,
 )
 from marram.errors import Error
+
+_OF_CERTIFICATE: Final = ("tls_refused", "certificate_expired")
+"""The problems that a follower may have with its own certificate, while its leader sees none."""
 
 
 class Answers(NamedTuple):
@@ -38,37 +45,82 @@ class Answers(NamedTuple):
 
 
 def status_with_notes(server: Target) -> Json:
-    """ask_status(), in which `notes` has the notes of all nodes. Raises as that does."""
-    found, notes = ask_status(server), list[Json]()
-    unasked: dict[str, list[str]] = defaultdict(list)  # the nodes, by the error
+    """ask_status(), completed by what only each node itself knows. Raises as that does."""
+    found = ask_status(server)
+    problems, notes = list(found["details"]), list(found.get("notes", []))
     for shard in found["groups"]:
-        nodes = []
+        nodes = {}
         for member in shard["members"]:
             for address in addresses([member] if member["connected"] else []):
                 name, node = f"node {member['node'][:8]} at {address}", target_at(server, address)
                 try:
-                    notes += status_of(node).get("notes", [])
-                    nodes.append(Answers(name, info_sections(ask(node, b"INFO")), users_of(node)))
+                    report = status_of(node)
                 except Error as error:
-                    unasked[str(error)].append(name)
-        notes += [note for compare in _COMPARISONS if nodes for note in compare(*nodes)]
-    for why, names in unasked.items():
-        text = f"{', '.join(names)} could not be compared with the other nodes: {why}"
-        advice = "Check the network, and that this login may run INFO and ACL LIST on every node"
-        notes.append(problem("not_compared", text, advice))
-    return found | {"notes": list({note["text"]: note for note in notes}.values())}
+                    notes.append(_not_compared([name], str(error)))
+                    continue
+                nodes[name] = node
+                notes += report.get("notes", [])
+                problems += [
+                    each
+                    for each in report["details"]
+                    if each["reason"] in _OF_CERTIFICATE and each["node"] == member["node"]
+                ]
+        notes += _compare(nodes)
+    return found | summary_of(_distinct(problems)) | {"notes": _distinct(notes)}
+
+
+def notes_of_replicas(primary: Target, replication: Json) -> list[Json]:
+    """The differences between a server and its replicas. replication: its section of INFO."""
+    servers = {f"the server at {primary.address}": primary}
+    for fields in replicas_in(replication):
+        if fields["state"] == "online" and int(fields["port"]):
+            replica = replace(primary, host=fields["ip"], port=int(fields["port"]), others=())
+            servers[f"the replica at {replica.address}"] = replica
+    return _compare(servers)
+
+
+def replicas_in(replication: Json) -> list[dict[str, str]]:
+    """The fields of each replica in INFO's section Replication."""
+    lines = [text for name, text in replication.items() if re.fullmatch(r"slave\d+", name)]
+    return [dict(part.partition("=")[::2] for part in line.split(",")) for line in lines]
+
+
+def _compare(servers: dict[str, Target]) -> list[Json]:
+    """Ask these servers, given by their names, and return the notes about their differences."""
+    if len(servers) < 2:
+        return []
+    answers = []
+    unasked: dict[str, list[str]] = defaultdict(list)  # the servers, by the error
+    for name, server in servers.items():
+        try:
+            answers.append(Answers(name, info_sections(ask(server, b"INFO")), users_of(server)))
+        except Error as error:
+            unasked[str(error)].append(name)
+    notes = [note for compare in _COMPARISONS if answers for note in compare(*answers)]
+    return notes + [_not_compared(names, why) for why, names in unasked.items()]
+
+
+def _not_compared(names: list[str], why: str) -> Json:
+    text = f"{', '.join(names)} could not be compared with the others: {why}"
+    advice = "Check the network, and that this login may run INFO and ACL LIST on every server"
+    return problem("not_compared", text, advice)
+
+
+def _distinct(findings: list[Json]) -> list[Json]:
+    return list({each["text"]: each for each in findings}.values())
 
 
 def _of_users(first: Answers, *others: Answers) -> Iterator[Json]:
     """Between shards, users that differ are a problem (status.py)."""
-    for other in others:
-        if names := differing(first.users, other.users):
-            text = f"{other.name} differs from {first.name} in {', '.join(sorted(names))}"
-            advice = (
-                "Give both the same password. With --users-file, give both the same file, and "
-                "send `ACL LOAD` to each"
-            )
-            yield problem("users_differ", text, advice)
+    if names := {name for other in others for name in differing(first.users, other.users)}:
+        alike = ", ".join(each.name for each in (first, *others) if each.users == first.users)
+        rest = ", ".join(each.name for each in others if each.users != first.users)
+        text = f"the users of {rest} differ from those of {alike} in {', '.join(sorted(names))}"
+        advice = (
+            "Give all the same password. With --users-file, give all the same file, and send each "
+            "`ACL LOAD`"
+        )
+        yield problem("users_differ", text, advice)
 
 
 _COMPARISONS: Final = (_of_users,)

@@ -132,14 +132,14 @@ def ask_status(server: Target, *, compares: bool = True) -> Json:
             problems += _of_definitions(server, shards)
         except Error as error:
             unchecked = f"the shards' users and functions could not be compared: {error}"
-    problems.sort(key=lambda each: (not each["since_ms"], each["since_ms"]))
-    return first | {
-        "healthy": not problems,
-        "problems": [sentences_of(each) for each in problems],
-        "details": problems,
-        "groups": shards,
-        "unchecked": unchecked,
-    }
+    return first | summary_of(problems) | {"groups": shards, "unchecked": unchecked}
+
+
+def summary_of(problems: list[Json]) -> Json:
+    """The fields of a status that are about these problems, with the oldest first."""
+    details = sorted(problems, key=lambda each: (not each["since_ms"], each["since_ms"]))
+    sentences = [sentences_of(each) for each in details]
+    return {"healthy": not details, "problems": sentences, "details": details}
 
 
 def problem(reason: str, text: str, advice: str) -> Json:

@@ -61,6 +61,10 @@ class NodeRole(Protocol):
         """Whether any replica is connected."""
 
     @property
+    def has_peers(self) -> bool:
+        """Whether this node is in a cluster, is a replica, or has one."""
+
+    @property
     def redirects_clients(self) -> bool:
         """Whether this node is in a cluster and does not lead, or is a replica of one shard."""
 

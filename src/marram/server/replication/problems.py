@@ -8,8 +8,10 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final
 
+from marram.server.node.reports.access import of_access
 from marram.server.node.reports.problems import Problem
 from marram.server.replication.role import ServerRole
 
@@ -40,7 +42,7 @@ def of_server(
 
     own: those that need no other server (Problems.own()). name: the server in messages.
     """
-    for each in own:
+    for each in chain(own, of_access(replication.node.users)):
         yield each._replace(text=f"{name} {each.text}", node=node_id)
     if replication.replaced:
         advice = "Send its clients to the new server, then stop it"

@@ -88,6 +88,11 @@ class Replication(ServerRole):
         """Whether any replica is connected."""
         return bool(self.replica_connections)
 
+    @property
+    def has_peers(self) -> bool:
+        """Whether this node is in a cluster, is a replica, or has one."""
+        return self.is_member or self.is_replica or self.has_replicas
+
     def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
         """The error that sends a command to another server; "" if it may run here."""
         part = self._part

@@ -251,6 +251,16 @@ class User:
         return self.selectors[0].is_free
 
     @property
+    def has_key_patterns(self) -> bool:
+        """Whether the user has key patterns, and no selector that lets it write every key."""
+        patterns = [pattern for selector in self.selectors for pattern in selector.keys or ()]
+        return (
+            bool(patterns)
+            and all(selector.keys is not None for selector in self.selectors)
+            and not any(pattern.text == "*" and pattern.access & WRITE for pattern in patterns)
+        )
+
+    @property
     def flags(self) -> list[str]:
         """The user's flags, as ACL GETUSER shows them."""
         found = ["on" if self.is_on else "off"]

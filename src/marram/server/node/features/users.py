@@ -11,20 +11,18 @@ last line is never blank, so every release reads it, as replicas must during an 
 
 The user "default" always exists. If it needs no password, new sessions are logged in as it.
 
-The password that a server was started with (--password, requirepass) is local to that server. The
-row marks which password of "default" is the local one of the server that wrote it. A server that
-loads the row replaces that password with its own, if it has one.
-
-Not here: what a user may do (rights.py), and which user a session has (session.py).
+Not here: what a user may do (rights.py), which passwords "default" has (default_user.py), and which
+user a session has (session.py).
 Threading: the node's thread.
 """
 
 from __future__ import annotations
 
+import logging
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -34,14 +32,24 @@ from marram.foundation.coding.batch import OWN_KEYSPACE, patch, put
 from marram.foundation.coding.entry import entry_of
 from marram.foundation.coding.text import utf8_of
 from marram.foundation.env.layout import put_in_place, write_new
-from marram.server.node.access.rights import EVERYTHING, Denied, RuleError, User, read_user
+from marram.server.node.access.default_user import decide, for_storing
+from marram.server.node.access.rights import (
+    EVERYTHING,
+    Denied,
+    RuleError,
+    User,
+    digest_of,
+    read_user,
+)
 from marram.server.node.session import Session
 from marram.server.node.state import Append, NodeState
 
+_logger = logging.getLogger("marram.server.node")
+
 DEFAULT: Final = "default"
 _ROW: Final = b"users"
-_LOCAL_MARK: Final = "0" * 64
-"""In the row, this marker precedes the writer's local password. No password has this digest."""
+_BEYOND_KEYS: Final = (b"flushall", b"flushdb", b"swapdb")
+"""The commands that change all keys, whatever a user's key patterns are."""
 _GROUPED_MS: Final = 60_000
 """Equal denials that are at most this far apart share one entry of ACL LOG."""
 _GROUPED_ENTRIES: Final = 10  # only so many of the newest entries are compared, as in Redis
@@ -83,6 +91,7 @@ class Users:
 
     log: the entries of ACL LOG, newest first.
     denials: how many there were of each kind: auth, command, key and channel.
+    unconfined: the names of the users who have key patterns, but may flush or swap all keys.
     """
 
     def __init__(
@@ -100,6 +109,7 @@ class Users:
         """
         self.log: deque[AclLogEntry] = deque(maxlen=node.settings.acl_log_entries)
         self.denials: Counter[str] = Counter()
+        self.unconfined: set[str] = set()
         self._next_entry = 0
         self._node = node
         self._append = append
@@ -112,11 +122,12 @@ class Users:
         self._seen = b""  # the stored row, as last read or written
         self._lines: dict[str, _Line] = {}  # of that row, by user
         self._blank_bytes = 0  # of that row
-        self._local_digest = ""  # the digest of this server's local password
         self._default = User(DEFAULT).set(EVERYTHING, self._find)  # unless the row or file has one
         self.member: User = User("(member)").set(EVERYTHING, self._find)
         """The user for requests from other shards. No real user can have this name."""
         self.load()
+        if self.own_digest:
+            self._restore_own_password()
 
     def __iter__(self) -> Iterator[User]:
         return iter([self._by_name[name] for name in sorted(self._by_name)])
@@ -125,6 +136,12 @@ class Users:
     def default(self) -> User:
         """The user of a client that does not log in."""
         return self._by_name[DEFAULT]
+
+    @property
+    def own_digest(self) -> str:
+        """The digest of this server's password; "" if it has none."""
+        password = self._node.settings.password
+        return "" if password is None else password.digest
 
     def is_open_to_all(self, default: User | None = None) -> bool:
         """Whether any client may do everything without a password.
@@ -145,7 +162,9 @@ class Users:
     def load(self) -> None:
         """Reload from the file or the store. Raises InvalidArgument, and changes nothing."""
         users = self._from_file() if self._path else self._from_store()
-        users.setdefault(DEFAULT, self._default)
+        presented = digest_of(self._node.settings.replication.password)
+        users[DEFAULT] = decide(users.get(DEFAULT, self._default), self.own_digest, presented)
+        self.unconfined = {name for name, user in users.items() if self._is_unconfined(user)}
         self._adopt(users)
 
     def reload(self) -> None:
@@ -163,7 +182,8 @@ class Users:
         if not self._path:
             raise CommandError(NO_FILE)
         env, (directory, _, name) = self._node.env, self._path.rpartition("/")
-        text = b"".join(map(_line_of, self))
+        default = for_storing(self.default, self.own_digest, in_row=False)
+        text = b"".join(_line_of(default if user.name == DEFAULT else user) for user in self)
         if len(text) > FILE_BYTES_MAX:
             raise CommandError(f"ERR users_file {self._path}: {_too_long(len(text))}")
         try:
@@ -172,13 +192,10 @@ class Users:
         except OSError as error:
             raise CommandError(f"ERR users_file {self._path}: {error.strerror}") from None
 
-    def set_default_password(self, digest: str) -> None:
-        """Set the server's local password for "default". digest: "" for no password."""
-        self._local_digest = digest
-        rules = ["resetpass", f"#{digest}"] if digest else ["nopass"]
-        self._default = self._default.set(rules, self._find)
-        if DEFAULT in self._by_name:
-            self._adopt({**self._by_name, DEFAULT: self.default.set(rules, self._find)})
+    def password_changed(self) -> None:
+        """The server's password has changed. It replaces all passwords that "default" had."""
+        default = decide(self.default.set(["nopass"], self._find), self.own_digest)
+        self._adopt({**self._by_name, DEFAULT: default})
 
     def change(self, name: str, rules: Sequence[str]) -> None:
         """Create or change a user; durable before the reply. Raises CommandError: no change."""
@@ -255,6 +272,20 @@ class Users:
 
     # -- private -----------------------------------------------------------------------------------
 
+    def _restore_own_password(self) -> None:
+        """A start undoes the removal of the server's password, which is how to regain access."""
+        self._by_name[DEFAULT] = self.default.set([f"#{self.own_digest}"], self._find)
+        if not self.default.is_on:
+            _logger.warning(
+                "the user default is off, so clients cannot log in with the server's password. To "
+                "regain access, run `ACL SETUSER default on` as another user, or start with a "
+                "--users-file that has no line for default: an empty one will do"
+            )
+
+    def _is_unconfined(self, user: User) -> bool:
+        rows = filter(None, map(self._find, _BEYOND_KEYS))
+        return user.has_key_patterns and any(user.denies(row, [b""]) is None for row in rows)
+
     def _adopt(self, users: dict[str, User]) -> None:
         """Switch to these users, and apply them to the sessions that are logged in."""
         self._by_name = users
@@ -276,13 +307,22 @@ class Users:
         changed: None for a user that is removed.
         """
         if not self._path:
-            # "default" is in every change: its local password may be new, and it ends the row.
-            self._write({**changed, DEFAULT: self._marked(changed.get(DEFAULT) or self.default)})
+            # "default" is in every change: the server's password may be new, and it ends the row.
+            default = changed.get(DEFAULT) or self.default
+            self._write({**changed, DEFAULT: for_storing(default, self.own_digest, in_row=True)})
+        elif self._node.role.has_peers:
+            _logger.warning(
+                "a change of users reaches no other server, because this one has --users-file. "
+                "Change that file on each server, and send each `ACL LOAD`"
+            )
+        self.unconfined.difference_update(changed)
         for name, user in changed.items():
             if user is None:
                 del self._by_name[name]
             else:
                 self._by_name[name] = user
+                if self._is_unconfined(user):
+                    self.unconfined.add(name)
         self._adopt(self._by_name)
 
     def _write(self, changed: Mapping[str, User | None]) -> None:
@@ -321,28 +361,11 @@ class Users:
         for padded in self._seen.splitlines(keepends=True):
             text = padded.lstrip()
             end += len(padded)
-            user = self._by_name.get(known.get(text, "")) or self._unmarked(self._read(text))
+            user = self._by_name.get(known.get(text, "")) or self._read(text)
             users[user.name], lines[user.name] = user, _Line(end - len(text), text)
         self._lines = lines
         self._blank_bytes = end - sum(len(line.text) for line in lines.values())
         return users
-
-    def _marked(self, user: User) -> User:
-        """Put the marker before this server's local password, for writing the row."""
-        kept = user.passwords
-        if self._local_digest not in kept:
-            return user
-        at = kept.index(self._local_digest)
-        return replace(user, passwords=(*kept[:at], _LOCAL_MARK, *kept[at:]))
-
-    def _unmarked(self, user: User) -> User:
-        """Remove the marker, and replace the writer's local password with ours if we have one."""
-        kept = user.passwords
-        if _LOCAL_MARK not in kept:
-            return user
-        at = kept.index(_LOCAL_MARK)
-        own = self._local_digest or kept[at + 1]
-        return replace(user, passwords=(*kept[:at], own, *kept[at + 2 :]))
 
     def _from_file(self) -> dict[str, User]:
         env, path = self._node.env, self._path

@@ -1,0 +1,43 @@
+"""The notes about a server that lets in more, or other, clients than its operator may think.
+
+Not here: what a Note is (problems.py), and users that differ between servers
+(cli/cluster/notes.py).
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from heapq import nsmallest
+from typing import Final
+
+from marram.server.node.features.users import Users
+from marram.server.node.reports.problems import Note
+
+_NAMES_SHOWN: Final = 5
+
+
+def of_access(users: Users) -> Iterator[Note]:
+    """A server's notes about its users. Each text lacks its subject, as in Problems.own()."""
+    default, own = users.default, users.own_digest
+    if own and default.is_on and not default.needs_password:
+        yield Note(
+            "no_login",
+            "has a password, but needs no login, because the user default was set to `nopass`",
+            "To require the password again, restart it",
+        )
+    elif own and default.is_on and set(default.passwords) - {own}:
+        yield Note(
+            "other_passwords",
+            "accepts other passwords than its own for the user default",
+            "Finish the change of the password (docs/runbooks.md), or remove them with "
+            "`ACL SETUSER default <PASSWORD`",
+        )
+    if users.unconfined:
+        names = ", ".join(nsmallest(_NAMES_SHOWN, users.unconfined))
+        more = " and others" if len(users.unconfined) > _NAMES_SHOWN else ""
+        yield Note(
+            "users_may_flush",
+            f"has users with key patterns who may still flush or swap all keys: {names}{more}",
+            "Add `-flushall -flushdb -swapdb` to their rules",
+        )
