@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import datetime
 import errno
 import json
-import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +14,7 @@ from marram.api.client.figures import info_sections
 from marram.cli.cluster.status import problem
 from marram.cli.doctor import Figures, Level, examine
 from marram.server.node.settings import Settings
-from marram.storage.tools.machine import expiry_of, exposed_file
+from marram.storage.tools.machine import exposed_file
 from tests.cli.running import Cli
 from tests.server.node.harness import World
 from tests.server.serving import serving
@@ -213,31 +211,3 @@ def test_files_that_others_can_read_are_found(tmp_path: Path) -> None:
     assert exposed_file(str(tmp_path)) == "logfile.0"
     tmp_path.chmod(0o700)
     assert not exposed_file(str(tmp_path))
-
-
-def test_a_certificate_says_when_it_expires(tmp_path: Path) -> None:
-    subprocess.run(
-        [
-            "openssl",
-            "req",
-            "-x509",
-            "-newkey",
-            "ec",
-            "-pkeyopt",
-            "ec_paramgen_curve:prime256v1",
-            "-nodes",
-            "-subj",
-            "/CN=localhost",
-            "-days",
-            "10",
-            "-keyout",
-            tmp_path / "key",
-            "-out",
-            tmp_path / "cert",
-        ],
-        check=True,
-        capture_output=True,
-    )
-    days = expiry_of((tmp_path / "cert").read_text()) / 86400
-    assert days == pytest.approx(datetime.datetime.now().timestamp() / 86400 + 10, abs=0.1)
-    assert expiry_of("no certificate") == 0

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Any
 
 import pytest
@@ -17,6 +18,7 @@ grpc = pytest.importorskip("grpc", reason="grpcio is not installed: pip install 
 
 from grpc import StatusCode  # noqa: E402
 from grpc_health.v1 import health_pb2, health_pb2_grpc  # noqa: E402
+from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc  # noqa: E402
 
 from marram.grpc import (  # noqa: E402
     BatchRequest,
@@ -33,7 +35,7 @@ from marram.grpc import (  # noqa: E402
     marram_pb2,
 )
 from marram.server import app  # noqa: E402
-from marram.server.listeners.grpc import GrpcListener  # noqa: E402
+from marram.server.listeners.grpc import SERVICE, GrpcListener  # noqa: E402
 from tests.e2e.cluster import until  # noqa: E402
 from tests.ports import free_port  # noqa: E402
 from tests.server.serving import DEADLINE_S, Running, serving  # noqa: E402
@@ -158,6 +160,34 @@ def test_a_password_is_wanted_in_metadata(tmp_path: Path) -> None:
         assert not kv.Get(GetRequest(key=b"k"), metadata=right).found
         health = health_pb2_grpc.HealthStub(to_it)  # open, for those who only ask that
         assert health.Check(health_pb2.HealthCheckRequest()).status == 1
+
+
+def test_without_a_login_only_reflection_reads_a_message(tmp_path: Path) -> None:
+    with serving(tmp_path, grpc_port=0, password="sesame") as running, channel(running) as to_it:
+
+        def call(method: str, *metadata: tuple[str, str]) -> Iterator[bytes]:
+            """Call a method, and hold its message back until the answer has come."""
+            messages: SimpleQueue[None] = SimpleQueue()
+            try:
+                send = to_it.stream_stream(method)
+                yield from send(iter(messages.get, None), metadata=metadata, timeout=DEADLINE_S)
+            finally:
+                messages.put(None)
+
+        for method in KVStub(to_it).__dict__:
+            path = f"/{SERVICE}/{method}"
+            assert refusal(partial(next, call(path)))[0] is StatusCode.UNAUTHENTICATED
+        wrong = call(f"/{SERVICE}/Put", ("authorization", "Bearer wrong"))
+        assert refusal(partial(next, wrong))[2]["x-marram-error"] == "unauthorized"
+        for method in ("Check", "Watch"):
+            reply = next(call(f"/grpc.health.v1.Health/{method}"))
+            assert health_pb2.HealthCheckResponse.FromString(reply).status == 1
+        ask = reflection_pb2_grpc.ServerReflectionStub(to_it).ServerReflectionInfo
+        for _ in range(3):
+            (listed,) = ask(iter([reflection_pb2.ServerReflectionRequest(list_services="")]))
+            assert SERVICE in [each.name for each in listed.list_services_response.service]
+        (entry,) = running.call(lambda server: list(server.node.users.log))
+        assert (entry.reason, entry.username, entry.count) == ("auth", "default", 1)
 
 
 def test_permissions_are_those_of_the_underlying_commands(running: Running, kv: KVStub) -> None:

@@ -372,6 +372,19 @@ def test_too_many_headers_are_refused(quick: Web) -> None:
     assert answer.startswith(b"HTTP/1.1 431 ")
 
 
+def test_a_header_that_never_ends_is_refused_at_the_limit(web: Web) -> None:
+    start = b"POST /v1/batch HTTP/1.1\r\nHost: localhost\r\n"
+    chunked = b"Content-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n"
+    for request, size in (
+        (start + b"Cookie: ", 34 << 10),
+        (start + b"X", 34 << 10),
+        (start + chunked + b"0\r\nTrailer: ", 1 << 20),
+    ):
+        assert raw(web.running, request + b"a" * size).startswith(b"HTTP/1.1 431 "), request
+    nearly = {"Cookie": "a" * (31 << 10)}
+    assert web.ask("GET", "/v1/kv/" + "k" * 60_000, headers=nearly).code == "not_found"
+
+
 def test_garbage_ends_only_its_own_connection(quick: Web) -> None:
     draw = random.Random(11)
     for size in (1, 10, 1000, 100_000):
@@ -757,6 +770,19 @@ def test_with_a_password_everything_but_the_probes_wants_it(tmp_path: Path) -> N
         assert web.ask("GET", "/v1/kv/k", headers=bearer).status == 401
         new = {"Authorization": "Bearer other"}
         assert web.ask("GET", "/v1/kv/k", headers=new).status == 200
+
+
+def test_wrong_logins_and_denied_routes_are_in_the_acl_log(tmp_path: Path) -> None:
+    with serving(tmp_path, http_port=0) as running, Web(running) as web, running.connect() as resp:
+        resp.ask(b"ACL", b"SETUSER", b"ann", b"on", b">right")
+        for login, status in ((b"ann:wrong", 401), (b"ann:right", 403)):
+            headers = {"Authorization": "Basic " + base64.b64encode(login).decode()}
+            assert web.ask("GET", "/metrics", headers=headers).status == status
+        entries = [dict(zip(e[::2], e[1::2], strict=True)) for e in resp.ask(b"ACL", b"LOG")]
+        found = [(each[b"reason"], each[b"username"], each[b"count"]) for each in entries]
+        assert found == [(b"command", b"ann", 1), (b"auth", b"ann", 1)]
+        assert b" addr=127.0.0.1:" in entries[1][b"client-info"]
+        assert b"acl_access_denied_auth:1" in resp.ask(b"INFO", b"stats")
 
 
 # -- for machines ----------------------------------------------------------------------------------

@@ -27,7 +27,7 @@ from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.foundation.protocol.resp import RequestParser
 from marram.server.metrics import Metrics
 from marram.server.node.access.passwords import Password
-from marram.server.node.reports.problems import Note
+from marram.server.node.reports.problems import Note, Problem
 from marram.server.node.settings import ReplicationSettings, Settings
 from marram.server.shard.figures import Figures
 from tests.cli.running import Cli
@@ -446,7 +446,7 @@ def test_a_server_without_a_cluster_names_its_problems_too(shard: Shard, cli: Cl
     assert not problems.why_not_ready(for_reads=True)
     fill(shard, "a")
     primary.node.traffic.rejected_connections += 1
-    problems.certificate_expires_s = lambda: 1
+    problems.of_certificate = lambda: [Problem("certificate_expired", "has expired", "Renew it")]
     shard.advance(1000)
     expected = {"too_few_replicas", "disk_full", "too_many_clients", "certificate_expired"}
     assert reasons(primary) == expected

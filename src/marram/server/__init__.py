@@ -5,6 +5,7 @@ Each of these imports only from those below it:
     process.py         serve(): a Server as a process, with signals and an exit code
     app.py             Server: opens the store, listens, runs, drains and closes; start reading here
     metrics.py         the Prometheus metrics
+    certificate.py     tries the TLS certificate as peers will, and reports what is wrong with it
     reload.py          SIGHUP: applies changed options, and names those that need a restart
     banner.py          the welcome text for a terminal
     listeners/         a listener for each protocol: the sockets around the node

@@ -161,7 +161,7 @@ class Metrics:
             )
         yield _gauge(
             "certificate_expiry_timestamp_seconds",
-            "When the TLS certificate in use expires; 0 for none.",
+            "When the TLS certificate in use, or another of its chain, expires; 0 for none.",
             replication.problems.certificate_expires_s(),
         )
 

@@ -12,7 +12,8 @@ because only the context that created a session knows it.
 Every refused handshake is logged, with the reason. A client that does not speak TLS at all gets an
 error in its own protocol, in plain text, that says so.
 
-Not here: users and their permissions (node/features/users.py).
+Not here: whether peers will accept the certificate, and when it expires (certificate.py); users and
+their permissions (node/features/users.py).
 Threading: the event loop's thread; gRPC calls pairs() from its own threads.
 """
 
@@ -29,7 +30,6 @@ from marram.errors import InvalidArgument
 from marram.foundation.protocol.frames import encode_error
 from marram.foundation.protocol.resp import RequestParser
 from marram.server.logs import event
-from marram.storage.tools.machine import expiry_of
 
 _logger = logging.getLogger("marram.server")
 
@@ -137,8 +137,6 @@ class Tls:
         self._current: ssl.SSLContext
         self.link: ssl.SSLContext
         """The current context for connections to other servers."""
-        self.expires_s: int
-        """When the current certificate expires, in seconds since 1970."""
         self.load()
         self.listener: ssl.SSLContext = _Listener(ssl.PROTOCOL_TLS_SERVER)
         """The context for listeners. It stays valid across reloads."""
@@ -163,7 +161,6 @@ class Tls:
         except OSError as error:
             raise InvalidArgument(f"TLS: {_reason(error)}") from error
         self._content, self._current, self.link = content, current, link
-        self.expires_s = expiry_of(content[0].decode("ascii", "replace"))
 
     def reload(self) -> None:
         """Call load(), and log a failure or a change instead of raising."""

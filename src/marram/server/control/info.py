@@ -280,7 +280,9 @@ def _numbered(kind: str, findings: Sequence[Problem]) -> Fields:
 
 
 def _machine(node: Node) -> Fields:
-    return machine.figures(node.env, node.store.directory, node.settings.tls_cert)
+    found = machine.figures(node.env, node.store.directory)
+    expires_s = node.replication.problems.certificate_expires_s()
+    return found | ({"certificate_expires": expires_s} if expires_s else {})
 
 
 def _lsm(node: Node) -> Fields | None:

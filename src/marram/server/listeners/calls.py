@@ -2,7 +2,7 @@
 
 Unlike a RESP client, a request has no session that lasts. It gets one for its own duration:
 
-    user = calls.log_in(authorization_header)
+    user = calls.log_in(authorization_header, ends)
     await calls.wait_for_position(ack_headers)
     with calls.open(client, peer_address, local_address, ack_headers, user) as call:
         (reply,) = await call.execute([b"GET", key])
@@ -179,29 +179,49 @@ class Calls:
         finally:
             node.close_session(session)
 
-    def log_in(self, header: str | None) -> User:
-        """Return the user that an Authorization header (Basic or Bearer) names. Raises Refused."""
-        logins = self._node.logins
-        login = _login_in(header)
+    def user_of(self, header: str | None) -> User | None:
+        """The user that an Authorization header (Basic or Bearer) would log in; None if none."""
+        logins, login = self._node.logins, _login_in(header)
         if login is None:
-            if logins.required:
-                raise _unauthorized("this server needs a password (Basic or Bearer)")
-            return self._node.users.default
-        user = logins.find(*login)
-        if user is None and not self._node.users.has(login[0]):
-            # Basic forces a client to send some name, even if it has only a password.
-            user = logins.find(b"default", login[1])
-        if user is None:
-            raise _unauthorized(WRONG)
-        return user
+            return None if logins.required else self._node.users.default
+        name, password = login
+        # Basic forces a client to send some name, even if it has only a password.
+        return logins.find(name if self._node.users.has(name) else b"default", password)
 
-    def check_permission(self, user: User, command: bytes) -> None:
-        """Raise Refused unless `user` may run `command`."""
+    def log_in(self, header: str | None, ends: Callable[[], tuple[str, str]]) -> User:
+        """user_of(), but raise Refused for None, and record wrong credentials in ACL LOG.
+
+        ends: returns the client's address and the local one, as for open().
+        """
+        if (user := self.user_of(header)) is not None:
+            return user
+        if (login := _login_in(header)) is None:
+            raise _unauthorized("this server needs a password (Basic or Bearer)")
+        with self._session(*ends()) as session:
+            self._node.logins.refuse(session, login[0])
+        raise _unauthorized(WRONG)
+
+    def check_permission(
+        self, user: User, command: bytes, ends: Callable[[], tuple[str, str]]
+    ) -> None:
+        """Raise Refused, and record that in ACL LOG, unless `user` may run `command`."""
         row = self._node.rows.lookup(command)
         assert row is not None
         denied = user.denies(row, [command])
         if denied is not None:
+            with self._session(*ends()) as session:
+                self._node.logins.accept(session, user)
+                self._node.users.note(session, denied, user.name)
             raise Refused(403, "forbidden", no_permission(denied).partition(" ")[2])
+
+    @contextmanager
+    def _session(self, peer_address: str, local_address: str) -> Iterator[Session]:
+        """A session that runs no command, by which ACL LOG describes a refused client."""
+        session = self._node.open_session(peer_address, local_address, _no_push, lambda: None)
+        try:
+            yield session
+        finally:
+            self._node.close_session(session)
 
     async def wait_committed(self, call: Call, reply: Reply) -> None:
         """Wait until everything that the call wrote or read is committed.

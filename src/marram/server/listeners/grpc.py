@@ -21,6 +21,7 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from typing import Any, Final
 from urllib.parse import unquote
 
@@ -29,6 +30,7 @@ from grpc import (
     aio,
     dynamic_ssl_server_credentials,
     ssl_server_certificate_configuration,
+    stream_stream_rpc_method_handler,
 )
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
@@ -51,6 +53,7 @@ from marram.server.tls import Tls
 from marram.storage.store.store import Store
 
 SERVICE: Final = messages.DESCRIPTOR.services_by_name["KV"].full_name
+_ANONYMOUS_REFLECTIONS: Final = 2  # each may send a message of the largest size
 _PING_S: Final = 30
 _NEVER_MS: Final = 2**31 - 1
 _CHUNK: Final = knob("listeners.grpc.chunk", 1000)  # entries of a scan that are read at once
@@ -212,6 +215,11 @@ class KeyValues(KVServicer):
 
     # -- sessions and replies ----------------------------------------------------------------------
 
+    async def turn_away(self, requests: object, context: Context) -> None:
+        """Refuse a call whose login has failed, without reading its message."""
+        async with self._call(context):
+            raise Refused(503, "ended", "the users have just changed; try again")
+
     @asynccontextmanager
     async def _call(
         self, context: Context, *, writes: bool = False, at_least: str = ""
@@ -221,14 +229,14 @@ class KeyValues(KVServicer):
         for name, value in context.invocation_metadata() or ():
             given.setdefault(name, []).append(value)
         client = sys.intern(unquote(context.peer()))
+        ends = client.partition(":")[2], self._address
         try:
-            user = self._calls.log_in(given.get("authorization", [None])[0])
+            user = self._calls.log_in(given.get("authorization", [None])[0], lambda: ends)
             ack_headers = read_ack_headers(lambda name: given.get(name.lower(), []), writes=writes)
             if at_least:
                 ack_headers = ack_headers._replace(position=read_position(at_least, "at_least"))
             await self._calls.wait_for_position(ack_headers)
-            peer_address = client.partition(":")[2]
-            with self._calls.open(client, peer_address, self._address, ack_headers, user) as call:
+            with self._calls.open(client, *ends, ack_headers, user) as call:
                 yield call
         except Refused as error:
             metadata = {"x-marram-error": error.code}
@@ -286,19 +294,49 @@ def _credentials(tls: Tls) -> Any:
     return dynamic_ssl_server_credentials(first, renewed, needs_client_certificate)
 
 
-class _Counter(aio.ServerInterceptor):  # type: ignore[misc]
-    """Counts requests by method. Methods that don't exist are not counted."""
+class _Door(aio.ServerInterceptor):  # type: ignore[misc]
+    """Counts the requests of existing methods, and limits what is read without a login.
+
+    grpcio reads a unary request's whole message before it calls the handler, and has only one limit
+    of size for all methods. So a call without a login gets a handler for a stream of requests,
+    which reads only what it wants to.
+    """
+
+    calls: Calls
+    service: KeyValues
 
     def __init__(self) -> None:
         self.counts: dict[str, int] = {}
+        self._reflecting = asyncio.Semaphore(_ANONYMOUS_REFLECTIONS)
 
     async def intercept_service(self, continuation: Any, details: Any) -> Any:
-        """Count the request (grpc.aio calls this)."""
+        """Return the request's handler (grpc.aio calls this)."""
         handler = await continuation(details)
-        if handler is not None:
-            method = details.method.lstrip("/")
-            self.counts[method] = self.counts.get(method, 0) + 1
-        return handler
+        if handler is None:
+            return None
+        method = details.method.lstrip("/")
+        self.counts[method] = self.counts.get(method, 0) + 1
+        logins = (value for name, value in details.invocation_metadata if name == "authorization")
+        if self.calls.user_of(next(logins, None)) is not None:
+            return handler
+        if method.startswith(f"{SERVICE}/"):
+            return stream_stream_rpc_method_handler(self.service.turn_away)
+        return stream_stream_rpc_method_handler(
+            partial(self._answer_anonymous, handler),
+            handler.request_deserializer,
+            handler.response_serializer,
+        )
+
+    async def _answer_anonymous(self, handler: Any, requests: Any, context: Context) -> None:
+        """Serve reflection to a few clients at a time. Health is that of the whole server."""
+        if handler.stream_stream is not None:
+            async with self._reflecting:
+                async for reply in handler.stream_stream(requests, context):
+                    await context.write(reply)
+        elif handler.unary_stream is not None:
+            await handler.unary_stream(health_pb2.HealthCheckRequest(), context)
+        else:
+            await context.write(await handler.unary_unary(health_pb2.HealthCheckRequest(), context))
 
 
 class GrpcListener:
@@ -331,16 +369,17 @@ class GrpcListener:
             ("grpc.http2.ping_timeout_ms", 1000 * probe_s or _NEVER_MS),
             ("grpc.http2.max_pings_without_data", 0),
         )
-        counter = _Counter()
-        self.requests: dict[str, int] = counter.counts
+        self._door = _Door()
+        self.requests: dict[str, int] = self._door.counts
         """The number of requests so far, by method."""
         self._server = aio.server(
-            options=options, maximum_concurrent_rpcs=config.maxclients, interceptors=[counter]
+            options=options, maximum_concurrent_rpcs=config.maxclients, interceptors=[self._door]
         )
 
     async def start(self, calls: Calls, store: Store, address: str) -> None:
         """Accept connections at `address`. Raises RuntimeError if it is in use."""
         service = KeyValues(calls, store, self._config, address)
+        self._door.calls, self._door.service = calls, service
         add_KVServicer_to_server(service, self._server)
         health_pb2_grpc.add_HealthServicer_to_server(self._health, self._server)
         names = (SERVICE, health.SERVICE_NAME, reflection.SERVICE_NAME)

@@ -196,7 +196,7 @@ class Settings:
     pubsub_output: OutputLimit = PUBSUB_LIMIT
     host: str = ""  # where RESP is served, for INFO and CONFIG
     port: int = 0  # 0 if RESP is not served on a TCP port
-    tls_cert: str = ""  # the server's certificate file, so that INFO can say when it expires
+    tls_cert: str = ""  # the server's certificate file, so that CONFIG GET can say if TLS is on
     replication: ReplicationSettings = field(default_factory=ReplicationSettings)
 
     # Limits of one session.

@@ -1,4 +1,4 @@
-"""Facts about a store's environment: memory, disk, file limits, permissions, certificate expiry.
+"""Facts about a store's environment: memory, disk, file limits, permissions.
 
 Most are read from /proc and /sys. A fact that the system does not provide is left out.
 
@@ -12,9 +12,7 @@ import os
 import re
 import stat
 import sys
-from base64 import b64decode
 from contextlib import suppress
-from datetime import UTC, datetime
 from typing import Any, Final
 
 from marram import compiled
@@ -23,8 +21,6 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.current import system
 
 _READ_BYTES: Final = 64 * 1024
-_VALIDITY = re.compile(rb"\x17\x0d(\d{12})Z|\x18\x0f(\d{14})Z")
-"""Matches a time in DER. The first two in a certificate are the start and end of its validity."""
 
 
 def memory_bytes() -> int:
@@ -34,11 +30,8 @@ def memory_bytes() -> int:
     return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 
 
-def figures(env: Env, directory: str, certificate: str = "") -> dict[str, Any]:
-    """Return facts about the machine, this process and `directory`. The keys name their units.
-
-    certificate: a PEM file, or "" for none.
-    """
+def figures(env: Env, directory: str) -> dict[str, Any]:
+    """Return facts about the machine, this process and `directory`. The keys name their units."""
     found: dict[str, Any] = {"disk_free_bytes": env.free_bytes(directory)}
     with suppress(OSError):  # the next checkpoint can use it, so it counts as free
         found["disk_free_bytes"] += layout.size_of(env, f"{directory}/{layout.RESERVE}")
@@ -64,8 +57,7 @@ def figures(env: Env, directory: str, certificate: str = "") -> dict[str, Any]:
     names = env.list_dir(directory)
     found["files_set_aside"] = sum(map(layout.is_diverged, names))
     found["exposed_file"] = exposed_file(directory)
-    expires_s = expiry_of(_text(env, certificate)) if certificate else 0
-    return found | ({"certificate_expires": expires_s} if expires_s else {})
+    return found
 
 
 def files(env: Env) -> tuple[int, int]:
@@ -90,20 +82,6 @@ def exposed_file(directory: str) -> str:
             if stat.S_ISREG(mode) and mode & stat.S_IROTH:
                 return name
     return ""
-
-
-def expiry_of(certificate: str) -> int:
-    """Return when a PEM certificate expires, in seconds since 1970; 0 if it cannot be parsed."""
-    match = re.search(r"-BEGIN CERTIFICATE-+([^-]+)-", certificate)
-    if match is None:
-        return 0
-    times = _VALIDITY.findall(b64decode(match[1]))
-    if len(times) < 2:
-        return 0
-    short, full = (text.decode() for text in times[1])
-    century = "19" if short[:2] >= "50" else "20"  # RFC 5280, 4.1.2.5.1
-    moment = datetime.strptime(full or century + short, "%Y%m%d%H%M%S")
-    return int(moment.replace(tzinfo=UTC).timestamp())
 
 
 def _sizes(text: str) -> dict[str, int]:

@@ -66,11 +66,8 @@ class Api:
     def open(self, request: Request) -> AbstractContextManager[Call]:
         """Open a session in which the request runs its commands. Raises Refused."""
         scope, state = request.scope, request.state
-        peer, local = (
-            f"{end[0]}:{end[1]}" if end else "?:0" for end in (request.client, scope["server"])
-        )
         return self.calls.open(
-            scope["client"], peer, local, state.ack_headers, state.user, scope[CONNECTED]
+            scope["client"], *ends_of(request), state.ack_headers, state.user, scope[CONNECTED]
         )
 
     async def run(self, request: Request, *args: bytes) -> tuple[Any, int]:
@@ -136,3 +133,10 @@ async def _read_all(request: Request, max_bytes: int) -> deque[bytes]:
             last.clear()
     chunks.append(bytes(last))
     return chunks
+
+
+def ends_of(request: Request) -> tuple[str, str]:
+    """The client's address and the local one, as "host:port"."""
+    ends = request.client, request.scope["server"]
+    peer, local = (f"{end[0]}:{end[1]}" if end else "?:0" for end in ends)
+    return peer, local

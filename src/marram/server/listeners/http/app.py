@@ -15,6 +15,7 @@ Threading: the event loop's thread.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 from starlette.applications import Starlette
@@ -28,7 +29,7 @@ from marram.server.config import ServerConfig
 from marram.server.listeners.ack_headers import read_ack_headers
 from marram.server.listeners.http import admin, command, console, keys, queues, shards, watch
 from marram.server.listeners.http.access import Access
-from marram.server.listeners.http.api import Api
+from marram.server.listeners.http.api import Api, ends_of
 from marram.server.listeners.http.openapi import document
 from marram.server.listeners.http.query import read_query
 from marram.server.listeners.http.replies import error_response, json_response
@@ -110,9 +111,10 @@ async def _handle(api: Api, access: Access, route: Route, request: Request) -> R
     state = request.state
     access.check_host(request)
     if not route.is_public:
-        state.user = api.calls.log_in(request.headers.get("authorization"))
+        ends = partial(ends_of, request)
+        state.user = api.calls.log_in(request.headers.get("authorization"), ends)
         if route.permission:
-            api.calls.check_permission(state.user, route.permission)
+            api.calls.check_permission(state.user, route.permission, ends)
     if route.writes:
         access.check_origin(request)
     state.query_names = route.query_names

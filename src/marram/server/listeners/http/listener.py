@@ -54,8 +54,14 @@ TLS: Final = "marram.tls"
 
 MAX_HEADERS: Final = 100
 MAX_HEADER_BYTES: Final = 32 << 10
+_SYNTAX_BYTES: Final = 1024  # of a request's head: its method, its version, colons and line ends
 _PARSED_URL_BYTES: Final = 65_535  # httptools cannot parse longer URLs
 _PACE_BYTES: Final = 16 << 10  # this much progress restarts a request's timeout
+_TOO_LARGE: Final = (
+    431,
+    "headers_too_large",
+    f"a request has at most {MAX_HEADERS} headers and {MAX_HEADER_BYTES} bytes of them",
+)
 
 
 class HttpListener(uvicorn.Server):
@@ -133,6 +139,7 @@ class _Connection(HttpToolsProtocol):
         self._unanswered: list[RequestResponseCycle] = []  # requests that are not answered yet
         self._headers_seen = 0
         self._header_bytes = 0
+        self._head_bytes = 0  # received since the last complete head or piece of a body
         if len(self.connections) > self.max_connections:
             self._refusal = (503, "too_many_connections", "too many HTTP connections; retry later")
             self.send_400_response("")
@@ -148,7 +155,13 @@ class _Connection(HttpToolsProtocol):
         self._received += len(data)
         if self._received >= _PACE_BYTES and not self._is_refused():
             self._received = self._waited_s = 0
+        self._head_bytes += len(data)
         super().data_received(data)
+        # httptools collects a header without a limit, and calls on_header() only at its end.
+        is_too_large = self._head_bytes > MAX_HEADER_BYTES + _SYNTAX_BYTES
+        if is_too_large and not (self.transport.is_closing() or self._is_ending):
+            self._refusal = _TOO_LARGE
+            self.send_400_response("")
 
     def eof_received(self) -> bool:  # type: ignore[override]
         """The client sends no more. Stay open if a response is still due."""
@@ -183,6 +196,7 @@ class _Connection(HttpToolsProtocol):
     def on_url(self, url: bytes) -> None:
         """A piece of the request's target."""
         super().on_url(url)
+        self._head_bytes -= len(url)  # it has a limit of its own
         if len(self.url) > self.max_url_bytes:
             self._refuse(414, "url_too_long", f"a URL has at most {self.max_url_bytes} bytes")
 
@@ -191,8 +205,7 @@ class _Connection(HttpToolsProtocol):
         self._headers_seen += 1
         self._header_bytes += len(name) + len(value)
         if self._headers_seen > MAX_HEADERS or self._header_bytes > MAX_HEADER_BYTES:
-            limits = f"{MAX_HEADERS} headers and {MAX_HEADER_BYTES} bytes of them"
-            self._refuse(431, "headers_too_large", f"a request has at most {limits}")
+            self._refuse(*_TOO_LARGE)
         super().on_header(name, value)
 
     def head(self) -> bytes:
@@ -202,6 +215,7 @@ class _Connection(HttpToolsProtocol):
 
     def on_headers_complete(self) -> None:
         """The request can be answered."""
+        self._head_bytes = 0
         if self.parser.should_upgrade():
             if self.parser.get_method() == b"CONNECT":
                 self._refuse(400, "bad_request", "this is not a proxy")
@@ -217,11 +231,16 @@ class _Connection(HttpToolsProtocol):
         self._unanswered = [each for each in self._unanswered if not each.response_complete]
         self._unanswered.append(self.cycle)
 
+    def on_body(self, body: bytes) -> None:
+        """A piece of the request's body."""
+        self._head_bytes = 0
+        super().on_body(body)
+
     def on_message_complete(self) -> None:
         """The request has arrived completely."""
         if self.parser.should_upgrade():
             return
-        self._waited_s = self._received = 0
+        self._waited_s = self._received = self._head_bytes = 0
         self._is_complete = True
         super().on_message_complete()
 

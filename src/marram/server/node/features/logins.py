@@ -3,9 +3,9 @@
 If the user "default" needs a password, a new session may only run HELLO, AUTH, QUIT and RESET until
 it has logged in. Sessions that are logged in stay so when the password changes.
 
-A failed login is answered after a delay, which doubles with each failure of that session. It is the
-same for a wrong name and a wrong password. Other sessions are not slowed down, and a correct
-password is accepted at once.
+Every failed login is in ACL LOG. AUTH and HELLO answer it after a delay, which doubles with each
+failure of that session. It is the same for a wrong name and a wrong password. Other sessions are
+not slowed down, and a correct password is accepted at once.
 
 Not here: the users and their password digests (users.py).
 Threading: the node's thread.
@@ -52,9 +52,13 @@ class Logins:
             session.on_authenticated()
 
     def find(self, name: bytes, password: bytes) -> User | None:
-        """Return the user with these credentials, or None."""
+        """Return the user with these credentials; or None, and then the caller must refuse()."""
         user = self._users.get(name.decode("utf-8", "surrogateescape"))
         return user if user is not None and user.accepts(password) else None
+
+    def refuse(self, session: Session, name: bytes) -> None:
+        """Record a failed login in ACL LOG, whatever the session's protocol."""
+        self._users.note(session, Denied("auth", b"AUTH"), name.decode("utf-8", "backslashreplace"))
 
     def check(
         self, session: Session, name: bytes, password: bytes, answer: Callable[[], Reply]
@@ -64,8 +68,7 @@ class Logins:
         if user is not None:
             self.accept(session, user)
             return answer()
-        shown = name.decode("utf-8", "backslashreplace")
-        self._users.note(session, Denied("auth", b"AUTH"), shown)
+        self.refuse(session, name)
         deferred = Deferred()
         delay_s = min(_FIRST_DELAY_S * 2**session.failed_logins, _MAX_DELAY_S)
         session.failed_logins = min(session.failed_logins + 1, 16)

@@ -126,7 +126,7 @@ class Problems:
 
     spare_bytes: the free disk space at the last check, once the store's reserve is full.
     certificate_expires_s: returns when the TLS certificate in use expires, in seconds since 1970;
-    0 if there is none. The server sets it.
+    0 if there is none. of_certificate: returns its problems. The server sets both.
     """
 
     def __init__(
@@ -141,6 +141,7 @@ class Problems:
         """
         self.spare_bytes: int = AMPLE_BYTES
         self.certificate_expires_s: Callable[[], int] = lambda: 0
+        self.of_certificate: Callable[[], Iterable[Problem]] = tuple
         self.syncs: SyncWatch = SyncWatch(node.store.positions)
         self._node = node
         self._find = find
@@ -214,12 +215,7 @@ class Problems:
                 f"refuses connections: it has {node.settings.maxclients}, which is the limit",
                 "Find the client that keeps them open (CLIENT LIST), or raise maxclients",
             )
-        if 0 < self.certificate_expires_s() * 1000 < node.env.wall_ms():
-            yield Problem(
-                "certificate_expired",
-                "has a TLS certificate that has expired",
-                "Replace the file: it is reloaded within a second",
-            )
+        yield from self.of_certificate()
 
     def of_store(self) -> Problem | None:
         """Why this server's store cannot take writes; None if it can. The text is as in own()."""

@@ -1,0 +1,169 @@
+"""A server tries its own certificate: what it reports of a bad renewal, and when a chain expires.
+
+The nodes run without sockets. Only the handshake is real, so certificates are dated by the real
+clock.
+"""
+
+from __future__ import annotations
+
+import ssl
+import time
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+pytest.importorskip("cryptography")
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID as Use
+
+from marram.server.certificate import Certificate, expiry_of
+from marram.server.node.reports.problems import Problems
+from marram.server.tls import Files, Tls
+from tests.cli.running import Cli
+from tests.server.node.harness import World
+from tests.server.test_problems import Shard, shard  # noqa: F401
+
+BOTH = (Use.SERVER_AUTH, Use.CLIENT_AUTH)
+
+
+class Made:
+    """An authority, or with `hosts` a server's certificate. It ends so many days from now."""
+
+    def __init__(
+        self,
+        name: str,
+        issuer: Made | None = None,
+        hosts: str = "",
+        days: int = 365,
+        uses: tuple[Any, ...] = BOTH,
+    ) -> None:
+        self.key = ec.generate_private_key(ec.SECP256R1())
+        self.name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
+        issuer, now = issuer or self, datetime.now(UTC)
+        made = x509.CertificateBuilder(
+            issuer.name,
+            self.name,
+            self.key.public_key(),
+            x509.random_serial_number(),
+            now - timedelta(days=30),
+            now + timedelta(days=days),
+        ).add_extension(x509.BasicConstraints(ca=not hosts, path_length=None), critical=True)
+        if hosts:
+            names = x509.SubjectAlternativeName([x509.DNSName(host) for host in hosts])
+            made = made.add_extension(names, critical=False)
+            made = made.add_extension(x509.ExtendedKeyUsage(uses), critical=False)
+        self.pem = made.sign(issuer.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+
+
+class Installed:
+    """A node's TLS files, connected to the node as the server does it."""
+
+    def __init__(self, world: World, folder: Path, chain: list[Made], trusted: list[Made]) -> None:
+        self._both, ca = folder / "node.pem", folder / "ca.pem"
+        ca.write_bytes(b"".join(each.pem for each in trusted))
+        self._write(chain)
+        self._tls = Tls(Files(str(self._both), str(self._both), str(ca) if trusted else ""))
+        certificate = Certificate(self._tls, world.node)
+        self.problems: Problems = world.node.replication.problems
+        self.problems.certificate_expires_s = certificate.expires_s
+        self.problems.of_certificate = certificate.problems
+
+    def renew(self, *chain: Made) -> None:
+        self._write(list(chain))
+        self._tls.check_files()
+
+    def found(self) -> tuple[list[str], list[str]]:
+        """The reasons of the problems, and of the notes."""
+        problems, notes = self.problems.present(), self.problems.notes()
+        return [each.reason for each in problems], [each.reason for each in notes]
+
+    def _write(self, chain: list[Made]) -> None:
+        key = chain[0].key.private_bytes(
+            serialization.Encoding.PEM,
+            serialization.PrivateFormat.PKCS8,
+            serialization.NoEncryption(),
+        )
+        self._both.write_bytes(key + b"".join(each.pem for each in chain))
+
+
+ROOT = Made("root")
+MIDDLE = Made("middle", ROOT)
+
+
+def test_a_renewal_that_peers_would_refuse_is_a_problem_at_once(
+    shard: Shard,  # noqa: F811
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capfdbinary: pytest.CaptureFixture[bytes],
+) -> None:
+    cli, good = Cli(monkeypatch, capfdbinary), [Made("node", MIDDLE, "c"), MIDDLE]
+    shard.begin()
+    follower = Installed(shard.worlds["c"], tmp_path, good, [ROOT])
+    for why, chain in {
+        "Hostname mismatch": [Made("node", MIDDLE, "x"), MIDDLE],
+        "unable to get local issuer": good[:1],
+        "purpose": [Made("node", MIDDLE, "c", uses=(Use.SERVER_AUTH,)), MIDDLE],
+    }.items():
+        follower.renew(*chain)
+        assert follower.found() == (["tls_refused"], [])
+        assert not follower.problems.why_not_ready()
+        for at in ("a:7379", "c:7379"):
+            shown = cli("cluster", "status", "--connect", at)
+            assert (shown.code, shown.text.count(why)) == (1, 1), shown.text
+        follower.renew(*good)
+        assert cli.ok("cluster", "status", "--connect", "a:7379").endswith("All is well.\n")
+
+
+def test_outside_a_cluster_it_is_a_problem_only_if_earlier_files_have_passed(
+    shard: Shard,  # noqa: F811
+    tmp_path: Path,
+) -> None:
+    primary = Installed(shard.world("a"), tmp_path, [Made("node", ROOT, "x")], [ROOT])
+    assert primary.found() == ([], [])
+    shard.world("b", of="a")
+    shard.advance(1000)
+    assert primary.found() == ([], ["tls_refused"])  # its replicas may know it as x
+    primary.renew(Made("node", ROOT, "a"))
+    assert primary.found() == ([], [])
+    primary.renew(Made("node", ROOT, "x"))
+    assert primary.found() == (["tls_refused"], [])
+
+
+def test_a_chain_expires_with_its_first_link_and_only_a_needed_one_fails_readyz(
+    tmp_path: Path,
+) -> None:
+    soon, ended = Made("soon", ROOT, days=2), Made("ended", ROOT, days=-2)
+    short_root, old_root = Made("short root", days=2), Made("old root", days=-2)
+    for chain, trusted, days, is_ready in (
+        ([Made("node", ROOT, "a", days=5)], [ROOT], 5, True),
+        ([Made("node", ROOT, "a", days=-2)], [], -2, False),
+        ([Made("node", soon, "a"), soon], [ROOT], 2, True),
+        ([Made("node", soon, "a"), soon], [], 2, True),
+        ([Made("node", short_root, "a")], [short_root], 2, True),
+        ([Made("node", ended, "a"), ended], [ROOT], -2, False),
+        ([Made("node", ended, "a"), ended], [], -2, False),
+        ([Made("node", old_root, "a")], [old_root], -2, True),  # clients may have a renewed root
+        ([Made("node", old_root, "a"), old_root], [], -2, True),
+        ([Made("node", MIDDLE, "a"), MIDDLE, ended], [old_root, ROOT], 365, True),
+        ([Made("node", MIDDLE, "a"), MIDDLE, ended], [], 365, True),
+    ):
+        world = World()
+        world.machine.advance(int(time.time() * 1000) - world.env.wall_ms())
+        problems = Installed(world, tmp_path, chain, trusted).problems
+        expires_s = problems.certificate_expires_s()
+        assert round((expires_s - time.time()) / 86400) == days
+        assert bool(problems.why_not_ready()) is not is_ready, days
+        assert b"certificate_expires:%d" % expires_s in world.client()("INFO", "machine").data
+        world.close()
+
+
+def test_an_expiry_is_read_in_both_forms_of_a_time() -> None:
+    for days in (10, 20_000):  # from 2050 on, the year has four digits
+        der = ssl.PEM_cert_to_DER_cert(Made("root", days=days).pem.decode())
+        assert round((expiry_of(der) - time.time()) / 86400) == days
+    assert expiry_of(b"no certificate") == 0
