@@ -194,13 +194,14 @@ def test_replacing_the_leader(tmp_path: Path) -> None:
 
 def test_changing_the_password(tmp_path: Path) -> None:
     with started(tmp_path) as site:
-        allow, reload, check = steps("Change the password")
+        allow, reload, store, check = steps("Change the password")
         site.run("b", *allow[1:], via="b")
         with site.connect("new%20one", "abc") as db:
             site.connect("old", "abc").close()
             for name in "cab":
                 site.run(name, *reload[1:], via="b")
                 db[b"k"] += name.encode()
+        site.run("b", *store[1:], via="b")
         site.run("b", *check[1:], via="b")
         for name in "abc":
             with pytest.raises(marram.ServerError, match="WRONGPASS"):

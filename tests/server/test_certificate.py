@@ -7,9 +7,12 @@ clock.
 from __future__ import annotations
 
 import ssl
+import subprocess
 import time
 from datetime import UTC, datetime, timedelta
+from itertools import product
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -21,10 +24,11 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID as Use
 
-from marram.server.certificate import Certificate, expiry_of
+from marram.server.certificate import Certificate, _try, expiry_of
 from marram.server.node.reports.problems import Problems
 from marram.server.tls import Files, Tls
 from tests.cli.running import Cli
+from tests.e2e.test_runbooks import steps
 from tests.server.node.harness import World
 from tests.server.test_problems import Shard, shard  # noqa: F401
 
@@ -58,6 +62,11 @@ class Made:
             made = made.add_extension(names, critical=False)
             made = made.add_extension(x509.ExtendedKeyUsage(uses), critical=False)
         self.pem = made.sign(issuer.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+        self.key_pem = self.key.private_bytes(
+            serialization.Encoding.PEM,
+            serialization.PrivateFormat.PKCS8,
+            serialization.NoEncryption(),
+        )
 
 
 class Installed:
@@ -83,12 +92,7 @@ class Installed:
         return [each.reason for each in problems], [each.reason for each in notes]
 
     def _write(self, chain: list[Made]) -> None:
-        key = chain[0].key.private_bytes(
-            serialization.Encoding.PEM,
-            serialization.PrivateFormat.PKCS8,
-            serialization.NoEncryption(),
-        )
-        self._both.write_bytes(key + b"".join(each.pem for each in chain))
+        self._both.write_bytes(chain[0].key_pem + b"".join(each.pem for each in chain))
 
 
 ROOT = Made("root")
@@ -160,6 +164,34 @@ def test_a_chain_expires_with_its_first_link_and_only_a_needed_one_fails_readyz(
         assert bool(problems.why_not_ready()) is not is_ready, days
         assert b"certificate_expires:%d" % expires_s in world.client()("INFO", "machine").data
         world.close()
+
+
+def test_any_two_nodes_can_connect_at_each_step_of_the_runbook_for_a_new_authority(
+    tmp_path: Path,
+) -> None:
+    new_root, nodes = Made("new root"), {}
+    for name in "ab":
+        (folder := tmp_path / name).mkdir()
+        for prefix, root in (("", ROOT), ("new-", new_root)):
+            own = Made("node", root, name)
+            for file, data in {
+                "ca.pem": root.pem,
+                "node.pem": own.pem,
+                "node.key": own.key_pem,
+            }.items():
+                (folder / f"{prefix}{file}").write_bytes(data)
+        paths = (str(folder / file) for file in ("node.pem", "node.key", "ca.pem", "ca.pem"))
+        nodes[name] = Tls(Files(*paths))
+    for _, command, _ in steps("Replace the certificate authority"):
+        for name, tls in nodes.items():
+            subprocess.run(["sh", "-c", command], cwd=tmp_path / name, check=True)
+            tls.check_files()
+            for client, server in product(nodes, repeat=2):
+                ends: Any = SimpleNamespace(
+                    link=nodes[client].link, listener=nodes[server].listener
+                )
+                assert not _try(ends, server).error, (command, name, client, server)
+    assert (tmp_path / "a" / "ca.pem").read_bytes() == new_root.pem
 
 
 def test_an_expiry_is_read_in_both_forms_of_a_time() -> None:

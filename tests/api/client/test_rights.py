@@ -55,6 +55,7 @@ CALLS: dict[str, Callable[[marram.RemoteDB], object]] = {
     "`stats()`": lambda db: db.stats(),
     "`checkpoint()`": upkeep,
     "`promote()`": roles,
+    "`clear()`": lambda db: db.clear(),
 }
 
 
