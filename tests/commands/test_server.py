@@ -71,7 +71,14 @@ def test_info_gives_the_sections_asked_for(client: Client) -> None:
     assert titles(client, "nosuch") == []
     default = titles(client)
     assert "Commandstats" not in default
-    assert set(titles(client, "all")) == {*default, "Commandstats", "Machine", "Problems", "Store"}
+    assert set(titles(client, "all")) == {
+        *default,
+        "Commandstats",
+        "Machine",
+        "Notes",
+        "Problems",
+        "Store",
+    }
     assert titles(client, "everything") == titles(client, "all")
     named = titles(client, "commandstats", "machine", "problems", "store", "default")
     assert named == titles(client, "all")

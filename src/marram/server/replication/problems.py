@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final
 
-from marram.server.node.reports.access import of_access
+from marram.server.node.features.access_notes import of_access
 from marram.server.node.reports.problems import Problem
 from marram.server.replication.role import ServerRole
 

@@ -1,6 +1,7 @@
 """The state behind commands that reach beyond one request.
 
 logins.py         AUTH
+access_notes.py   the notes about passwords and users
 users.py          the ACL users, and ACL LOG
 watches.py        WATCH
 blocked.py        BLPOP and the other blocking commands

@@ -1,7 +1,6 @@
 """What a node tells its operator.
 
 problems.py  what is wrong, since when, and what to do; notes
-access.py    the notes about passwords and users
 syncs.py     how long the log has been waiting for the disk
 process.py   the memory and CPU usage of the process
 slowlog.py   SLOWLOG, and the redaction of passwords

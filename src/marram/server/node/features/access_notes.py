@@ -1,6 +1,6 @@
 """The notes about a server that lets in more, or other, clients than its operator may think.
 
-Not here: what a Note is (problems.py), and users that differ between servers
+Not here: what a Note is (reports/problems.py), and users that differ between servers
 (cli/cluster/notes.py).
 Threading: the thread that owns the node.
 """
