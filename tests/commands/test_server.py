@@ -80,7 +80,7 @@ def test_info_gives_the_sections_asked_for(client: Client) -> None:
         "Store",
     }
     assert titles(client, "everything") == titles(client, "all")
-    named = titles(client, "commandstats", "machine", "problems", "store", "default")
+    named = titles(client, "commandstats", "machine", "notes", "problems", "store", "default")
     assert named == titles(client, "all")
 
 

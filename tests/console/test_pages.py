@@ -266,6 +266,19 @@ def test_the_servers_own_keyspace_is_not_offered(page: Any, server: Client) -> N
     assert "16" not in numbers.all_inner_texts()
 
 
+def test_a_note_takes_the_place_of_all_is_well(page: Any) -> None:
+    def with_a_note(route: Any) -> None:
+        stats = route.fetch().json()
+        stats["server"]["notes"] = [{"text": "this server is odd", "advice": "Even it"}]
+        route.fulfill(json=stats)
+
+    page.route("**/v1/stats", with_a_note)
+    page.goto("/")
+    assert page.locator(".notice.warning").inner_text() == "Note: this server is odd. Even it."
+    assert page.locator(".server .state").inner_text() == "1 note"
+    page.unroute_all(behavior="ignoreErrors")
+
+
 def test_a_problem_that_fails_requests_comes_first_and_in_red(page: Any) -> None:
     def with_problems(route: Any) -> None:
         stats = route.fetch().json()

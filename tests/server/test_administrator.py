@@ -69,6 +69,10 @@ class Life:
         for _ in range(STEPS):
             self.take(self.rng.choice(steps))
 
+    @property
+    def told(self) -> str:
+        return ", ".join(self.story)
+
     def take(self, step: Callable[[], None]) -> None:
         self.story.append(step.__name__)
         step()
@@ -88,7 +92,7 @@ class Life:
                 if world.node.replication.is_leading:
                     return name
             self.net.advance(100)
-        raise AssertionError(f"no leader after {self.story}")
+        raise AssertionError(f"no leader after {self.told}")
 
     def start(self, name: str, machine: MemoryEnv, **role: str) -> None:
         settings = knowing(self.passwords[0] if self.passwords else "")
@@ -103,7 +107,7 @@ class Life:
 
     def ask(self, name: str, *words: str) -> None:
         reply = self.net.ask(name, *words)
-        assert not isinstance(reply, ErrorReply), (name, words, reply, self.story)
+        assert not isinstance(reply, ErrorReply), (name, words, reply, self.told)
 
     def file_of(self, name: str) -> bytes:
         return read(self.net.worlds[name].machine, FILE)
@@ -194,6 +198,8 @@ class Life:
             self.ask(old, "CLUSTER", "HANDOVER")
         elif self.kind == "replicas":
             new = self.rng.choice([name for name in self.nodes if name != old])
+            self.net.settle()  # a replica that lags would lose the last change
+            assert self.net.worlds[new].store.last == self.net.worlds[old].store.last
             self.ask(new, "REPLICAOF", "NO", "ONE")
             for name in sorted(set(self.nodes) - {new}):
                 self.ask(name, "REPLICAOF", new, str(port_of(new)))
@@ -230,15 +236,15 @@ class Life:
         meant = {*self.users.items(), *(("default", each) for each in self.passwords)}
         for name, world in self.net.running().items():
             is_open = not isinstance(ask_once(world, "PING"), ErrorReply)
-            assert is_open == (not self.passwords), (name, self.story)
+            assert is_open == (not self.passwords), (name, self.told)
             accepted = {login for login in self.known if ask_once(world, "AUTH", *login) == OK}
             if accepted != meant:
                 wrong[name] = accepted ^ meant
-        assert self.is_split or not wrong, (wrong, self.story)
+        assert self.is_split or not wrong, (wrong, self.told)
         said = self.findings()
         for name, logins in wrong.items():
-            assert f"at {name}:7379" in said, (name, logins, said, self.story)
-        assert self.is_split or len(self.passwords) > 1 or not said, (said, self.story)
+            assert f"at {name}:7379" in said, (name, logins, said, self.told)
+        assert self.is_split or len(self.passwords) > 1 or not said, (said, self.told)
 
     def findings(self) -> str:
         """What `doctor` says about access. In a cluster, that is what `status` says."""
@@ -272,7 +278,7 @@ def copy(source: MemoryEnv, target: MemoryEnv, folder: str) -> None:
         write(target, f"{folder}/{name}", read(source, f"{folder}/{name}"))
 
 
-@pytest.mark.parametrize("seed", range(SEED * 1000, SEED * 1000 + deep(30)))
+@pytest.mark.parametrize("seed", sorted({1042, *range(SEED * 1000, SEED * 1000 + deep(30))}))
 def test_no_node_accepts_a_login_that_it_should_not_unless_it_is_named(
     seed: int,
     shard: Shard,  # noqa: F811

@@ -186,6 +186,8 @@ def test_without_a_login_only_reflection_reads_a_message(tmp_path: Path) -> None
         for _ in range(3):
             (listed,) = ask(iter([reflection_pb2.ServerReflectionRequest(list_services="")]))
             assert SERVICE in [each.name for each in listed.list_services_response.service]
+        long = ask(iter([reflection_pb2.ServerReflectionRequest(host="a" * 20_000)]))
+        assert refusal(partial(next, long))[0] is StatusCode.RESOURCE_EXHAUSTED
         (entry,) = running.call(lambda server: list(server.node.users.log))
         assert (entry.reason, entry.username, entry.count) == ("auth", "default", 1)
 

@@ -53,7 +53,8 @@ from marram.server.tls import Tls
 from marram.storage.store.store import Store
 
 SERVICE: Final = messages.DESCRIPTOR.services_by_name["KV"].full_name
-_ANONYMOUS_REFLECTIONS: Final = 2  # each may send a message of the largest size
+_ANONYMOUS_REFLECTIONS: Final = 2  # grpcio may hold a message of the largest size for each
+_ANONYMOUS_BYTES: Final = 16 << 10
 _PING_S: Final = 30
 _NEVER_MS: Final = 2**31 - 1
 _CHUNK: Final = knob("listeners.grpc.chunk", 1000)  # entries of a scan that are read at once
@@ -323,20 +324,33 @@ class _Door(aio.ServerInterceptor):  # type: ignore[misc]
             return stream_stream_rpc_method_handler(self.service.turn_away)
         return stream_stream_rpc_method_handler(
             partial(self._answer_anonymous, handler),
-            handler.request_deserializer,
-            handler.response_serializer,
+            response_serializer=handler.response_serializer,
         )
 
     async def _answer_anonymous(self, handler: Any, requests: Any, context: Context) -> None:
         """Serve reflection to a few clients at a time. Health is that of the whole server."""
         if handler.stream_stream is not None:
             async with self._reflecting:
-                async for reply in handler.stream_stream(requests, context):
+                short = _short_requests(handler.request_deserializer, context)
+                async for reply in handler.stream_stream(short, context):
                     await context.write(reply)
         elif handler.unary_stream is not None:
             await handler.unary_stream(health_pb2.HealthCheckRequest(), context)
         else:
             await context.write(await handler.unary_unary(health_pb2.HealthCheckRequest(), context))
+
+
+async def _short_requests(
+    parse: Callable[[bytes], object], context: Context
+) -> AsyncIterator[object]:
+    """Read the messages of a client without a login. Reflection would echo a long one."""
+    while (request := await context.read()) is not aio.EOF:
+        if len(request) > _ANONYMOUS_BYTES:
+            del request  # or the error's traceback keeps it until the next garbage collection
+            why = f"without a login, a message has at most {_ANONYMOUS_BYTES} bytes"
+            await context.abort(StatusCode.RESOURCE_EXHAUSTED, why)
+        else:
+            yield parse(request)
 
 
 class GrpcListener:

@@ -30,7 +30,7 @@ def of_access(users: Users) -> Iterator[Note]:
         yield Note(
             "other_passwords",
             "accepts other passwords than its own for the user default",
-            "Finish the change of the password (docs/runbooks.md), or remove them with "
+            "Finish the change of the password (docs/runbooks.md), or remove a retired one with "
             "`ACL SETUSER default <PASSWORD`",
         )
     if users.unconfined:
