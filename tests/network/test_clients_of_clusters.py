@@ -67,6 +67,21 @@ def test_handles_follow_within_five_seconds_of_the_election(net, fault, tls):
     assert max(delays.values()) < 5, delays
 
 
+def test_a_call_asks_the_other_nodes_before_a_parked_one_would(net):
+    def story(db, _):
+        db.get(b"key")
+        cast.together(replace_the_leader)
+        with taking(0, 2):
+            db.get(b"key")
+
+    def replace_the_leader():
+        net.power_off(leader.host)
+        within(30, lambda: any(map(takes_writes, others)))
+
+    leader, *others = Shard(net).by_role()
+    (cast := Cast(url(leader, *others))).play(story)
+
+
 def test_connecting_succeeds_while_followers_still_name_a_dead_leader(net):
     leader, *others = Shard(net, "--election-timeout-ms", "2000").by_role()
     net.power_off(leader.host)

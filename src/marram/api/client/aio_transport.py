@@ -295,6 +295,7 @@ class SharedConnection:
     async def _park(self, call: Call[T]) -> T:
         """Run a Parking on a stream of its own. Raises as run()."""
         stream = await self._stream_for_parking()
+        stream.patience.is_parked = True
         try:
             found = await run_on(stream, call)
         except BaseException as error:
@@ -520,7 +521,9 @@ async def _run_when_connected(connecting: asyncio.Task[Stream], call: Call[T]) -
         await asyncio.wait([connecting])
     if connecting.cancelled():
         raise ConnectionLost("the connection was closed")
-    return await run_on(connecting.result(), call)
+    stream = connecting.result()
+    stream.patience.is_parked = True
+    return await run_on(stream, call)
 
 
 async def run_on(stream: Stream, call: Call[T], *, may_pass: bool = False) -> T:

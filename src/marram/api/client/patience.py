@@ -7,7 +7,8 @@ A call that waits checks its connection every CHECK_S, and gives it up for one o
 * The server's host has ignored all packets for half a minute. That also ends a call without limit.
 * Another node leads the shard. After _ASK_AFTER_S of silence, a thread greets the other nodes. A
   leader answers a greeting only while a majority confirms it, so a slow call at a living leader is
-  never given up early. A cluster is asked to park a call for at most PARK_MS, which is shorter.
+  never given up early. A cluster is asked to park a call for at most PARK_MS, so such a call waits
+  that much longer before it asks, and an idle worker never does.
 
 Not here: whether the call is then sent again (router.py).
 Threading: as its connection. The thread that asks changes only single references of the Route.
@@ -33,8 +34,9 @@ from marram.foundation.env.tcp import delivery
 
 CHECK_S: Final = 0.25
 PARK_MS: Final = 2000
-_ASK_AFTER_S: Final = 2.5
-_ASK_AGAIN_NS: Final = 500_000_000
+_ASK_AFTER_S: Final = 0.5
+_ASK_AGAIN_S: Final = 0.5
+_CHECK_WHILE_ASKING_S: Final = 0.05
 _ASKING_MAX_NS: Final = 10 * 10**9  # a forked child lacks the thread, and a lookup may hang
 
 Greet = Callable[[Target], Topology | None]
@@ -45,11 +47,13 @@ class Patience:
     """Judges the silences of one connection.
 
     route: the shard whose leader the server is taken for; None to ask no other node.
+    is_parked: the server may park the calls on this connection. The caller sets it.
     """
 
     def __init__(
         self, sock: socket.socket, address: str, route: Route | None, greet: Greet
     ) -> None:
+        self.is_parked = False
         self._socket = sock
         self._address = address
         self._route = route
@@ -76,21 +80,25 @@ class Patience:
         silent_s = min(silent_s, (now_ns - self._flowed_ns) / 1e9)
         left_s = inf if timeout_s is None else timeout_s + extra_s - silent_s
         # A backup or a compaction goes on at a node that has ceased to lead.
-        is_replaced = extra_s < inf and self._is_replaced(now_ns, silent_s)
+        route = self._route if extra_s < inf else None
+        is_replaced = route is not None and self._is_replaced(route, now_ns, silent_s)
         if left_s <= 0 or is_replaced or unanswered_s > vanished_after_s(timeout_s):
             raise TimeoutError(errno.ETIMEDOUT, "no answer in time")
-        return min(left_s, CHECK_S)
+        if route is None or not self._is_time_to_ask(route, silent_s):
+            return min(left_s, CHECK_S)
+        # Often while an election is likely to end; a call that is just slow asks less and less.
+        ask_in_background(route, partial(self._ask, route), min(silent_s / 5, _ASK_AGAIN_S))
+        return min(left_s, _CHECK_WHILE_ASKING_S)
 
-    def _is_replaced(self, now_ns: int, silent_s: float) -> bool:
-        route = self._route
-        if route is None or route.is_standalone:
-            return False
-        found = route.successor
-        if found and found.of == self._address and now_ns - found.at_ns < silent_s * 1e9:
-            return True
-        if silent_s >= _ASK_AFTER_S and route.has_several:
-            ask_in_background(route, partial(self._ask, route))
-        return False
+    def _is_replaced(self, route: Route, now_ns: int, silent_s: float) -> bool:
+        found = None if route.is_standalone else route.successor
+        return bool(found and found.of == self._address and now_ns - found.at_ns < silent_s * 1e9)
+
+    def _is_time_to_ask(self, route: Route, silent_s: float) -> bool:
+        # Until a cluster's node has answered, the others may be replicas with older data.
+        waits_longer = self.is_parked or not (self._member or route.topology)
+        after_s = _ASK_AFTER_S + (PARK_MS / 1000 if waits_longer else 0)
+        return silent_s >= after_s and route.has_several and not route.is_standalone
 
     def _ask(self, route: Route) -> None:
         """Greet the other nodes, until one leads or names this connection's server."""
@@ -111,13 +119,16 @@ class Patience:
                     break
 
 
-def ask_in_background(route: Route, ask: Callable[[], None]) -> None:
-    """Run ask() on a thread, unless the shard's nodes are being asked, or have just been."""
+def ask_in_background(route: Route, ask: Callable[[], None], pause_s: float = _ASK_AGAIN_S) -> None:
+    """Run ask() on a thread, unless the shard's nodes are being asked, or have just been.
+
+    pause_s: how long they are left alone afterwards.
+    """
     env = posix_env()
 
     def run() -> None:
         ask()
-        route.next_ask_ns = env.monotonic_ns() + _ASK_AGAIN_NS
+        route.next_ask_ns = env.monotonic_ns() + int(pause_s * 1e9)
 
     if env.monotonic_ns() >= route.next_ask_ns:
         route.next_ask_ns = env.monotonic_ns() + _ASKING_MAX_NS

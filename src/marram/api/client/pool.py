@@ -269,7 +269,9 @@ class Pool:
         del permit
         try:
             self.check()  # shut() has not hung it up if it had the permit then
+            connection.patience.is_parked = True
             replies = connection.exchange(request, 1)
+            connection.patience.is_parked = False
         except BaseException as error:
             connection.close()
             self.check()

@@ -163,6 +163,7 @@ class DedicatedSocket:
         self.address: str = guard.connection.address
         self._call: Call[Any] = calls.ping()
         self._sent_ns = 0
+        guard.connection.patience.is_parked = True
         pool.dedicated_connections.add(guard)
 
     def send(self, call: Call[Any]) -> None:
