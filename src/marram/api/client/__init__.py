@@ -59,6 +59,7 @@ Routing and connections:
     target.py            what a URL stands for: an address and a login
     router.py            sends a call to its shard, and retries
     shards.py            the slot map; answers that are combined from all shards
+    refresh.py           asks for the list of nodes now and then
     down_shards.py       the shards that a snapshot or transaction passes over
     leader.py            finds the leader of one shard
     thread_transport.py  the transport for threads

@@ -17,13 +17,14 @@ Threading: an Outages by one call. The thread changes only single references of 
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from marram.api.client.connection import Connection, greet
-from marram.api.client.leader import Route, part_of
+from marram.api.client.connection import greet
+from marram.api.client.leader import Route
 from marram.api.client.patience import ask_in_background
+from marram.api.client.refresh import learn_from
 from marram.api.client.shards import Shards
 from marram.api.client.tcp import USUAL_TIMEOUT_S
 from marram.api.recipes.coroutines import countdown
@@ -57,8 +58,7 @@ def ask_about(shards: Shards, route: Route) -> None:
     """Update the slot map from another shard than this unreachable one. It blocks."""
     seeds = [seed for seed in shards.seeds.others("") if not route.has(seed.address)]
     for target in filter(None, (shards.node_to_ask(route, ConnectionLost(), is_lost=True), *seeds)):
-        with suppress(Error), closing(Connection(target, part_of(None), leads=False)) as made:
-            shards.learn(made.topology)
+        if learn_from(shards, target):
             return
 
 

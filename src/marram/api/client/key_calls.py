@@ -19,6 +19,7 @@ from marram.api.client.calls import Call, read_bool, read_int, read_value
 from marram.api.client.conditional import commit_if_call
 from marram.api.client.elements import in_one_step
 from marram.api.client.near_cache import Unknown
+from marram.api.client.refresh import refresh_if_due
 from marram.api.client.refusals import may_need_deadlines
 from marram.api.client.remote import RemoteDB
 from marram.api.client.router import Transport
@@ -168,8 +169,11 @@ class KeyCalls(RemoteDB):
             return None
         wait_ms = wait_ms and min(wait_ms, home.shards.park_ms(home.timeout_s))
         try:
-            return self._send(step_call(step, root, args, now_ms, wait_ms))
+            found = self._send(step_call(step, root, args, now_ms, wait_ms))
         except Error as error:
             if is_declined(error, step, home.shards):
                 return None
             raise
+        if step.writes and isinstance(found, list) and any(found):
+            refresh_if_due(home.shards, root)
+        return found

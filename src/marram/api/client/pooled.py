@@ -20,8 +20,10 @@ from marram.api.client.blocking import BlockingDB
 from marram.api.client.calls import Call
 from marram.api.client.key_calls import KeyCalls
 from marram.api.client.leader import LOST_OR_READ_ONLY
+from marram.api.client.refresh import refresh_if_due
 from marram.api.client.router import Router
 from marram.api.client.run_sync import block_on
+from marram.api.client.step_calls import is_step
 from marram.api.client.target import Target
 from marram.api.client.thread_transport import ThreadTransport
 from marram.foundation.coding.position import Position
@@ -50,6 +52,8 @@ class PooledDB(KeyCalls, BlockingDB):
         home = self._home
         if home.shards.slots is not None or not call.commands:
             return block_on(self._db._send(call))
+        if home.shards.refresh_at_ns and not is_step(call):
+            refresh_if_due(home.shards)
         try:
             return home.run_blocking(call)  # as Router.run() does, without its coroutines
         except LOST_OR_READ_ONLY as error:

@@ -27,6 +27,7 @@ from marram.api.client.down_shards import Outages, ask_about
 from marram.api.client.leader import LOST, LOST_OR_READ_ONLY, Route, Search
 from marram.api.client.near_cache import NearCache
 from marram.api.client.patience import ask_in_background
+from marram.api.client.refresh import refresh_if_due
 from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import PAUSE_S, Timeouts, outcomes, pause
 from marram.api.client.shards import (
@@ -37,6 +38,7 @@ from marram.api.client.shards import (
     uncovered_slots_error,
     with_slots,
 )
+from marram.api.client.step_calls import is_step
 from marram.api.client.target import Target
 from marram.errors import Closed, ConnectionLost, CrossSlot, Error, ReadOnly
 from marram.foundation.coding.slots import Slots
@@ -226,6 +228,8 @@ class Router(Resource):
         """Run a call at the leader of the shard that owns its key."""
         if not call.commands:
             return call.read([])
+        if self.shards.refresh_at_ns and not is_step(call):
+            refresh_if_due(self.shards, call.key)
         try:
             if self.shards.slots is None:  # _run() checks this too; here it saves a coroutine
                 return await home.run(call)
@@ -365,6 +369,7 @@ class Router(Resource):
         slot: ask only the shard that owns it. passes_down: leave out the shards that are down.
         Raises ConnectionLost if that does not happen within the timeout.
         """
+        refresh_if_due(self.shards)
         found: list[A] = []
         try:
             await self._gather(found, home, ask, slot, passes_down=passes_down)

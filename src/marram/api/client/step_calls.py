@@ -7,7 +7,7 @@ Threading: pure functions; a handle's threads may race to note a refusal.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.shards import Shards
@@ -43,6 +43,11 @@ def step_call(
     # A parked read counts as a write. Its broken connection then ends only this wait.
     writes = step.writes or wait_ms > 0
     return tuple.__new__(Parking if wait_ms else Call, ([command], _read, writes, 0, root))
+
+
+def is_step(call: Call[Any]) -> bool:
+    """Whether step_call() has made this call."""
+    return call.read is _read
 
 
 def may_ask(shards: Shards) -> bool:

@@ -13,6 +13,7 @@ from functools import partial
 
 from marram.api.client.feeds import Feeds, Places, Question
 from marram.api.client.leader import LOST, Route
+from marram.api.client.refresh import refresh_if_due
 from marram.api.client.router import DedicatedConnection, Router, Transport
 from marram.api.client.run_sync import PAUSE_S, Timeouts, pause
 from marram.api.handles.watch import Closable, OnQuiet, ignore_quiet
@@ -103,6 +104,7 @@ class AsyncRemoteSource(Closable):
         """
         if self._was_interrupted:
             self._restart_requests()
+        refresh_if_due(self._router.shards)
         self._was_interrupted = True
         for question in self._feeds.questions(wait_ms):
             await self._ask(question)

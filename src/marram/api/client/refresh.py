@@ -1,0 +1,41 @@
+"""Keeps the list of nodes current while a handle's connections last.
+
+Only a handshake reports the nodes. A handle whose connections never broke would not know those that
+have joined since, and could not fail over to them. So while it is in use, a thread repeats a
+handshake every few seconds (Shards.refresh_at_ns). No call waits for it.
+
+A step of a queue or a lock counts as use only if it has found work, such as a job. So an idle
+worker sends nothing but its steps.
+
+Threading: any thread. Two that race may both start a handshake, which is harmless.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+from functools import partial
+
+from marram.api.client.connection import Connection
+from marram.api.client.leader import part_of
+from marram.api.client.shards import Shards
+from marram.api.client.target import Target
+from marram.errors import Error
+from marram.foundation.env import posix_env
+
+
+def refresh_if_due(shards: Shards, key: bytes | None = None) -> None:
+    """Have the shard of this key asked for the nodes, unless a server has lately reported them."""
+    if shards.refresh_at_ns and posix_env().monotonic_ns() >= shards.refresh_at_ns:
+        shards.put_off_refresh()
+        with suppress(RuntimeError):  # no room for a thread: a later call tries again
+            posix_env().start(
+                "marram-nodes", partial(learn_from, shards, shards.route_of(key).target)
+            )
+
+
+def learn_from(shards: Shards, target: Target) -> bool:
+    """Update the slot map from one node; return whether it has answered. It blocks."""
+    with suppress(Error), closing(Connection(target, part_of(None), leads=False)) as made:
+        shards.learn(made.topology)
+        return True
+    return False

@@ -1,0 +1,100 @@
+"""What a handle asks of a cluster's other nodes, and when."""
+
+from __future__ import annotations
+
+import socket
+from functools import partial
+
+import pytest
+
+import marram
+from marram.api.client import patience
+from marram.api.client.leader import Route, Topology
+from marram.api.client.target import Target
+from tests.api.client.faces import Blocking, LoopThread, url_of
+from tests.api.client.spread import _await, address_of, await_voters, group
+
+
+@pytest.fixture(params=["threads", "asyncio"])
+def connect(request):
+    loop, handles = LoopThread(), []
+
+    def connected(url):
+        if request.param == "threads":
+            handles.append(marram.connect(url))
+            return handles[-1], handles[-1]._home.shards
+        db = loop.run(marram.connect_async(url))
+        handles.append(Blocking(loop, db))
+        return handles[-1], db._home.shards
+
+    yield connected
+    for db in handles:
+        db.close()
+    loop.stop()
+
+
+def read_in_a_transaction(db):
+    with db.transaction() as t:
+        t.get(b"k")
+
+
+def knows(use, shards, address):
+    shards.refresh_at_ns = 1
+    use()
+    return shards.home.has(address)
+
+
+def test_a_handle_or_watch_in_use_learns_of_a_new_node(tmp_path, connect):
+    with group(tmp_path / "first") as first:
+        await_voters(first, 1)
+        (writer, _), (reader, _), (watcher, _) = handles = [connect(url_of(first)) for _ in "abc"]
+        writer.put(b"k", b"v")
+        events = watcher.watch()
+
+        def watch():
+            writer.put(b"k", b"v")
+            next(events)
+
+        uses = (lambda: writer.put(b"k", b"v")), (lambda: read_in_a_transaction(reader)), watch
+        for use in uses:  # each has all its connections before the node joins
+            use()
+        with group(tmp_path / "second", first, joins=True) as second:
+            for use, (_, known) in zip(uses, handles, strict=True):
+                _await(partial(knows, use, known, address_of(second)), "the node stays unknown")
+        for db, _ in handles:
+            db.close()
+
+
+def test_a_worker_asks_for_the_nodes_only_if_it_finds_work(tmp_path):
+    with group(tmp_path) as first:
+        await_voters(first, 1)
+        with marram.connect(url_of(first)) as db:
+            jobs, known = db.queue("jobs"), db._home.shards
+            known.refresh_at_ns = 1
+            assert jobs.take(timeout=0.05) is None
+            assert known.refresh_at_ns == 1
+            jobs.put(1)
+            known.refresh_at_ns = 1
+            jobs.take(timeout=0).done()
+            assert known.refresh_at_ns > 1
+
+
+@pytest.mark.parametrize(
+    ("topology", "is_parked", "after_s"),
+    [(Topology(b"id", []), False, 0.5), (Topology(b"id", []), True, 2.5), (None, False, 2.5)],
+)
+def test_only_a_parked_call_or_a_first_handshake_is_silent_for_long_before_it_asks(
+    monkeypatch, topology, is_parked, after_s
+):
+    asked = []
+    monkeypatch.setattr(patience, "ask_in_background", lambda *arguments: asked.append(arguments))
+    route = Route(Target("127.0.0.1", 1, others=(("127.0.0.1", 2),)))
+    with socket.socket() as sock:
+        judge = patience.Patience(sock, route.target.address, route, lambda _: None)
+        if topology:
+            judge.meet(topology)
+        judge.is_parked = is_parked
+        judge.check(after_s - 0.01, 10)
+        assert not asked
+        judge.check(after_s, 10)
+        assert asked
