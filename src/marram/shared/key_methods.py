@@ -138,7 +138,7 @@ class SharedKeyMethods:
         if the write may have happened.
         """
         if _open_blocks:
-            note_write(self)
+            note_write(self)  # type: ignore[arg-type]  # SharedDB has the resource
         local = self._local
         if local is not None and not keep_ttl and acks == 0:
             try:
@@ -184,7 +184,7 @@ class SharedKeyMethods:
     ) -> Outcome:
         """Write one atomic batch if keys have the expected values, as DB.commit_if() does."""
         if _open_blocks:
-            note_write(self)
+            note_write(self)  # type: ignore[arg-type]  # SharedDB has the resource
         local = self._local
         try:
             if local is not None and not acks:

@@ -57,9 +57,8 @@ class Outages:
 def ask_about(shards: Shards, route: Route) -> None:
     """Update the slot map from another shard than this unreachable one. It blocks."""
     seeds = [seed for seed in shards.seeds.others("") if not route.has(seed.address)]
-    for target in filter(None, (shards.node_to_ask(route, ConnectionLost(), is_lost=True), *seeds)):
-        if learn_from(shards, target):
-            return
+    other = shards.node_to_ask(route, ConnectionLost(), is_lost=True)
+    learn_from(shards, filter(None, (other, *seeds)))
 
 
 def _look_for_leader(shards: Shards, route: Route) -> None:

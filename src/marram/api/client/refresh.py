@@ -12,6 +12,7 @@ Threading: any thread. Two that race may both start a handshake, which is harmle
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import closing, suppress
 from functools import partial
 
@@ -29,13 +30,13 @@ def refresh_if_due(shards: Shards, key: bytes | None = None) -> None:
         shards.put_off_refresh()
         with suppress(RuntimeError):  # no room for a thread: a later call tries again
             posix_env().start(
-                "marram-nodes", partial(learn_from, shards, shards.route_of(key).target)
+                "marram-nodes", partial(learn_from, shards, [shards.route_of(key).target])
             )
 
 
-def learn_from(shards: Shards, target: Target) -> bool:
-    """Update the slot map from one node; return whether it has answered. It blocks."""
-    with suppress(Error), closing(Connection(target, part_of(None), leads=False)) as made:
-        shards.learn(made.topology)
-        return True
-    return False
+def learn_from(shards: Shards, targets: Iterable[Target]) -> None:
+    """Update the slot map from the first of these nodes that answers. It blocks."""
+    for target in targets:
+        with suppress(Error), closing(Connection(target, part_of(None), leads=False)) as made:
+            shards.learn(made.topology)
+            return

@@ -18,7 +18,6 @@ from functools import cache, partial
 from typing import Any, NamedTuple
 
 from marram.errors import LaterFormat, UnsupportedFormat
-from marram.foundation.env.installation import install_command
 
 # Compressions. Never reuse a number.
 NONE = 0
@@ -75,7 +74,7 @@ def load_zstd() -> Any:
         except ImportError:
             continue
     raise UnsupportedFormat(
-        f"zstd needs Python 3.14 or the package backports.zstd: {install_command('zstd')}"
+        "zstd needs Python 3.14 or the package backports.zstd: pip install 'marram[zstd]'"
     )
 
 

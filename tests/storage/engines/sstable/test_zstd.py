@@ -207,7 +207,7 @@ def test_a_table_of_zstd_is_called_unsupported_where_there_is_none(
     packed, _ = make_table(ROWS, compression="zlib")
     request.getfixturevalue("no_zstd")
 
-    with pytest.raises(UnsupportedFormat, match=rf'{PATH} @ \d+: .*install .*"marram\[zstd\]"'):
+    with pytest.raises(UnsupportedFormat, match=rf"{PATH} @ \d+: .*pip install 'marram\[zstd\]'"):
         read_all(open_table(data))
     with pytest.raises(UnsupportedFormat, match=r"backports\.zstd"):
         open_table(data, verify=True)
@@ -217,7 +217,7 @@ def test_a_table_of_zstd_is_called_unsupported_where_there_is_none(
 
 @pytest.mark.usefixtures("no_zstd")
 def test_zstd_is_refused_with_what_to_install_before_anything_is_written() -> None:
-    with pytest.raises(InvalidArgument, match=r"'zstd'.*pip install .*marram\[zstd\]"):
+    with pytest.raises(InvalidArgument, match=r"'zstd'.*pip install 'marram\[zstd\]'"):
         TableOptions(compression="zstd")
     with pytest.raises(InvalidArgument, match=r"compression 'zstd'.*marram\[zstd\]"):
         Options(compression="zstd")
