@@ -305,6 +305,11 @@ class MemoryEnv:
         return ran
 
     @property
+    def tasks(self) -> list[Task]:
+        """What start() has queued, for a test that chooses when each runs: join() runs it."""
+        return list(self._tasks)
+
+    @property
     def timers(self) -> list[str]:
         """The names of the work that later() will start and that is not cancelled."""
         return [timer.name for timer in self._timers if not timer.is_cancelled]

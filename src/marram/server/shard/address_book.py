@@ -98,7 +98,7 @@ class AddressBook:
             if member.node_id != met.node_id:
                 member.send(located)
         if met.node_id in self._state.roster.members.all_nodes:
-            for node_id in places.keys() - {met.node_id}:
+            for node_id in sorted(places.keys() - {met.node_id}):
                 met.send(Located(node_id, places[node_id]))
 
     def _note_host(self, located: Located) -> None:

@@ -1,0 +1,18 @@
+"""A shard of real nodes in simulated time, with every fault drawn from a seed.
+
+A node here is the server's own code from the RESP connection down to the store. Only its sockets,
+threads, clock and disk are simulated.
+
+    agenda.py       the queue of all that is due
+    network.py      connections, with delays, cuts and lost heartbeats
+    hosts.py        a machine and its server: slow syncs, pauses, kills and power cuts
+    clients.py      steady writers and readers, which check what they are told
+    rules.py        Raft's safety rules, checked after each step of a node and for each message
+    shard.py        all of these together, for a test that tells its own story
+    events.py       what may happen to the shard; add an event here
+    history.py      one history: a shard, events from a seed, and a calm end
+    planted.py      mistakes in the server's code, which the histories must find
+
+    python -m tests.server.node.simulation 7          # one history, with its events and logs
+    python -m tests.server.node.simulation 1-2000     # many
+"""
