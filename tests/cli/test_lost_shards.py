@@ -436,7 +436,7 @@ def test_status_reports_the_end_of_a_shard_before_it_knows_of_it(
         else:
             cli.ok("cluster", "recover", "--dir", copy, "--yes")
             await_rest(first, stack.enter_context(group(copy.parent, first)))
-        monkeypatch.setattr("marram.server.shard.shard.Shard._gossip", lambda *_: None)
+        monkeypatch.setattr("marram.server.shard.shard_leader.ShardLeader._gossip", lambda *_: None)
         with group(tmp_path / "b", first) as old:
             await_groups(old, 2)
             done = cli("cluster", "status", "--connect", address_of(old))

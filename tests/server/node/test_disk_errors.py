@@ -278,7 +278,7 @@ def test_a_read_error_in_a_round_of_gossip_is_reported_and_ends_no_connection(
     def fail(sender: bytes, text: bytes, *, is_reply: bool) -> None:
         raise OSError(errno.EMFILE, "Too many open files")
 
-    monkeypatch.setattr(membership.shard, "_merge_gossip", fail)
+    monkeypatch.setattr(membership.shard_leader, "_merge_gossip", fail)
     net.advance(2500)
     assert "Too many open files" in membership.shard.trouble
     assert peers and all(peer.is_open for peer in peers)

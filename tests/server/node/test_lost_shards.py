@@ -20,7 +20,7 @@ from tests.depth import SEED, deep
 from tests.server.node.harness import PENDING, Client
 from tests.server.node.lives import EVENTS, RETURNS, check_lives, reasons_of, status_of, vanish
 from tests.server.node.replicas import Net
-from tests.server.node.test_shards import begin, move, shard
+from tests.server.node.test_shards import begin, move, shard, shard_leader
 from tests.server.node.watching import Watcher
 from tests.simulated.disk import MemoryEnv
 
@@ -583,7 +583,7 @@ def test_a_write_between_the_vote_and_the_merge_stays(
     a, b, late = restored_without_c(net)
     c = net.world("c", machine=late).client()
     b("SET", LOW, "new")
-    monkeypatch.setattr(shard(net, "b").vetting, "vote", lambda *_: "")
+    monkeypatch.setattr(shard_leader(net, "b").vetting, "vote", lambda *_: "")
     net.advance(2 * VOTE_MS)
     stranger = shard(net, "c").shard_id
     assert stranger in shard(net, "a").slot_map.present

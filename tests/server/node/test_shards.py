@@ -18,7 +18,7 @@ from marram.foundation.coding.batch import OWN_KEYSPACE, Batch, put
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, SLOTS, Slots, slot_of
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, ErrorReply
-from marram.server.shard.shard import Shard
+from marram.server.shard.shard_leader import ShardLeader
 from marram.server.shard.slot_migration import SlotImporter
 from marram.storage.store.store import ARRIVES_KEY
 from tests.depth import SEED, deep
@@ -49,6 +49,15 @@ def begin(net: Net, names: str) -> dict[str, Client]:
 
 def shard(net: Net, name: str) -> Any:
     return net.worlds[name].node.replication.membership.shard
+
+
+def shard_leader(net: Net, name: str) -> Any:
+    return net.worlds[name].node.replication.membership.shard_leader
+
+
+def is_held(net: Net, name: str) -> bool:
+    """Whether a leader holds commands back."""
+    return bool(net.worlds[name].node.replication.membership.why_held())
 
 
 def move(net: Net, client: Client, slots: str) -> None:
@@ -223,7 +232,7 @@ def test_a_key_deleted_while_the_target_changes_its_leader_stays_deleted(net: Ne
     clients["a"]("MSET", "{k}1", "v", "{k}2", "v")
     net.delay_ms = lambda: 5
     clients["b"]("CLUSTER", "TAKE", "0-16383")
-    while not shard(net, "b").importer.rows:
+    while not shard_leader(net, "b").importer.rows:
         net.advance(1)
     for name in "bcd":
         net.cut(net.worlds["a"], net.worlds[name])
@@ -242,9 +251,10 @@ def test_orphaned_keys_are_swept_despite_a_change_of_leader(net: Net) -> None:
     clients["a"]("MSET", *[word for n in range(3000) for word in (f"{{k}}{n}", "v")])
     clients["b"]("CLUSTER", "TAKE", "0-16383")
     giver = shard(net, "a")
-    while not giver._sweeper._slots:
+    while not shard_leader(net, "a")._sweeper._slots:
         net.advance(1)
-    giver.reset()  # as an election has it
+    membership = net.worlds["a"].node.replication.membership
+    membership.observe_epoch(membership.epoch + 1)  # it steps down, and is elected again
     net.advance(5000)
     assert not giver.moves.orphaned
     assert len(net.worlds["a"].store.engine.spaces[0]) == 0
@@ -257,7 +267,7 @@ def test_slots_that_the_source_may_have_given_arrive_despite_a_cancel(net: Net) 
     clients["b"]("CLUSTER", "TAKE", "0-16383")
     while shard(net, "a").own:
         net.advance(1)
-    restart(shard(net, "b"))
+    restart(net, "b")
     again = net.crash("b", 1, 1)
     while not again.node.replication.membership.leads:
         net.advance(1)
@@ -319,7 +329,7 @@ def test_slots_in_transit_move_on_to_a_third_shard_only_once_they_are_whole(net:
     net.delay_ms = lambda: 5
     clients["b"]("CLUSTER", "TAKE", "0-16383")
     for may_cancel in (True, False):  # until b has a copy, and asks for the slots
-        while shard(net, "b").importer.may_cancel != may_cancel:
+        while shard_leader(net, "b").importer.may_cancel != may_cancel:
             net.advance(1)
     clients["a"]("SET", "k", "new")
     while not shard(net, "a").moves.leaving:
@@ -523,7 +533,7 @@ HITCHES: dict[str, Callable[[Net], Any]] = {
     "the giver dies": lambda net: net.crash("a", 0.5, 1),
     "the taker dies": lambda net: net.crash("b", 0.5, 1),
     "it is cancelled": lambda net: net.worlds["b"].client()("CLUSTER", "TAKE", "NOTHING"),
-    "the copy restarts": lambda net: restart(shard(net, "b")),
+    "the copy restarts": lambda net: restart(net, "b"),
 }
 
 
@@ -536,9 +546,9 @@ def test_a_fault_at_any_step_of_a_move_loses_no_key(hitch: str) -> None:
         move_with(HITCHES[hitch], at)
 
 
-def restart(taker: Shard) -> None:
-    if taker.moves.arrival is not None:
-        taker.importer.restart()
+def restart(net: Net, name: str) -> None:
+    if shard(net, name).moves.arrival is not None:
+        shard_leader(net, name).importer.restart()
 
 
 def move_with(hitch: Callable[[Net], Any], at: int) -> int:
@@ -689,7 +699,7 @@ class Story:
                 owned |= own
         shown: list[bytes] = []
         for name in self.leaders():
-            if shard(self.net, name).vetting.is_asking:  # it holds commands, and so shows no key
+            if is_held(self.net, name):  # so it shows no key
                 continue
             client = self.client(name)
             keys = client("KEYS", "*")
@@ -804,12 +814,13 @@ def test_under_any_fault_each_key_exists_once_in_the_shard_of_its_slot(net: Net,
 def keeps_what_it_gives(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two owners: the giver goes on with what it gave."""
 
-    def say_so(shard: Shard, slots: Slots, group: bytes) -> Any:
+    def say_so(leader: ShardLeader, slots: Slots, group: bytes) -> Any:
+        shard = leader._shard
         store = shard.store
         position = str(store.position_at(store.last)).encode()
         return [position, shard.slot_map.given(slots, group).encode()]
 
-    monkeypatch.setattr(Shard, "give", say_so)
+    monkeypatch.setattr(ShardLeader, "give", say_so)
 
 
 def takes_without_the_tail(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -914,7 +925,7 @@ def begin_slow_move(net: Net) -> tuple[Client, Client]:
     assert slot_of(b"b") < 8192 <= slot_of(b"moving")
     net.delay_ms = lambda: 5
     b("CLUSTER", "TAKE", "8192-16383")
-    while not shard(net, "b").importer.rows:
+    while not shard_leader(net, "b").importer.rows:
         net.advance(1)
     return a, b
 

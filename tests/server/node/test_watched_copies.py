@@ -15,7 +15,7 @@ from marram.foundation.protocol.replies import OK
 from tests.depth import deep
 from tests.server.node.lives import vanish
 from tests.server.node.replicas import Net
-from tests.server.node.test_shards import Story, net, shard
+from tests.server.node.test_shards import Story, is_held, net, shard
 from tests.server.node.watching import Watcher
 
 __all__ = ["net"]
@@ -55,7 +55,7 @@ class Deletions(Story):
             what = self.rng.random() / (10 if shard(self.net, name).moves.leaving else 1)
             if what < 0.003:
                 client("FLUSHALL")
-            elif what < 0.01 and not shard(self.net, name).vetting.is_asking:
+            elif what < 0.01 and not is_held(self.net, name):
                 number, _ = client("SNAPSHOT", "OPEN")
                 client("COMMITAT", number, "WRITES", 1, "DELRANGE", tag + "b", tag + "z")
 

@@ -4,7 +4,7 @@
 So a node counts as down only if nothing listens at its address, or a server of another shard does.
 One that listens but cannot be asked, as with a wrong password, counts as running.
 
-Not here: what the commands then do (server/shard/recover.py, shard.py), and their output
+Not here: what the commands then do (server/shard/recover.py, shard_leader.py); their output
 (command.py).
 Threading: the main thread.
 """

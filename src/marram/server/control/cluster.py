@@ -255,13 +255,13 @@ def _group_in(text: bytes) -> bytes:
 
 
 def _give(context: Context, args: Args) -> Reply:
-    return _cluster(context).shard.give(slots_in(args[2]), _group_in(args[3]))
+    return _cluster(context).as_leader().give(slots_in(args[2]), _group_in(args[3]))
 
 
 def _take(context: Context, args: Args) -> Reply:
     if args[2].upper() == b"NOTHING":
-        return _cluster(context).shard.cancel()
-    return _cluster(context).shard.take(slots_in(args[2]))
+        return _cluster(context).as_leader().cancel()
+    return _cluster(context).as_leader().take(slots_in(args[2]))
 
 
 def _share(context: Context, args: Args) -> Reply:
@@ -295,7 +295,7 @@ def _hex(group: bytes) -> bytes:
 
 
 def _hear(context: Context, args: Args) -> Reply:
-    return _cluster(context).shard.hear(_group_in(args[2]), args[3])
+    return _cluster(context).as_leader().hear(_group_in(args[2]), args[3])
 
 
 def _handover(context: Context, args: Args) -> Answer:

@@ -5,6 +5,8 @@ A shard that elects its leader (docs/internals/raft.md):
     member_replication.py   the node's role: replication, as an election changes it
     membership.py           Membership: carries out what the election decides
     member.py               the state that it shares with its parts
+    leadership.py           the state of a leader, which a step down drops
+    transfer.py             how a leader hands over
     election_log.py         the leaders so far, and why each was replaced
     mesh.py                 the connections to the other nodes
     peers.py                one of them, and its handshake
@@ -22,7 +24,8 @@ A shard that elects its leader (docs/internals/raft.md):
 Several shards (docs/internals/sharding.md):
 
     own_slots.py            the slots served here, and the rows that record them
-    shard.py                Shard: gossip, and giving slots away
+    shard.py                Shard: founding one, and describing it
+    shard_leader.py         a leader's gossip, and giving slots away
     shard_connections.py    requests between shards
     slot_migration.py       importing slots, and deleting the keys left behind
     vetting.py              whether a shard that starts, returns or was recovered has a place

@@ -25,7 +25,7 @@ Why no slot gets two owners, and no key is given up while a shard has it:
   kept keys in one batch, and is asked for the second after the first.
 
 Not here: marking a shard as stale (recover.py); whether it may return (vetting.py); merging maps
-(shard.py); importing and deleting keys (slot_migration.py).
+(shard_leader.py); importing and deleting keys (slot_migration.py).
 Threading: the thread that owns the node.
 """
 
@@ -103,20 +103,14 @@ class CatchUp:
         elif awaited := self.awaited:
             for shard_id in sorted(set(awaited) - self._asked):
                 self._asked.add(shard_id)
-                self._gossip(shard_id, partial(self._got_map, shard.role_changes, shard_id))
+                self._gossip(shard_id, partial(self._got_map, shard_id))
         elif shard.slot_map.present or not shard.joins_others:
             answers = {each: self._answers[each] for each in shard.slot_map.present}
             self._answers = {}
             self._settle(answers)
 
-    def reset(self) -> None:
-        """This node has begun or ceased to lead: forget the answers."""
-        self._noticed, self._answers, self._asked = NO_SLOTS, {}, set()
-
-    def _got_map(self, role_changes: int, shard_id: bytes, text: bytes) -> None:
+    def _got_map(self, shard_id: bytes, text: bytes) -> None:
         def got_status(reply: Reply) -> None:
-            if role_changes != self._shard.role_changes:
-                return
             self._asked.discard(shard_id)
             if isinstance(reply, bytes):
                 known, status = slot_map.decode(text), json.loads(reply)

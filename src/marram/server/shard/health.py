@@ -15,28 +15,25 @@ timeouts its own disk has synced none, or no majority has received any byte of i
 hand over then, because no member can get the rest of that log. It stays if no majority could do
 better without it: so disks that are all slow cause no election.
 
-Not here: the transfer of leadership (membership.py); how a store refuses writes (store/).
+Not here: the transfer of leadership (transfer.py); how a store refuses writes (store/).
 Threading: the thread that owns the node.
 """
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from typing import Final
 
 from marram.cluster.replication.member_messages import MEMBERS_VERSION, Health
 from marram.cluster.replication.quorum import reached
 from marram.server.node.reports.problems import AMPLE_BYTES, Problems
+from marram.server.shard.leadership import Leadership
 from marram.server.shard.member import MemberState
 from marram.server.shard.mesh import Mesh
-
-_logger = logging.getLogger("marram.server.node")
 
 NO_MAJORITY: Final = "cannot commit writes: no majority of the voters is able to store them"
 
 _FRESH_NS: Final = 3 * 10**9  # an older report does not count: its sender may be frozen
-_AGAIN_NS: Final = 5 * 10**9  # after a handover that failed
 _STALL_TIMEOUTS: Final = 4
 _SHORT_BYTES: Final = 8 << 20  # with less spare disk space, a leader tries to hand over
 
@@ -49,9 +46,9 @@ class HealthReports:
         state: MemberState,
         mesh: Mesh,
         problems: Problems,
-        resign: Callable[[Callable[[], None]], None],
+        resign: Callable[[str], None],
     ) -> None:
-        """resign: as Membership.resign()."""
+        """resign: as Membership.resign_soon()."""
         self.own: Health = Health(False, "")
         self._state = state
         self._mesh = mesh
@@ -60,9 +57,6 @@ class HealthReports:
         self._is_short = False
         self._reports: dict[bytes, tuple[int, Health]] = {}  # by member: (when received, report)
         self._now = state.replication.node.env.monotonic_ns
-        self._handed_over_ns = -_AGAIN_NS
-        self._commit = (0, 0)  # as a leader: the epoch, and the position that is committed
-        self._progress_ns = 0  # when a majority was last known to keep up, or to receive the log
 
     def heard(self, member: bytes, report: Health) -> None:
         """Record a member's report."""
@@ -83,34 +77,36 @@ class HealthReports:
         at_ns, report = self._reports[member]
         return report.has_room and self._now() - at_ns < _FRESH_NS
 
-    def report(self, now_ns: int) -> None:
+    def report(self) -> None:
         """After each check for problems: send the report, and hand over if necessary."""
         was_short = self._is_short
         self.own, self._is_short = self._check()
         for peer in self._mesh.reached():
             if peer.version >= MEMBERS_VERSION:
                 peer.send(self.own)
-        may_hand_over = self._state.leads and now_ns > self._handed_over_ns + _AGAIN_NS
-        if was_short and self._is_short and may_hand_over:  # twice, so the reports are up to date
-            self._hand_over(now_ns)
+        # It must be short twice, so that the others' reports are up to date.
+        if was_short and self._is_short and self._can_others_write():
+            why = self.own.trouble or "is short of disk space"
+            self._resign(f"to a node that has room for writes: this one {why}")
 
-    def why_give_way(self, now_ns: int) -> str:
+    def why_give_way(self, leadership: Leadership, now_ns: int) -> str:
         """At each tick of a leader: why rule stalled-leader-gives-way applies; "" if not."""
         state, node = self._state, self._state.replication.node
-        before, self._commit = self._commit, (state.epoch, node.store.committed)
-        if self._commit != before or node.store.committed == node.store.last:
-            self._progress_ns = now_ns
+        before, leadership.committed = leadership.committed, node.store.committed
+        if leadership.committed != before or leadership.committed == node.store.last:
+            leadership.progress_ns = now_ns
             return ""
         # A follower keeps sending on its link only while bytes arrive on it.
         links = state.replication.replica_connections
         heard = {link.feed.node_id: link.feed.heard_ns for link in links} | {state.node_id: now_ns}
-        self._progress_ns = max(self._progress_ns, reached(heard, *state.roster.members.sets))
+        heard_ns = reached(heard, *state.roster.members.sets)
+        leadership.progress_ns = max(leadership.progress_ns, heard_ns)
         # At least four seconds, because a follower may send only one message a second.
         limit_ms = _STALL_TIMEOUTS * max(1000, node.settings.replication.election_timeout_ms)
         limit_ns = limit_ms * 10**6 + (0 if state.leads else state.election.slack_ns)
         is_disk_stalled = self._problems.syncs.waited_ns > limit_ns
         if (
-            not (is_disk_stalled or now_ns - self._progress_ns > limit_ns)
+            not (is_disk_stalled or now_ns - leadership.progress_ns > limit_ns)
             or not self._can_others_write()
         ):
             return ""
@@ -135,11 +131,3 @@ class HealthReports:
         spare_bytes = problems.spare_bytes
         could_lead = spare_bytes >= AMPLE_BYTES and not problems.syncs.is_slow
         return Health(could_lead, trouble), spare_bytes < _SHORT_BYTES
-
-    def _hand_over(self, now_ns: int) -> None:
-        """Resign, if a majority has room without this node."""
-        if self._can_others_write():
-            self._handed_over_ns = now_ns
-            why = self.own.trouble or "is short of disk space"
-            _logger.warning("hands over to a node that has room for writes: this one %s", why)
-            self._resign(lambda: None)

@@ -3,13 +3,18 @@
 It is the base class of Membership (membership.py), which keeps it up to date. The parts that
 Membership creates are given this class, and the few other parts that they use.
 
+A node *leads* from the commit of its leadership's first batch until it steps down. Commands that
+need a leader are held back for the three reasons of why_held(), and for no other.
+
 Not here: carrying the election out (membership.py); the connections to other nodes (mesh.py).
 Threading: the thread that owns the node.
 """
 
 from __future__ import annotations
 
-from typing import Final
+import logging
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, TypeVarTuple
 
 from marram.cluster.replication.acks import AckRules
 from marram.cluster.replication.election import (
@@ -22,12 +27,21 @@ from marram.cluster.replication.member_messages import (
 )
 from marram.cluster.replication.members import Members, Roster
 from marram.cluster.replication.primary import Phase
+from marram.foundation.coding.batch import Batch, Change
 from marram.server.replication.record import Ballot
 from marram.server.replication.replica_connection import ReplicaConnection
 from marram.server.replication.role import ServerRole
+from marram.server.shard.leadership import Leadership
+
+if TYPE_CHECKING:
+    from marram.server.shard.shard_leader import ShardLeader
+
+_logger = logging.getLogger("marram.server.node")
 
 _MS_NS: Final = 1_000_000
 SILENT_NS: Final = 3_000 * _MS_NS  # a member that is silent for so long counts as disconnected
+
+Arguments = TypeVarTuple("Arguments")
 
 
 class MemberState:
@@ -48,8 +62,10 @@ class MemberState:
         self.roster: Roster = Roster(NO_SHARD, Members())
         self.trouble: str = ""
         """Why this node has withdrawn, for the operator; "" if it has not."""
-        self.heard_ns: dict[bytes, int] = {}  # when each member's last election message arrived
-        self._unlinked_at: dict[bytes, int] = {}  # each member's position when its link ended
+        self.leadership: Leadership | None = None
+        self.leader_heard_ns: int = 0
+        """At a follower: when its leader's last message of the election arrived."""
+        self._seeks_until_ns = 0  # without a leader, commands wait for one until then
         self._ballot = ballot
         self._store = node.store
         self._now = env.monotonic_ns
@@ -57,17 +73,13 @@ class MemberState:
         epoch, vote = ballot.epoch, ballot.vote
         if self._store.epoch > epoch:
             epoch, vote = self._store.epoch, UNKNOWN_VOTE
-        options = ElectionOptions(
-            settings.election_timeout_ms * _MS_NS, settings.read_lease_ms * _MS_NS
-        )
+        self.election_timeout_ns: int = settings.election_timeout_ms * _MS_NS
+        options = ElectionOptions(self.election_timeout_ns, settings.read_lease_ms * _MS_NS)
 
         def random() -> float:
             return int.from_bytes(env.random_bytes(4), "little") / (1 << 32)
 
         self.election: Election = Election(self.node_id, epoch, vote, options, random, self._now())
-        self.row_at: int = 0
-        """The position of the last membership row that this leader wrote, or of its first batch."""
-        self._is_leader = False
 
     @property
     def epoch(self) -> int:
@@ -98,7 +110,12 @@ class MemberState:
     @property
     def leads(self) -> bool:
         """Whether this node is the leader, and has committed a batch of its own epoch."""
-        return self._is_leader and self.replication.levels.rules.is_known
+        return self.leadership is not None and self.leadership.shard_leader is not None
+
+    @property
+    def shard_leader(self) -> ShardLeader | None:
+        """This node's work among other shards; None unless it leads."""
+        return None if self.leadership is None else self.leadership.shard_leader
 
     @property
     def leader(self) -> bytes:
@@ -113,6 +130,52 @@ class MemberState:
     def rules(self, since: int) -> AckRules:
         """The rules that commit writes, for a leadership whose first batch is `since`."""
         return AckRules(since=since, me=self.node_id, voters=self.roster.members.sets)
+
+    # -- holding commands back ---------------------------------------------------------------------
+
+    def why_held(self) -> str:
+        """Why the commands that need a leader must wait now; "" if they run or are redirected."""
+        leadership = self.leadership
+        if leadership is None or leadership.shard_leader is None:
+            is_seeking = not self.trouble and self._now() < self._seeks_until_ns
+            return "a leader is being elected" if is_seeking else ""
+        if leadership.transfer is not None:
+            return "this leader hands over"  # rule transfer-when-quiet
+        if leadership.shard_leader.vetting.is_asking:
+            return "this leader asks the other shards"  # rule ask-before-serving
+        return ""
+
+    def update_hold(self) -> None:
+        """Hold commands back, or let them go. Call it when why_held() may have changed."""
+        why = self.why_held()
+        if why and not self.is_seeking:
+            _logger.debug("commands wait: %s", why)
+        self.replication.node.clients.await_leader(bool(why))
+
+    # -- as the leader -----------------------------------------------------------------------------
+
+    def while_leading(self, call: Callable[[*Arguments], None]) -> Callable[[*Arguments], None]:
+        """Wrap a callback, so that it does nothing once the present leadership has ended."""
+        leadership = self.leadership
+
+        def guarded(*arguments: *Arguments) -> None:
+            if self.leadership is leadership:
+                call(*arguments)
+
+        return guarded
+
+    def append(self, changes: list[Change], *, is_row: bool = True) -> None:
+        """Write a batch of the shard's own, which is no client's. Raises as Store.write() does.
+
+        is_row: it changes the members or the slots, so that their next step must wait for it.
+        """
+        position = self._store.write(Batch(None, changes))
+        if (leadership := self.leadership) is not None:  # a founder has none yet
+            if is_row:
+                leadership.row_at = position
+            if position == leadership.untouched_at + 1:
+                leadership.untouched_at = position
+        self.replication.hooks.appended()
 
     # -- how far the other members are -------------------------------------------------------------
 
@@ -136,9 +199,10 @@ class MemberState:
         link = self.link_to(member)
         if link is not None and link.feed.phase is Phase.TAIL:
             return link.feed.durable
-        return self._unlinked_at.get(member, self.replication.levels.rules.since - 1)
+        unlinked_at = {} if self.leadership is None else self.leadership.unlinked_at
+        return unlinked_at.get(member, self.replication.levels.rules.since - 1)
 
     def unlinked(self, link: ReplicaConnection) -> None:
         """A member's link has ended: remember how far it got, so that its lag stays known."""
-        if self._is_leader and link.feed.durable and self.link_to(link.feed.node_id) is None:
-            self._unlinked_at[link.feed.node_id] = link.feed.durable
+        if self.leadership and link.feed.durable and self.link_to(link.feed.node_id) is None:
+            self.leadership.unlinked_at[link.feed.node_id] = link.feed.durable

@@ -59,7 +59,7 @@ class MemberReplication(Replication):
 
     def _tick_role(self, now_ns: int, *, has_checked: bool) -> None:
         if has_checked:
-            self.membership.health.report(now_ns)
+            self.membership.health.report()
         self.membership.tick(now_ns)
 
     def _find_problems(self) -> Iterator[Problem]:

@@ -66,15 +66,15 @@ class Mesh:
         members = frozenset[bytes]() if state.is_joining else state.roster.members.all_nodes
         places = {member: to_try(member) for member in members - {state.node_id}}
         self._close_misdialled(places, now_ns)
-        for member in places.keys() - connected:
-            for address in places[member]:
+        for member in sorted(places.keys() - connected):
+            for address in sorted(places[member]):
                 self.meet(address, now_ns)
         password = state.replication.node.settings.replication.password
         for peer in [each for each in self.peers if each.address and each.password != password]:
             if peer.node_id in state.roster.members.all_nodes:
                 self.meet(peer.address, now_ns, is_probe=True)
         # A leader can die before an admission commits, and a joining node has no election timer.
-        is_silent = now_ns - state.heard_ns.get(state.leader, now_ns) > SILENT_NS
+        is_silent = now_ns - state.leader_heard_ns > SILENT_NS
         if not self._contact or (state.leader and not (state.is_joining and is_silent)):
             return
         for peer in [each for each in self.peers if each.node_id and each.address]:

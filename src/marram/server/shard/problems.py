@@ -165,7 +165,8 @@ def _of_changes(membership: Membership) -> Iterator[Problem]:
 
 def _of_strangers(membership: Membership) -> Iterator[Problem]:
     """The shards that this one refuses, by rule recovered-writes-stay."""
-    for stranger in membership.shard.vetting.strangers:
+    leader = membership.shard_leader
+    for stranger in () if leader is None else leader.vetting.strangers:
         text = (
             f"shard {stranger.hex()[:8]} has returned, and claims slots of shard "
             f"{membership.shard_id.hex()[:8]}, which has served them since a recovery"
@@ -184,7 +185,7 @@ def _choice(stranger: bytes) -> str:
 def _of_shard(membership: Membership) -> Iterator[Problem]:
     """Why this shard has no place in its cluster, or none yet."""
     shard, name = membership.shard, f"shard {membership.shard_id.hex()[:8]}"
-    heir = shard.moves.ended_by
+    heir, leader = shard.moves.ended_by, membership.shard_leader
     if shard.moves.is_tentative and heir in shard.whole_map().heirs:
         text = f"{name} is a recovered copy, and serves nothing: shard {heir.hex()[:8]} is not lost"
         advice = "Stop its nodes. If that shard is lost later, restore and recover it again"
@@ -209,11 +210,11 @@ def _of_shard(membership: Membership) -> Iterator[Problem]:
         text = f"{name} serves nothing until it has reached another shard of its cluster"
         advice = "Check that --cluster names one. If there is none, start it without --shard new"
         yield Problem("catching_up", text, advice)
-    elif (refuser := shard.vetting.refused_by) in shard.slot_map.present:
+    elif leader and (refuser := leader.vetting.refused_by) in shard.slot_map.present:
         text = f"{name} serves nothing: shard {refuser.hex()[:8]} was restored without knowing it"
         yield Problem("catching_up", text, _choice(membership.shard_id))
-    elif shard.catch_up.is_due and membership.leads:
-        ids = shard.vetting.undecided if shard.moves.is_tentative else shard.catch_up.awaited
+    elif leader and leader.catch_up.is_due:
+        ids = leader.vetting.undecided if shard.moves.is_tentative else leader.catch_up.awaited
         awaited = ", ".join(each.hex()[:8] for each in ids) or "their gossip"
         text = f"{name} must hear from all other shards to serve its slots, and waits for {awaited}"
         advice = (

@@ -27,6 +27,7 @@ from marram.cluster.replication.primary import Phase
 from marram.cluster.replication.quorum import reached
 from marram.commands.spec import CommandError
 from marram.server.shard.address_book import AddressBook
+from marram.server.shard.leadership import Leadership
 from marram.server.shard.member import MemberState
 
 _logger = logging.getLogger("marram.server.node")
@@ -43,20 +44,20 @@ class Reconfiguration:
         state: MemberState,
         addresses: AddressBook,
         write: Callable[[Roster], None],
-        transfer: Callable[[], None],
+        resign: Callable[[str], None],
     ) -> None:
-        """write: writes a new row. transfer: transfers leadership, if a successor is ready."""
+        """write: writes a new row. resign: as Membership.resign_soon()."""
         self._state = state
         self._addresses = addresses
         self._write = write
-        self._transfer = transfer
+        self._resign = resign
         self._store = state.replication.node.store
 
-    def advance(self, now_ns: int) -> None:
+    def advance(self, leadership: Leadership, now_ns: int) -> None:
         """Take the next step that is due, if the last one is committed. Raises StoreFull."""
         state = self._state
         members = state.roster.members
-        if self._store.committed < state.row_at:
+        if self._store.committed < leadership.row_at:
             return
         self._note_addresses()
         leaving = members.leaving - {state.node_id}  # the next leader removes this one
@@ -65,9 +66,11 @@ class Reconfiguration:
         elif leaving:
             self._remove(min(leaving))
         elif state.node_id not in members.voters:
-            self._transfer()
+            self._resign("because this node no longer votes")
         else:
-            changes = due_changes(members, self._ready(), self._lost(now_ns))
+            others = members.voters - {state.node_id}
+            lost = [each for each in others if leadership.silent_ns(each, now_ns) > _LOST_NS]
+            changes = due_changes(members, self._ready(), lost)
             if changes:
                 self._change(members.enter(changes))
 
@@ -155,15 +158,6 @@ class Reconfiguration:
             link.feed.node_id
             for link in self._state.replication.replica_connections
             if link.feed.phase is Phase.TAIL and last - link.feed.durable <= _CAUGHT_UP
-        ]
-
-    def _lost(self, now_ns: int) -> list[bytes]:
-        """The voters that have been silent for _LOST_NS."""
-        state = self._state
-        return [
-            member
-            for member in state.roster.members.voters - {state.node_id}
-            if now_ns - state.heard_ns.setdefault(member, now_ns) > _LOST_NS
         ]
 
     def _note_addresses(self) -> None:

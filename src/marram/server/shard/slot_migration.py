@@ -1,7 +1,7 @@
 """Slot migration: importing slots from another shard while both serve, and deleting what is left.
 
 The leader of the *target* shard drives it (SlotImporter). The *source* shard only answers CHANGES,
-TIME and CLUSTER GIVE (shard.py).
+TIME and CLUSTER GIVE (shard_leader.py).
 
     copy      the source's change feed begins with all keys of the slots, as of one position
     follow    later changes at the source are applied here, in the same order
@@ -156,11 +156,6 @@ class SlotImporter:
                     promised=moves.promised | promised,
                 )
             )
-
-    def reset(self) -> None:
-        """This node has begun or ceased to lead: drop the state that is not in the log."""
-        self._arrival, self._unasked = None, 0
-        self.forget_size()
 
     def forget_size(self) -> None:
         """Measure the next copy again, if it reaches max_bytes: the source may have shrunk."""
@@ -352,10 +347,6 @@ class OrphanSweeper:
         if not self._slots and self._shard.moves.orphaned:
             self._slots = self._shard.moves.orphaned
             self._slice(b"")
-
-    def reset(self) -> None:
-        """This node has begun or ceased to lead: drop the running pass."""
-        self._slots = NO_SLOTS
 
     def _slice(self, start: bytes) -> None:
         """Delete the orphans in the slice of keys from `start` on, and schedule the next slice."""

@@ -21,7 +21,7 @@ whose claims are newer. A shard that may have accepted writes merges no map in w
 *stranger* would take its slots, and reports it. A shard that finds itself unknown to a recovered
 one becomes tentative, so one such objection keeps it out of all shards. The operator decides.
 
-Not here: the gossip itself (shard.py); which slots an admitted shard has (catch_up.py).
+Not here: the gossip itself (shard_leader.py); which slots an admitted shard has (catch_up.py).
 Threading: the thread that owns the node.
 """
 
@@ -77,37 +77,49 @@ def remarks_in(text: bytes) -> Remarks:
     return Remarks(bool(found.get("tentative")), str(found.get("objection", "")), candidates)
 
 
-class Vetting:
-    """Applies the rules above. All but follow() is for a leader."""
+class Exemption:
+    """Until when a leadership may begin without asking, because it is an ordinary failover."""
 
-    def __init__(self, state: MemberState, shard: OwnSlots) -> None:
+    def __init__(self, state: MemberState) -> None:
+        self.until_ns: int = 0
+        self._state = state
+        self._followed = (0, b"")  # an epoch and its leader
+        self._follows_since_ns = 0
+
+    def follow(self, now_ns: int) -> None:
+        """On a node that does not lead: note when it last heard a leader that has asked."""
+        state = self._state
+        if (state.epoch, state.leader) != self._followed:
+            self._followed, self._follows_since_ns = (state.epoch, state.leader), now_ns
+        elif state.leader_heard_ns - self._follows_since_ns >= ASK_NS:
+            self.renew(state.leader_heard_ns)
+
+    def renew(self, led_ns: int) -> None:
+        """At that time the shard had a leader that has asked."""
+        self.until_ns = led_ns + GOSSIP_NS + _election_ns(self._state)
+
+
+def _election_ns(state: MemberState) -> int:
+    """How long a failover takes at most, unless votes are split."""
+    return 2 * state.election_timeout_ns
+
+
+class Vetting:
+    """Applies the rules above for one leadership. Silence counts from its beginning."""
+
+    def __init__(self, state: MemberState, shard: OwnSlots, exemption: Exemption) -> None:
         self.refused_by: bytes = b""
         """A shard to which this one is a stranger; b"" if none has said so."""
         self._state = state
         self._shard = shard
-        self._leads_since_ns = 0
-        self._follows_since_ns = 0
-        self._has_asked = False
-        self._exempt_until_ns = 0  # a leadership that begins before then need not ask
+        self._exemption = exemption
+        self._leads_since_ns = shard.now_ns()
+        self._has_asked = self._leads_since_ns < exemption.until_ns
         self._heard_ns: dict[bytes, int] = {}  # when each shard's gossip last arrived
         self._doubted_ns: dict[bytes, int] = {}  # when each shard's tentative map first arrived
         self._agreed: dict[bytes, set[bytes]] = {}  # by voter: the ids that may be replaced
         self._candidates: dict[bytes, str] = {}  # the frame address of each shard agreed to
         self._strangers: set[bytes] = set()
-
-    def reset(self) -> None:
-        """This node has begun or ceased to lead. Silence counts from now on."""
-        self._leads_since_ns = self._follows_since_ns = self._shard.now_ns()
-        self._has_asked = self._leads_since_ns < self._exempt_until_ns
-        self._doubted_ns, self._agreed, self._strangers, self.refused_by = {}, {}, set(), b""
-
-    def follow(self) -> None:
-        """On a node that does not lead: note when it last heard a leader that has asked."""
-        heard_ns = self._state.heard_ns.get(self._state.leader)
-        if heard_ns is None:
-            self._follows_since_ns = self._shard.now_ns()
-        elif heard_ns - self._follows_since_ns >= ASK_NS:
-            self._exempt_until_ns = heard_ns + GOSSIP_NS + self._election_ns
 
     def advance(self) -> None:
         """End the asking, and the vote, if they are over. Raises as OwnSlots.write()."""
@@ -115,10 +127,9 @@ class Vetting:
         if not self._has_asked:
             is_late = shard.now_ns() - self._leads_since_ns >= ASK_NS
             self._has_asked = is_late or not self.is_asking
-            if self._has_asked:
-                self._state.replication.node.clients.await_leader(False)
+            self._state.update_hold()
         if self._has_asked:
-            self._exempt_until_ns = shard.now_ns() + GOSSIP_NS + self._election_ns
+            self._exemption.renew(shard.now_ns())
         is_alone = shard.joins_others and not shard.slot_map.present
         if shard.moves.is_tentative and not (shard.moves.ended_by or is_alone or self.undecided):
             shard.write(moves=replace(shard.moves, is_tentative=False))
@@ -136,12 +147,8 @@ class Vetting:
 
     def _is_silent(self, shard_id: bytes) -> bool:
         """Whether this leader has not heard a shard for a round, and an election's time."""
-        since_ns = max(self._leads_since_ns, self._heard_ns.get(shard_id, 0))
-        return self._shard.now_ns() - since_ns >= self._round_ns + self._election_ns
-
-    @property
-    def _election_ns(self) -> int:
-        return 2 * self._state.replication.node.settings.replication.election_timeout_ms * 10**6
+        since_ns = self._heard_ns.get(shard_id, self._leads_since_ns)
+        return self._shard.now_ns() - since_ns >= self._round_ns + _election_ns(self._state)
 
     @property
     def _round_ns(self) -> int:
@@ -149,7 +156,7 @@ class Vetting:
 
     def has_answered(self, shard_id: bytes) -> bool:
         """Whether a shard's gossip has arrived since this node began to lead."""
-        return self._heard_ns.get(shard_id, -1) >= self._leads_since_ns
+        return shard_id in self._heard_ns
 
     @property
     def is_asking(self) -> bool:

@@ -1,0 +1,84 @@
+"""A transfer of leadership: for an operator, at a stop, after a removal, or for lack of room.
+
+Rule transfer-when-quiet: the leader holds new commands back, and waits until every earlier one can
+be answered and the successor has the whole log. Only then does it ask the successor to campaign. So
+no reply is in doubt when it steps down, and the held commands are redirected without having run.
+
+The waiting may take one election timeout, and so may the successor's election. Slow syncs add their
+slack to each. After that the leader serves again.
+
+Not here: choosing the successor (membership.py); its election (replication/election.py).
+Threading: the thread that owns the node.
+Source: Raft thesis, section 3.10.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from marram.cluster.replication.primary import ReplicaFeed
+from marram.server.shard.leadership import Leadership
+from marram.server.shard.member import MemberState
+
+_POLL_S: Final = 0.002
+_PAUSE_LIMITS: Final = 4  # after a failure, the leader serves for so many times the limit
+
+
+class Transfer:
+    """One attempt. callers: called when it ends, whether this node still leads or not."""
+
+    def __init__(
+        self,
+        state: MemberState,
+        leadership: Leadership,
+        to: bytes,
+        choose: Callable[[bytes], ReplicaFeed | None],
+        ask: Callable[[bytes], None],
+    ) -> None:
+        """to: the only voter that may take over; b"" for any.
+
+        choose(to): returns the best successor's link. ask(node id): has that node campaign.
+        """
+        self.to = to
+        self.callers: list[Callable[[], None]] = []
+        self._state = state
+        self._leadership = leadership
+        self._choose = choose
+        self._ask = ask
+        self._node = state.replication.node
+        self._limit_ns = state.election_timeout_ns + state.election.slack_ns
+        self._until_ns = self._node.env.monotonic_ns() + self._limit_ns
+        # No read that has run waits for a later heartbeat than this.
+        self._heartbeat = state.election.last_heartbeat + 1
+        self._has_asked = False
+        self._node.loop.call_later(0, self._advance)
+
+    def _advance(self) -> None:
+        now_ns = self._node.env.monotonic_ns()
+        if self._state.leadership is not self._leadership or now_ns >= self._until_ns:
+            self._end(now_ns)
+            return
+        # A successor that was asked closes its link before its request for votes arrives here.
+        if not self._has_asked:
+            successor = self._choose(self.to)
+            if successor is None:
+                self._end(now_ns)
+                return
+            if self._is_quiet and successor.durable >= self._node.store.last:
+                self._has_asked, self._until_ns = True, now_ns + self._limit_ns
+                self._ask(successor.node_id)
+        self._node.loop.call_later(_POLL_S, self._advance)
+
+    @property
+    def _is_quiet(self) -> bool:
+        """Whether all commands that have run can be answered."""
+        store = self._node.store
+        return store.committed == store.last and self._state.election.confirmed >= self._heartbeat
+
+    def _end(self, now_ns: int) -> None:
+        self._leadership.transfer = None
+        self._leadership.next_transfer_ns = now_ns + _PAUSE_LIMITS * self._limit_ns
+        self._state.update_hold()
+        for then in self.callers:
+            then()
