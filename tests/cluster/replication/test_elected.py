@@ -2,6 +2,9 @@
 
 A failure names the seed; see it alone with elected.check_history(seed, engine). Mistakes that
 others made in earnest are planted here, and have to be found.
+
+This tests the state machines, with messages that come twice or out of order. The server's shell
+around them is tested in tests/server/node/simulation.
 """
 
 from __future__ import annotations
@@ -10,13 +13,11 @@ from collections import Counter
 
 import pytest
 
-from marram.cluster.replication.acks import AckRules
 from marram.cluster.replication.election import Effect, Election, RequestVote, Role, Tip
 from tests.cluster.replication import elected
-from tests.cluster.replication.elected import ElectedWorld, Member
+from tests.cluster.replication.elected import ElectedWorld
 from tests.cluster.replication.moments import MOMENTS, WatchedWorld
 from tests.cluster.replication.network import Weather
-from tests.cluster.replication.removing import RemovingWorld
 from tests.cluster.replication.steered import SteeredWorld
 from tests.depth import SEED, deep
 
@@ -25,9 +26,6 @@ PARTS = 4
 PLANTED_MAX = 500  # histories in which a planted bug, or a rare moment, has to show itself
 TOGETHER = (144, 159, 136, 39, 223, 10, 18, 116, 26, 27, 63, 13, 81, 194)
 """Histories that came to every rare moment. They go first: if they no longer do, others have to."""
-
-HASTY = 1
-"""A history that shows the mistake of RemovingWorld."""
 
 FOUND: list[tuple[int, str | None]] = [
     (312, None),  # only a member that had been voted out had the row that said so
@@ -69,28 +67,6 @@ def test_histories_come_to_every_rare_moment() -> None:
         if missing:
             WatchedWorld(seed, missing, names=elected.names_of(seed)).run()
     assert not missing
-
-
-@pytest.mark.slow
-def test_a_removed_node_stays_so_and_gets_to_know_it() -> None:
-    counts: Counter[str] = Counter()
-    for seed in range(SEED, SEED + deep(60)):
-        world = RemovingWorld(seed)
-        world.run()
-        counts += world.counts
-    for what in ("removed", "read it in its log", "learned it from a member"):
-        assert counts[what] >= 3, f"{what}: {counts[what]} times"
-
-
-@pytest.mark.slow
-def test_needs_that_a_node_is_leaving_before_it_is_left_out() -> None:
-    for seed in (HASTY, *range(PLANTED_MAX)):
-        try:
-            RemovingWorld(seed, is_hasty=True).run()
-        except AssertionError as error:
-            assert "removed nodes are members again" in str(error)
-            return
-    pytest.fail(f"not found in {PLANTED_MAX} histories")
 
 
 @pytest.mark.parametrize(("seed", "engine"), FOUND)
@@ -140,38 +116,17 @@ class VotesTwice(Election):
         return super()._handle_request_vote(sender, ask, tip, now_ns)
 
 
-class CommitsWhatItFinds(Member):
-    """Calls all that is on its disk committed, after a restart."""
-
-    def start(self) -> None:
-        super().start()
-        self.known = self.store.last
-
-
-class CommitsAlone(Member):
-    """Waits for no other disk."""
-
-    def rules_of_reign(self) -> AckRules:
-        return AckRules()
-
-
 # Each with the history that found it, which goes first.
-PLANTED = [(VotesForShorterLogs, 0), (VotesTwice, 13), (CommitsWhatItFinds, 11), (CommitsAlone, 0)]
+PLANTED = [(VotesForShorterLogs, 0), (VotesTwice, 13)]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("planted", "found_by"), PLANTED)
-def test_a_planted_bug_is_found(planted: type[Member] | type[Election], found_by: int) -> None:
+def test_a_planted_bug_is_found(planted: type[Election], found_by: int) -> None:
     """Those that chance does not find in time are in the model (test_model.py)."""
     for seed in (found_by, *range(PLANTED_MAX)):
         try:
-            if issubclass(planted, Member):
-                world: type[ElectedWorld] = type(
-                    "Planted", (ElectedWorld,), {"node_class": planted}
-                )
-                world(seed).run()
-            else:
-                ElectedWorld(seed, election=planted).run()
+            ElectedWorld(seed, election=planted).run()
         except AssertionError:
             return
     pytest.fail(f"not found in {PLANTED_MAX} histories")

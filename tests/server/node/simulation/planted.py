@@ -1,0 +1,175 @@
+"""A mistake in the server's own code for each safety rule. The histories of CI must find it.
+
+python -m tests.server.node.simulation.planted            # all, one after the other
+python -m tests.server.node.simulation.planted NAME ...   # only these
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.lab.prove.planted import SOURCE, Bug, planted
+
+_MEMBERSHIP = "server/shard/membership.py"
+_UPSTREAM = "server/replication/upstream_connection.py"
+_RECONFIGURATION = "server/shard/reconfiguration.py"
+
+# In place of a system, each has the rule that it breaks.
+BUGS = {
+    "vote not stored": Bug(
+        "persist-vote-before-reply",
+        "the file `member` gets the epoch, and not the vote",
+        _MEMBERSHIP,
+        "vote=persist.vote)",
+        'vote=b"")',
+    ),
+    "vote not read": Bug(
+        "persist-vote-before-reply",
+        "a node that starts forgets for which candidate it has voted",
+        "server/shard/member.py",
+        "epoch, vote = ballot.epoch, ballot.vote",
+        'epoch, vote = ballot.epoch, b""',
+    ),
+    "follows on": Bug(
+        "step-down-first",
+        "a follower keeps its link when it adopts a higher epoch",
+        _MEMBERSHIP,
+        "                self._step_down()\n",
+        "                if self.leadership:\n                    self._step_down()\n",
+    ),
+    "votes by what is committed": Bug(
+        "up-to-date-log",
+        "a voter compares a candidate's log with what it knows to be committed",
+        _MEMBERSHIP,
+        "(positions.newest_epoch, positions.last) if",
+        "(positions.newest_epoch, positions.committed) if",
+    ),
+    "epoch not stored": Bug(
+        "persist-epoch-before-ack",
+        "an epoch without a vote is not written to the file `member`",
+        _MEMBERSHIP,
+        "epoch=persist.epoch, vote",
+        "epoch=persist.epoch if persist.vote else 0, vote",
+    ),
+    "acks before sync": Bug(
+        "ack-only-durable",
+        "a follower calls all that it has applied durable",
+        _UPSTREAM,
+        "synced(self._store.positions.durable,",
+        "synced(self._store.last,",
+    ),
+    "keeps a diverged log": Bug(
+        "log-matching",
+        "a follower is asked to roll back, and only says that it has",
+        _UPSTREAM,
+        "path = truncate(store, effect.after, is_committed=False)",
+        "path = None",
+    ),
+    "rolls back too far": Bug(
+        "keep-committed-batches",
+        "a follower discards the last batch that it shares with its leader",
+        _UPSTREAM,
+        "truncate(store, effect.after,",
+        "truncate(store, effect.after - 1,",
+    ),
+    "commits by counting": Bug(
+        "commit-own-epoch-first",
+        "a new leader commits batches of earlier epochs by themselves",
+        "server/shard/member.py",
+        "AckRules(since=since,",
+        "AckRules(since=1,",
+    ),
+    "commits alone": Bug(
+        "commit-by-majority",
+        "a new leader waits for no other disk",
+        "server/shard/member.py",
+        "voters=self.roster.members.sets)",
+        "voters=({self.node_id},))",
+    ),
+    "voters not updated": Bug(
+        "members-from-log",
+        "a leader counts the voters that it began with",
+        _MEMBERSHIP,
+        "self.replication.levels.change_voters(self.roster.members.sets)",
+        "pass",
+    ),
+    "compares before sync": Bug(
+        "compare-after-sync",
+        "a leader compares logs without the batches that it has sent ahead",
+        "server/replication/replica_connection.py",
+        "store.wait_durable(ahead)",
+        "pass",
+    ),
+    "own log called committed": Bug(
+        "the commit index is not stored",
+        "a node that starts takes all that its disk has for committed",
+        _MEMBERSHIP,
+        "self._known = 0 ",
+        "self._known = node.store.committed ",
+    ),
+    "steps without waiting": Bug(
+        "joint-consensus",
+        "a leader changes the members again before its last change is committed",
+        _RECONFIGURATION,
+        "if self._store.committed < leadership.row_at:",
+        "if False:",
+    ),
+    "removes at once": Bug(
+        "removed-for-good",
+        "a learner is left out without being marked as leaving",
+        _RECONFIGURATION,
+        "elif member not in members.leaving:",
+        "elif False:",
+    ),
+    "removal not stored": Bug(
+        "removed-node-stays-out",
+        "a node forgets its removal when it starts again",
+        "server/replication/record.py",
+        '"removed_by": ballot.removed_by.hex(),',
+        '"removed_by": "",',
+    ),
+    "reads unconfirmed": Bug(
+        "confirm-reads-by-heartbeat",
+        "reads wait for no heartbeat",
+        _MEMBERSHIP,
+        "election.last_heartbeat + 1 if needs_others else 0",
+        "0",
+    ),
+    "reads confirmed too early": Bug(
+        "confirm-reads-by-heartbeat",
+        "a read waits for a heartbeat that was sent before it",
+        _MEMBERSHIP,
+        "election.last_heartbeat + 1 if needs_others",
+        "election.last_heartbeat if needs_others",
+    ),
+    "lease never ends": Bug(
+        "leader-lease",
+        "a lease lasts for as long as the leadership",
+        _MEMBERSHIP,
+        "= election.leased_until_ns",
+        "= election.leased_until_ns and 1 << 62",
+    ),
+}
+
+
+def hunt(bug: Bug, folder: Path) -> str:
+    """Plant a bug in a copy below the folder. Return the first failure; "" if there is none."""
+    shutil.copytree(SOURCE, folder / "marram", ignore=shutil.ignore_patterns("*.so"))
+    (folder / "marram" / bug.file).write_text(planted(bug))
+    command = [sys.executable, "-m", "pytest", "-xq", "--tb=line", "--show-capture=no"]
+    command.append(str(Path(__file__).parent))
+    variables = os.environ | {"PYTHONPATH": str(folder), "MARRAM_PURE": "1"}
+    done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+    assert done.returncode in (0, 1), done.stdout + done.stderr
+    return next((line for line in done.stdout.splitlines() if line.startswith("E ")), "")
+
+
+if __name__ == "__main__":
+    for name in sys.argv[1:] or BUGS:
+        with tempfile.TemporaryDirectory(prefix="planted-") as directory:
+            print(f"{name}: {hunt(BUGS[name], Path(directory)) or 'NOT FOUND'}", flush=True)
