@@ -2,8 +2,8 @@
 
 import pytest
 
+from marram.api.handles.warning import warn_once
 from marram.api.memo.identity import _seen
-from marram.api.recipes.warning import warn_once
 
 
 @pytest.fixture(autouse=True)

@@ -4,6 +4,7 @@ import dataclasses
 import json
 import sys
 import typing
+import uuid
 from datetime import date
 from typing import Annotated, Literal, NewType, TypeVar
 
@@ -75,6 +76,15 @@ def test_a_memoized_result_may_be_declared_by_an_alias(db):
         return Order("new"), Order("paid")
 
     assert both() == both() == (Order("new"), Order("paid")) and len(calls) == 1
+
+
+def test_an_alias_as_an_argument_counts_by_its_value(db):
+    @db.memoize()
+    def parse(schema) -> str:
+        return uuid.uuid4().hex
+
+    assert parse(list[State]) == parse(list[Literal["new", "paid"]])
+    assert parse(State) != parse(Alias("State", Literal["new"]))
 
 
 def test_a_task_takes_classes_with_aliases_and_stores_plain_data_as_before():

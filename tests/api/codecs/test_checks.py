@@ -28,7 +28,7 @@ from typing_extensions import TypedDict as CheckedDict
 
 import marram
 from marram.api.codecs.values import encoded, value_codec
-from marram.api.recipes.warning import warn_once
+from marram.api.handles.warning import warn_once
 from tests.depth import SEED, deep
 from tests.each import for_each
 

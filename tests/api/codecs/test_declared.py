@@ -28,7 +28,7 @@ from numpy.typing import NDArray
 
 import marram
 from marram.api.codecs.values import decoded_many, encoded, value_codec
-from marram.api.recipes.warning import warn_once
+from marram.api.handles.warning import warn_once
 from tests.each import for_each
 
 

@@ -23,7 +23,7 @@ import pytest
 import marram
 from marram.api.codecs import plain
 from marram.api.codecs.values import value_codec
-from marram.api.recipes.warning import warn_once
+from marram.api.handles.warning import warn_once
 
 DAY = datetime.date(2026, 1, 2)
 CONVERTED = [

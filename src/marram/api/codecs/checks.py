@@ -41,7 +41,7 @@ from marram.api.codecs.differences import (
     unread_differences,
 )
 from marram.api.codecs.expected import Expected
-from marram.api.recipes.warning import warn_once
+from marram.api.handles.warning import warn_once
 
 _CONVERTED_NAME: Final = re.compile(r'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
 """Finds the names that the json module makes of keys that are not strings."""

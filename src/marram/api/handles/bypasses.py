@@ -20,7 +20,7 @@ from contextvars import ContextVar
 from typing import Final, Protocol
 from weakref import ref
 
-from marram.api.recipes.warning import warn
+from marram.api.handles.warning import warn
 from marram.foundation.env.resource import Resource
 
 

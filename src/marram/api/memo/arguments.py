@@ -23,13 +23,13 @@ from types import CellType, CodeType, FunctionType
 from typing import Any, Final
 
 from marram.api.codecs.plain_classes import name_of
+from marram.api.handles.warning import warn
 from marram.api.memo.bound import Bound, BoundForms, Keyless
 from marram.api.memo.classes import attributes_of
 from marram.api.memo.code import code_hash
 from marram.api.memo.forms import NOTHING, Form, json_of, package_of
 from marram.api.memo.layers import is_from_library
 from marram.api.memo.pickles import digest_of_pickle
-from marram.api.recipes.warning import warn
 from marram.errors import InvalidType
 from marram.foundation.env.alarms import is_alarm
 from marram.foundation.native.stack import check_stack

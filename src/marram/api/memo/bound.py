@@ -39,9 +39,11 @@ from itertools import chain, pairwise, repeat
 from types import CellType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple, get_args, get_origin
 
+from marram.api.codecs.aliases import is_alias, unaliased
 from marram.api.codecs.declared import has_fields
 from marram.api.codecs.plain_classes import name_of
 from marram.api.codecs.signatures import signature_of
+from marram.api.handles.warning import warn
 from marram.api.memo.classes import annotation_form, attributes_of, fields_form
 from marram.api.memo.forms import (
     NOTHING,
@@ -61,7 +63,6 @@ from marram.api.memo.layers import (
     is_wrapper,
     layers_of,
 )
-from marram.api.recipes.warning import warn
 from marram.errors import InvalidType
 from marram.foundation.env.alarms import is_alarm
 
@@ -396,6 +397,10 @@ class BoundForms(Forms):
             if is_from_factory(value) and not (has_fields(value) and has_only_fields(value)):
                 self._from_factory(value, path)
             return ["class", name_of(value), *self._fields_of(value)]
+        is_annotation = package_of(kind) in ("types", "typing", "typing_extensions")
+        if is_annotation and is_alias(value):
+            meant = unaliased(value, keeps_extras=True)
+            return self._unknown(value, path) if meant is value else self.of(meant, path)
         if package_of(kind) in ("types", "typing") and (origin := get_origin(value)) is not None:
             name = self.of(origin, path) if isinstance(origin, type) else annotation_form(origin)
             tag = "*alias" if getattr(value, "__unpacked__", False) is True else "alias"

@@ -23,8 +23,8 @@ from marram.api.codecs.aliases import unaliased
 from marram.api.codecs.auto import MARK
 from marram.api.codecs.differences import SCALARS, Part, are_equal, differences
 from marram.api.codecs.values import Codec, KindCodec, encoded, value_codec
+from marram.api.handles.warning import warn_once
 from marram.api.memo.layers import return_type
-from marram.api.recipes.warning import warn_once
 from marram.errors import InvalidType
 
 _OR_PICKLE: Final = "Or pass allow_pickle=True to memoize()"

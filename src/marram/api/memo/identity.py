@@ -31,6 +31,7 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from marram.api.codecs.plain_classes import name_of
+from marram.api.handles.warning import warn_once
 from marram.api.memo.bound import (
     Bound,
     BoundForms,
@@ -41,7 +42,6 @@ from marram.api.memo.bound import (
 )
 from marram.api.memo.forms import NOTHING, Form, json_of
 from marram.api.memo.layers import decorator_name, decorators_of, layers_of
-from marram.api.recipes.warning import warn_once
 from marram.errors import InvalidArgument
 
 

@@ -32,6 +32,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from marram.api.codecs.signatures import signature_of
+from marram.api.handles.warning import warn_once
 from marram.api.memo.arguments import CHOSEN, ArgumentForms
 from marram.api.memo.bound import BoundForms, Keyless, Memo, bound_default
 from marram.api.memo.forms import Form, digest_of, json_of
@@ -43,7 +44,6 @@ from marram.api.memo.layers import (
     function_name,
     handling_of,
 )
-from marram.api.recipes.warning import warn_once
 from marram.errors import InvalidArgument, InvalidType
 
 MEMO: Final = "marram-memo/"

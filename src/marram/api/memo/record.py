@@ -18,10 +18,10 @@ from pathlib import PurePath
 from types import FunctionType
 from typing import Final
 
+from marram.api.handles.warning import warn_once
 from marram.api.memo.code import PYTHON
 from marram.api.memo.layers import layers_of
 from marram.api.recipes.coroutines import AnyHandle, done
-from marram.api.recipes.warning import warn_once
 from marram.errors import Error
 
 _NO_FILE: Final = "an interactive session"

@@ -32,6 +32,7 @@ from typing import (
 
 from marram.api.codecs.values import Codec, KindCodec, encoded, value_codec
 from marram.api.handles.bypasses import note_write
+from marram.api.handles.warning import warn
 from marram.api.handles.writes import BatchWrites
 from marram.api.queues.aio_jobs import AsyncJob
 from marram.api.queues.claims import Claims
@@ -48,7 +49,6 @@ from marram.api.recipes.coroutines import (
 )
 from marram.api.recipes.leases import checked_ttl
 from marram.api.recipes.stepping import Stepper
-from marram.api.recipes.warning import warn
 from marram.commands import queue_steps as steps
 from marram.errors import InvalidArgument, InvalidType
 from marram.former_names import former_module

@@ -10,7 +10,6 @@ lets threads run them without an event loop.
     stepping.py     runs a step of a lock or a queue, next to the store or in a transaction
     leases.py       keeps a key with a TTL alive while its owner lives
     passing.py      the errors of a store that pass by themselves
-    warning.py      warnings that point at the program's own line
 
 Opening a store imports at most retry.py, coroutines.py and leases.py.
 """

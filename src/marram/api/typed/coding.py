@@ -39,9 +39,9 @@ from marram.api.codecs.values import (
     value_codec,
 )
 from marram.api.handles.copying import Copying
+from marram.api.handles.warning import warn
 from marram.api.handles.writes import BatchWrites
 from marram.api.recipes.coroutines import countdown
-from marram.api.recipes.warning import warn
 from marram.errors import Conflict, InvalidArgument, InvalidType, ServerError
 from marram.former_names import former_module
 from marram.foundation.arguments import Duration, items_of, not_a_pair

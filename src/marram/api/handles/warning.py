@@ -1,4 +1,4 @@
-"""Warnings of what a recipe cannot tell. They point at the line of the program that called it.
+"""Warnings of a doubtful use of the API. They point at the line of the program that called it.
 
 Threading: any thread.
 """
