@@ -19,6 +19,24 @@ def test_reading_again_what_one_has_is_another_delivery(world: World, client: Cl
     assert found == [[b"1-1", b"c", 7, 2], [b"2-1", b"c", 507, 1]]
 
 
+def test_an_entry_that_was_delivered_before_the_clock_went_back_is_idle_for_0_ms(
+    world: World, client: Client
+) -> None:
+    client("XADD", "s", "1-1", "f", "v")
+    client("XGROUP", "CREATE", "s", "g", "0")
+    client("XREADGROUP", "GROUP", "g", "c", "STREAMS", "s", ">")
+
+    def after_a_step(*words: str) -> object:
+        world.machine.set_wall_ms(world.machine.wall_ms() - 60_000)
+        world.store.watch_clocks()
+        return client(*words)
+
+    assert after_a_step("XPENDING", "s", "g", "-", "+", "9") == [[b"1-1", b"c", 0, 1]]
+    assert after_a_step("XCLAIM", "s", "g", "d", "1", "1-1", "JUSTID") == []
+    assert after_a_step("XCLAIM", "s", "g", "d", "0", "1-1", "JUSTID") == [b"1-1"]
+    assert after_a_step("XAUTOCLAIM", "s", "g", "e", "0", "0", "JUSTID") == [b"0-0", [b"1-1"], []]
+
+
 def test_the_count_of_deliveries_ends_at_its_greatest(client: Client) -> None:
     # Once: the next one made the list of what is pending unreadable for ever.
     client("XADD", "s", "1-1", "f", "v")

@@ -490,8 +490,8 @@ def xpending(reader: KeyspaceReader, args: Args) -> Reply:
         if id_ > stop or len(found) == count:
             break
         it = group.pending[id_]
-        if now_ms - it.time_ms >= idle_ms:
-            found.append([id_text(id_), it.consumer, max(0, now_ms - it.time_ms), it.count])
+        if _idle_ms(it, now_ms) >= idle_ms:
+            found.append([id_text(id_), it.consumer, _idle_ms(it, now_ms), it.count])
     return found
 
 
@@ -541,9 +541,14 @@ def _claimed(
     return given, ops
 
 
-def _is_due(stream: Stream, group: Group, id_: bytes, until_ms: int) -> bool:
-    """Whether a pending entry was delivered by `until_ms`, or was deleted from the stream."""
-    return group.pending[id_].time_ms <= until_ms or stream.get(id_) is None
+def _idle_ms(delivery: Delivery, now_ms: int) -> int:
+    """Return the time since a delivery; 0 if the wall clock has gone back past it."""
+    return max(0, now_ms - delivery.time_ms)
+
+
+def _is_due(stream: Stream, group: Group, id_: bytes, now_ms: int, least_ms: int) -> bool:
+    """Whether a pending entry has been idle for so long, or was deleted from the stream."""
+    return _idle_ms(group.pending[id_], now_ms) >= least_ms or stream.get(id_) is None
 
 
 def xclaim(reader: KeyspaceReader, args: Args) -> Batch:
@@ -576,11 +581,10 @@ def xclaim(reader: KeyspaceReader, args: Args) -> Batch:
         else:
             at_ms = now_ms - integer(operand) if option == b"IDLE" else integer(operand)
             how = how._replace(time_ms=at_ms if 0 <= at_ms <= now_ms else now_ms)
-    until_ms = now_ms - least_ms
     wanted = [
         id_
         for id_ in dict.fromkeys(ids)
-        if (_is_due(stream, group, id_, until_ms) if id_ in group.pending else how.forces)
+        if (_is_due(stream, group, id_, now_ms, least_ms) if id_ in group.pending else how.forces)
     ]
     found, ops = _claimed(stream, group, args[2], args[3], wanted, how)
     if last is not None and last > group.last:
@@ -613,7 +617,7 @@ def xautoclaim(reader: KeyspaceReader, args: Args) -> Batch:
         if len(wanted) == count or seen == 10 * count:
             onward = id_
             break
-        if _is_due(stream, group, id_, now_ms - least_ms):
+        if _is_due(stream, group, id_, now_ms, least_ms):
             wanted.append(id_)
     found, ops = _claimed(stream, group, args[2], args[3], wanted, _Claim(now_ms, just_id=just_id))
     deleted = [id_text(id_) for id_ in wanted if stream.get(id_) is None]
