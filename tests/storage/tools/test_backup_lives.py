@@ -3,6 +3,8 @@
 The model is the list of the store's states, each with its time. Every restore must give exactly the
 state of the time that it says it has reached. It may fall short, or be refused, only for a reason
 that the model knows, and then it must say so. Reading a backup is no such reason.
+
+In some lives the backups are made by a follower, which catches up just before each run.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from random import Random
 import pytest
 
 import marram
+from marram.cluster.replication.primary import _joined
 from marram.errors import Corruption, InvalidArgument, NotAStore, UnsupportedFormat
 from marram.foundation.options import Options
 from marram.server.assembly import Node
@@ -27,8 +30,12 @@ from marram.storage.bucket.bucket import Bucket
 from marram.storage.bucket.objects import DirectoryObjects
 from marram.storage.bucket.restore import restore as restore_archive
 from marram.storage.bucket.uploader import Replaced, upload_once
+from marram.storage.log.format import SPAN_BITS
+from marram.storage.log.tail import Frame
 from marram.storage.store.directory import make_directory
 from marram.storage.store.opening import open_store
+from marram.storage.store.store import Store
+from marram.storage.tools.backup import backup
 from marram.storage.tools.restore import RestorePoint, restore
 from marram.storage.tools.series import BackupSeries, choose
 from tests.depth import SEED, deep
@@ -79,7 +86,9 @@ class Life:
         self.random, self.caplog = Random(seed), caplog
         self.is_bucket, self.engine = bool(seed & 1), "lsm" if seed & 2 else "memory"
         self.env = MemoryEnv(seed=seed)
+        self.has_follower = seed % 8 in (4, 6) and seed not in ONCE_FAILED
         self.numbers = count()
+        self.follower = 0  # which one; a new one replaces it when the store's log does not continue
         self.runs: list[Run] = []
         self.copies: list[tuple[str, Timeline]] = []
         self.is_harmed = False  # a backup was damaged, or written to
@@ -105,18 +114,19 @@ class Life:
         with marram.open(self.data, env=self.env, engine=self.engine) as db:
             db.put(b"brief", b"a server that finds it expired deletes it", ttl=0.001)
             for _ in range(self.random.randint(1, 4)):
-                self.env.advance(self.random.randint(2, 50))
+                self.env.advance(self.random.randint(2, 50) + self._span_ms())
                 state, key = dict(self.timeline[-1][1]), b"key %d" % self.random.randrange(8)
                 if key in state and self.random.random() < 0.3:
                     del db[key], state[key]
                 else:
                     db[key] = state[key] = b"%d " % next(self.numbers) * 30
                 self.timeline = [*self.timeline, (self.env.wall_ms(), state)]
+        self.env.advance(self._span_ms())
 
     def checkpoint(self) -> None:
         with marram.open(self.data, env=self.env, engine=self.engine) as db:
             db.checkpoint()
-        self.logged_since_ms = None
+        self.logged_since_ms, self.follower = None, self.follower + 1
 
     def copy_store(self) -> None:
         copy = f"/data{next(self.numbers)}"
@@ -218,6 +228,8 @@ class Life:
         self._check_newest()
         run = self.random.choice(self.runs)
         self._check_time(run.time_ms - self.random.choice([0, 1, self.random.randrange(1000)]))
+        if self.has_follower and len(run.timeline) > 1:
+            self._check_time(self.random.choice(run.timeline[1:][-4:])[0])
 
     # -- the checks --------------------------------------------------------------------------------
 
@@ -283,7 +295,8 @@ class Life:
     def _run(self) -> bool:
         with closing(open_store(self.data, self.env, Options())) as store:
             if not self.is_bucket:
-                BackupSeries(store, ROOT, KEEP_MS // 1000).run()
+                with self._follower_of(store) if self.has_follower else nullcontext(store) as own:
+                    BackupSeries(own, ROOT, KEEP_MS // 1000).run()
                 return True
             try:
                 upload_once(store, self._archive(), KEEP_MS // 1000)
@@ -295,6 +308,26 @@ class Life:
                 self._note_run(None, is_finished=False)
                 return False
         return True
+
+    def _span_ms(self) -> int:
+        """A follower may give a batch the time of a later one in the same span."""
+        return self.has_follower << SPAN_BITS
+
+    def _follower_of(self, primary: Store) -> closing[Store]:
+        """Open the store's follower, and let it catch up: by the log if it can, else by a copy."""
+        path = f"{self.data} follower {self.follower}"
+        if not self.env.exists(path):
+            backup(primary, path)
+            self.env.remove(f"{path}/backup.end")
+        follower = open_store(path, self.env, Options(), may_follow=True)
+        follower.follow()
+        with closing(primary.history.tail(follower.last)) as tail:
+            for each in _joined(tail.read(1 << 20), 1 << 20):
+                fields = each.first_sequence, each.count, each.epoch, each.time_ms, each.payload
+                follower.write_frame(Frame(*fields))
+        follower.wait(follower.last)
+        follower.hear_clock(primary.now_ms(), primary.clock.ahead_ms, primary.last)
+        return closing(follower)
 
     def _restored(self, to: RestorePoint | None):
         target = f"/restored{next(self.numbers)}"

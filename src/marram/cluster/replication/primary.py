@@ -80,6 +80,7 @@ from marram.cluster.replication.messages import (
 )
 from marram.foundation.coding.batch import PUT, Change, batch_end, encode
 from marram.foundation.coding.checksum import crc32
+from marram.storage.log.format import SPAN_BITS
 from marram.storage.store.history import Mark
 
 _MS_NS: Final = 1_000_000
@@ -646,16 +647,17 @@ class _Joined:
 
 
 def _joined(frames: Sequence[LogFrame], limit: int) -> Iterator[LogFrame]:
-    """Join consecutive small frames of the same epoch, up to `limit` bytes.
+    """Join consecutive small frames of one epoch and nearly one time, up to `limit` bytes.
 
     A log of single writes has a frame for each. A message for each frame costs 15 times as much.
+    See rule batches-keep-their-time.
     """
     start = 0
     while start < len(frames):
         stop, size = start + 1, len(frames[start].payload)
         while stop < len(frames) and frames[stop].epoch == frames[start].epoch:
             size += len(frames[stop].payload)
-            if size > limit:
+            if size > limit or (frames[stop].time_ms ^ frames[start].time_ms) >> SPAN_BITS:
                 break
             stop += 1
         run = frames[start:stop]

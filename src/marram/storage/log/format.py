@@ -13,6 +13,10 @@ was created. Stores with the same batches have the same one, however they got th
 not belong together are detected, because the second does not start with the checksum at which the
 first ends.
 
+Rule batches-keep-their-time: a restore finds a point in time by the frames' times, also in a
+follower's backup. Frames that are joined get the time of the last one. So they are joined only if
+their times differ in no more than the lowest SPAN_BITS.
+
 Not here: files (writer.py, reader.py), and what a batch means (coding/batch.py).
 Threading: pure functions.
 """
@@ -25,6 +29,9 @@ from typing import Final, NamedTuple
 from marram.errors import LaterFormat
 from marram.foundation.coding.checksum import KIND_CRC32, crc32
 from marram.foundation.env.layout import is_later
+
+SPAN_BITS: Final = 5
+"""That is 32 ms, which is less than the store's clock may differ from the wall clock unnoticed."""
 
 # magic, format version u16, checksum kind u8, zero u8, store id, file number u64,
 # end of the previous log u64, last sequence number before this log u64, epoch u64,

@@ -6,6 +6,7 @@ from marram.foundation.coding.raw cimport first_of
 from marram.foundation.native.marks cimport Marks
 
 cdef Py_ssize_t _SHARED_BYTES
+cdef int _SPAN_BITS
 
 
 @cython.final

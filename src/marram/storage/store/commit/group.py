@@ -1,6 +1,7 @@
 """A commit group: the batches that share a sync, laid out as frames, and the keys they change.
 
-A frame holds batches of one epoch. The batches of a primary keep its epoch and time.
+A frame holds batches of one epoch. The batches of a primary keep its epoch, and its time (rule
+batches-keep-their-time).
 
 Not here: filling a group, and its stages (positions.py).
 
@@ -15,7 +16,7 @@ from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Batch, FramedPuts, Puts
 from marram.foundation.knobs import knob
 from marram.foundation.native.marks import Marks
-from marram.storage.log.format import FRAME_HEADER_SIZE
+from marram.storage.log.format import FRAME_HEADER_SIZE, SPAN_BITS
 
 if False:  # seen by the compiler only
     import cython
@@ -34,7 +35,8 @@ OWN_TIME: Final = -1
 SHARED_BYTES: Final = knob("store.group.shared_bytes", 16 * 1024 * 1024)
 """A replica joins its primary's frames into one until that has this size."""
 
-_SHARED_BYTES = SHARED_BYTES  # a C constant when compiled: no look-up by name
+_SHARED_BYTES = SHARED_BYTES  # C constants when compiled: no look-up by name
+_SPAN_BITS = SPAN_BITS
 
 BATCH_BYTES_MAX: Final = 2**32 - 1 - SHARED_BYTES
 """The largest batch: its frame, with the batches before it, must stay below 4 GiB."""
@@ -97,7 +99,7 @@ class Group:
             frame = self.frames[-1]
             if (
                 frame.epoch == epoch
-                and (frame.time_ms < 0) == (time_ms < 0)
+                and frame.time_ms >> _SPAN_BITS == time_ms >> _SPAN_BITS  # OWN_TIME is apart, too
                 and frame.size_bytes < _SHARED_BYTES
             ):
                 return frame
@@ -138,7 +140,7 @@ class Group:
         is_wide = False
         for change in batch.changes:
             keys.add(change[2])
-            if change[0] in _WIDE:
+            if change[0] in _WIDE and change[2] != change[3]:  # a logged time is an empty range
                 is_wide = True
         count = len(batch.changes)
         if is_wide:
