@@ -363,6 +363,65 @@ def test_uploads_notice_that_the_clock_was_set(
         assert ("may be off by 3000 ms" in caplog.text) == is_near_step
 
 
+def back_up(writer: Writer, keep_ms: int = 0) -> None:
+    upload_once(writer.store, writer.world.archive, keep_ms // 1000)
+
+
+def with_wrong_clock(writer: Writer, wrong_ms: int, *, boots: bool) -> Writer:
+    env = writer.world.env
+    if boots:
+        writer.store.close()
+    env.set_wall_ms(env.wall_ms() + wrong_ms)
+    return writer.world.open(writer.store.directory) if boots else writer
+
+
+@pytest.mark.parametrize("boots", [False, True])
+@pytest.mark.parametrize("wrong_ms", [2 * HOUR_MS, -2 * HOUR_MS, 3000 * DAY_MS, -3000 * DAY_MS])
+def test_times_before_and_after_a_wrong_clock_are_restored_and_not_pruned(
+    world: World, wrong_ms: int, boots: bool
+) -> None:
+    writer, states = world.open(), {}
+
+    def live(hours: int) -> None:
+        for _ in range(3):
+            state = writer.write(every_ms=hours * HOUR_MS)
+            states[world.env.wall_ms() + 1] = state
+            world.env.advance(5)
+            back_up(writer, 3 * DAY_MS)
+
+    back_up(writer)
+    live(20)
+    live(1)
+    writer = with_wrong_clock(writer, wrong_ms, boots=boots)
+    for step_ms in (0, -wrong_ms):
+        world.env.set_wall_ms(world.env.wall_ms() + step_ms)
+        writer.store.watch_clocks()
+        writer.write(every_ms=5000)
+        back_up(writer, 3 * DAY_MS)
+    live(1)
+
+    for time_ms, state in states.items():
+        assert world.restored(RestorePoint(time_ms)) == state
+    copies_before = world.archive.copies()
+    live(24)
+    assert len(set(world.archive.copies()) - set(copies_before)) == 3, "daily copies go on"
+
+
+def test_a_restore_warns_if_no_copy_has_followed_the_clocks_correction(
+    world: World, caplog: pytest.LogCaptureFixture
+) -> None:
+    """So it is in the buckets of 0.7."""
+    writer = world.open()
+    writer.upload()
+    writer = with_wrong_clock(writer, 2 * HOUR_MS, boots=True)
+    writer.upload()
+    world.env.set_wall_ms(world.env.wall_ms() - 2 * HOUR_MS)
+    writer.write(2, every_ms=1000)
+    writer.upload()
+    world.restored(RestorePoint(world.env.wall_ms() - 500))
+    assert "the clock was later set back" in caplog.text
+
+
 def test_a_wrong_or_missing_key_is_told_from_damage(world: World) -> None:
     plain = world.archive.bucket
     sealed, other = (Bucket(world.env, world.objects, key) for key in (KEY, bytes(32)))

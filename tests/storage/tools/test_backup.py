@@ -380,9 +380,61 @@ def test_a_run_with_a_wrong_clock_costs_no_earlier_backup(written: Written, wron
         written.write(1)
         right = series.run()
     assert backups_in(machine, "/backups")[0] == first
-    written.write(1, every_ms=6 * DAY_MS)
+    for _ in range(6):
+        written.write(1, every_ms=DAY_MS)
+        series.run()
+    assert backups_in(machine, "/backups")[0].begun_ms > right.begun_ms
+
+
+@pytest.mark.parametrize("boots", [False, True])
+def test_one_wrong_date_prunes_no_backup(written: Written, boots: bool) -> None:
+    machine, keep_s = written.machine, 3 * DAY_MS // 1000
+    for _ in range(4):
+        written.write(1, every_ms=DAY_MS)
+        BackupSeries(written.store, "/backups", keep_s).run()
+    before = set(machine.list_dir("/backups"))
+    machine.set_wall_ms(machine.wall_ms() + 3000 * DAY_MS)
+    if boots:
+        written.store.close()
+        written.store = open_store("/data", machine, Options())
+    for _ in range(2):  # so that there are two copies of the wrong date
+        written.store.watch_clocks()
+        BackupSeries(written.store, "/backups", keep_s).run()
+        machine.set_wall_ms(machine.wall_ms() + 5000)
+    assert before < set(machine.list_dir("/backups"))
+
+
+def test_a_time_that_only_a_clock_that_was_ahead_has_reached_is_restored_with_a_warning(
+    written: Written, caplog: pytest.LogCaptureFixture
+) -> None:
+    machine = written.machine
+    BackupSeries(written.store, "/backups", 86_400).run()
+    written.store.close()
+    machine.set_wall_ms(machine.wall_ms() + 7200_000)
+    written.store = open_store("/data", machine, Options())
+    series = BackupSeries(written.store, "/backups", 86_400)
     series.run()
-    assert backups_in(machine, "/backups")[0].path == right.path
+    machine.set_wall_ms(machine.wall_ms() - 7200_000 + 5000)
+    written.store.watch_clocks()
+    series.run()
+    written.write(2, every_ms=1000)
+    last = series.run()
+    assert choose(machine, "/backups", RestorePoint(last.stop_ms)) == last
+    assert "set back" not in caplog.text
+    choose(machine, "/backups", RestorePoint(last.stop_ms + 1))
+    assert "the clock was later set back" in caplog.text
+
+
+def test_a_full_disk_is_pruned_however_long_no_copy_was_made(written: Written) -> None:
+    series = BackupSeries(written.store, "/backups", 3 * DAY_MS // 1000)
+    for _ in range(3):
+        written.write(1, every_ms=DAY_MS)
+        series.run()
+    written.write(1, every_ms=9 * DAY_MS)
+    written.machine.free = 1 << 20
+    with pytest.raises(OSError, match="a backup needs"):
+        series.run()
+    assert len(backups_in(written.machine, "/backups")) == 1
 
 
 def test_a_copy_notices_that_the_clock_was_set(written: Written) -> None:

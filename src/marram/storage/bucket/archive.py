@@ -31,7 +31,6 @@ from marram.foundation.env.paths import absolute, expand_home, is_url
 from marram.storage.bucket.bucket import Body, Bucket, read_key
 from marram.storage.bucket.objects import DirectoryObjects, Objects, locate
 from marram.storage.bucket.segment import End, Segment, unpack
-from marram.storage.tools.restore import RestorePoint
 from marram.storage.tools.series import is_series
 
 _logger = logging.getLogger("marram.backup")
@@ -93,19 +92,6 @@ class Series(NamedTuple):
 
     copies: list[Copy]
     end: End
-
-    def copy_for(self, to: RestorePoint | None) -> Copy | None:
-        """Return the copy to begin with for a point; None if the series does not cover it."""
-        if to is None:
-            return self.copies[-1]
-        if to.time_ms > self.end.wall_ms or to.sequence > self.end.mark.sequence:
-            return None
-        earlier = [
-            each
-            for each in self.copies
-            if (each.wall_ms <= to.time_ms if to.time_ms else each.sequence <= to.sequence)
-        ]
-        return earlier[-1] if earlier else None
 
 
 class Listing(NamedTuple):

@@ -146,6 +146,7 @@ def upload_files(
     prefix = f"{FILES}/{numbered(segment)}-{env.random_bytes(4).hex()}"
     with _pinned(store) as (generation, sequence, checkpoint, size_bytes, tables):
         copy = Copy(segment, sequence, store.clock.wall_ms())
+        contents = Contents.empty(store)  # now, with the clock's offset at the copy's time
         done, total = 0, size_bytes + sum(each.size_bytes for each in tables)
 
         def upload(file: File, name: str, stamp: int, size: int) -> Stored:
@@ -173,7 +174,7 @@ def upload_files(
                     check(file)  # or a damaged copy would displace the intact ones
                     known[name, stamp] = upload(file, name, stamp, size)
             files.append(known[name, stamp])
-    return copy, Contents.empty(store)._replace(generation=generation, files=files)
+    return copy, contents._replace(generation=generation, files=files)
 
 
 @contextmanager

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from enum import Enum
 from typing import Final
 
@@ -42,9 +42,11 @@ from marram.storage.store.clock import write_ahead
 from marram.storage.store.compression import write_compression
 from marram.storage.store.directory import new_directory, remove_store
 from marram.storage.store.recovery import header_at, is_store
+from marram.storage.tools.backup import CLOCK_STEP_MS
 from marram.storage.tools.convert import convert_generation
 from marram.storage.tools.restore import (
     NEWEST_STATE,
+    SET_BACK,
     Reached,
     RestorePoint,
     cut_log,
@@ -97,7 +99,7 @@ def restore(
         f"no backup in {archive.url} holds {to}; the newest hold {ranges}. {NEWEST_STATE}"
     )
     for series in reversed(found):
-        copy = series.copy_for(to)
+        copy = _copy_for(archive, series, to)
         if copy is None:
             continue
         try:
@@ -109,6 +111,29 @@ def restore(
                 raise
             refusal = error
     raise refusal
+
+
+def _copy_for(archive: Archive, series: Series, to: RestorePoint | None) -> Copy | None:
+    """Return the copy to begin with for a point; None if the series does not cover it.
+
+    If the wall clock has passed a time twice, the second time counts: the clock was corrected.
+    """
+    copies, end = series
+    if to is None:
+        return copies[-1]
+    if to.time_ms > end.wall_ms or to.sequence > end.mark.sequence:
+        return None
+    if not to.time_ms:
+        return next((each for each in reversed(copies) if each.sequence <= to.sequence), None)
+    stop_ms = end.time_ms  # where the next copy begins, by the store's clock
+    for each in reversed(copies):
+        with suppress(Corruption):  # then the copy before it may do
+            ahead_ms = read_contents(archive.bucket, each).ahead_ms
+            if each.wall_ms <= to.time_ms <= stop_ms - ahead_ms:
+                return each
+            stop_ms = each.wall_ms + ahead_ms
+    earlier = [each for each in copies if each.wall_ms <= to.time_ms]  # the clock has skipped it
+    return max(earlier, key=lambda each: each.wall_ms, default=None)
 
 
 def restore_if_empty(
@@ -246,6 +271,9 @@ class _Restore:
             reached = cut_log(env, target, header, to, self._archive.url)
             if to.time_ms and (step_ms := abs(self._end.ahead_ms - ahead_ms)):
                 _logger.warning("the clock was set near %s, which may be off by %d ms", to, step_ms)
+            later = [each.wall_ms for each in series.copies if each.segment > self._end.number]
+            if to.time_ms and min([*later, series.end.wall_ms]) < self._end.wall_ms - CLOCK_STEP_MS:
+                _logger.warning(SET_BACK, to)
         epoch = self._end.epoch if purpose is Purpose.FOLLOW else epoch
         finish_store(env, target, header.number, header, epoch)
         return reached

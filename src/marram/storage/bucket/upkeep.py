@@ -5,7 +5,8 @@ them is joined into one compressed object, unless they are so large that the req
 The single segments are deleted an hour later (rule names-stay-taken).
 
 * Every point of the last `keep_s` seconds stays restorable. A copy is deleted only when a newer one
-  is older than that: first its list, then the segments and files that only it needed.
+  is older than that: first its list, then the segments and files that only it needed. One wrong
+  date does not move that window.
 * Each step can be interrupted and repeated, by any writer, also by two at once.
 
 Not here: when this runs (continuous.py).
@@ -31,6 +32,7 @@ from marram.storage.bucket.archive import (
 )
 from marram.storage.bucket.copies import read_contents
 from marram.storage.bucket.segment import End, pack
+from marram.storage.tools.series import window_start
 
 JOINED_BYTES: Final = knob("bucket.upkeep.joined_bytes", 8 << 20)
 """Segments that have more together are not joined: compressing them would slow the server down."""
@@ -60,7 +62,7 @@ class Upkeep:
     def run(self, end: End) -> None:
         """Join and delete what is due. Raises what Archive's methods raise."""
         if self._is_pruning_due(end):
-            self._prune(end.wall_ms - self._keep_ms, end.wall_ms)
+            self._prune(end.wall_ms)
             self._pruned_ms = end.packed_ms
         if self._first > end.number + 1:  # the bucket was emptied, and the numbers began again
             self._first = 1
@@ -93,11 +95,12 @@ class Upkeep:
     def _is_pruning_due(self, end: End) -> bool:
         return bool(self._keep_ms) and end.packed_ms - self._pruned_ms >= _PRUNE_EVERY_MS
 
-    def _prune(self, since_ms: int, now_ms: int) -> None:
-        """Delete what is not needed to restore the points between these times of the wall clock."""
+    def _prune(self, now_ms: int) -> None:
+        """Delete what the window that ends at this time of the wall clock does not need."""
         objects, copies = self._bucket.objects, self._archive.copies()
         if not copies:
             return
+        since_ms = window_start([copy.wall_ms for copy in copies], self._keep_ms, now_ms)
         # A clock that was wrong leaves the times out of order. No copy of the window is deleted.
         earlier = takewhile(lambda copy: not since_ms < copy.wall_ms <= now_ms, copies)
         oldest = max((at for at, copy in enumerate(earlier) if copy.wall_ms <= since_ms), default=0)

@@ -53,6 +53,7 @@ from marram.storage.log.reader import end_of
 from marram.storage.log.tail import Frame
 from marram.storage.store.history import Mark
 from marram.storage.store.store import Store
+from marram.storage.tools.backup import CLOCK_STEP_MS
 from marram.storage.tools.series import LONG_LOG, PROBE, RENEW_MS
 
 _logger = logging.getLogger("marram.backup")
@@ -117,7 +118,7 @@ class Uploader:
         self._next_check_ns = 0
         self._broken_series = 0  # one that cannot be restored, so it is not continued
         self._copy: Copy | None = None  # the newest one that is listed
-        self._copy_bytes = 0
+        self._copy_bytes = self._copy_ahead_ms = 0
         self._log_bytes = 0  # uploaded since that copy, about
         self._tables: dict[tuple[str, int], Stored] = {}  # what the next copy need not upload
         store.history.hold(self._holder, store.history.oldest)  # until the bucket answers
@@ -400,10 +401,15 @@ class Uploader:
     # -- copies ------------------------------------------------------------------------------------
 
     def needs_copy(self) -> bool:
-        """Whether the series has no copy, or an old one, or so much log that restoring is slow."""
+        """Whether the series has no copy, or an old one, or so much log that restoring is slow.
+
+        A step of the wall clock takes a copy too: a restore finds a time by the copy before it.
+        """
         if self.end is None or not self._epoch or not self._continues:
             return False
         if self._copy is None or not self._has_copy():
+            return True
+        if abs(self._store.clock.ahead_ms - self._copy_ahead_ms) > CLOCK_STEP_MS:
             return True
         # A copy of an lsm store is cheap, because it shares most tables with the one before it.
         long_bytes = LONG_LOG if self._store.engine.name == LSM else max(LONG_LOG, self._copy_bytes)
@@ -442,6 +448,7 @@ class Uploader:
 
     def _note_copy(self, copy: Copy, contents: Contents) -> None:
         self._copy, self._copy_bytes, self._log_bytes = copy, contents.size_bytes, 0
+        self._copy_ahead_ms = contents.ahead_ms
         self._tables = {(file.name, file.stamp): file for file in contents.files if file.stamp}
 
 

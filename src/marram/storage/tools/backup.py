@@ -53,7 +53,9 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.backup")
 
 _RESERVE_BYTES = 4 * GROW_MAX  # disk space that a backup leaves free: a store may start two logs
-_CLOCK_STEP_MS = 1000  # smaller steps of the wall clock may be too frequent for a full copy each
+CLOCK_STEP_MS = 1000
+"""A backup has one offset between the clocks, so a larger step of the wall clock takes a new full
+copy. Smaller steps may be too frequent for that."""
 
 
 _Stamp = tuple[int, int]
@@ -146,8 +148,10 @@ def _continuation(env: Env, store: Store, target: str, reach: Reach) -> Mark:
         why = "the store was put back to an earlier state, and lacks writes that this backup has"
     elif reach.damage or header.number or reach.last.sequence != record.sequence:
         why = reach.damage or "the backup was changed, or cut short"
-    elif abs(store.clock.ahead_ms - record.ahead_ms) > _CLOCK_STEP_MS:
+    elif abs(store.clock.ahead_ms - record.ahead_ms) > CLOCK_STEP_MS:
         why = "the wall clock was set, which would move all times of that backup"
+    elif header.time_ms > store.now_ms() and header.epoch < store.epoch:
+        why = "that was begun by a clock that was ahead of the present primary's"
     elif mark is not None and mark.chain == reach.last.chain:
         return mark
     raise LogGone(f"the store's log does not continue the backup in {target}: {why}")

@@ -58,6 +58,11 @@ _POSITION = re.compile(r"(?:(\d{1,18})-)?(\d{1,18})\Z", re.ASCII)
 
 NEWEST_STATE: Final = "Without --to you get the newest state"
 """The advice for a time after a backup's end: an idle store looks like one whose backups failed."""
+SET_BACK: Final = (
+    "the clock was later set back before %s, so this may be the state of another time. If the "
+    "clock was ahead, restore by position"
+)
+"""The warning for a time that the wall clock may have passed again, where no backup shows it."""
 
 
 def epoch_of_restore(env: Env, last_epoch: int) -> int:

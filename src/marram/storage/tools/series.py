@@ -9,7 +9,7 @@ also contain manual backups. They are listed and can be restored, but are never 
 
 * Every backed-up point within the last `keep_s` seconds stays restorable: a backup is removed only
   when it ends outside that window, and a newer one of the same store starts before the window. No
-  backup depends on another.
+  backup depends on another. One wrong date does not move the window (window_start()).
 * A new backup starts before the previous one ends, so there is no gap between them.
 * The remains of a backup that a crash or a full disk interrupted are not listed, and the next run
   removes them.
@@ -25,6 +25,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 from marram.errors import Corruption, InvalidArgument, Locked, LogGone, NotAStore
@@ -34,7 +35,7 @@ from marram.foundation.env.lock import DirectoryLock
 from marram.foundation.knobs import knob
 from marram.storage.engines.choice import LSM, state_of
 from marram.storage.engines.contract import Progress
-from marram.storage.store.backup_end import is_scheduled, reach_of
+from marram.storage.store.backup_end import is_scheduled, reach_of, write_record
 from marram.storage.store.clock import wall_time
 from marram.storage.store.directory import remove_store
 from marram.storage.store.disk.reserve import NO_SPACE
@@ -44,6 +45,7 @@ from marram.storage.store.store import Store
 from marram.storage.tools.backup import backup, extend
 from marram.storage.tools.restore import (
     NEWEST_STATE,
+    SET_BACK,
     Reached,
     RestorePoint,
     check_covered,
@@ -57,6 +59,7 @@ _logger = logging.getLogger("marram.backup")
 
 RENEW_MS: Final = 24 * 3600 * 1000
 """A new full backup starts after this time, or after LONG_LOG bytes of log."""
+_LONG_PAUSE_MS: Final = RENEW_MS * 3 // 2
 # With either engine, opening reads the log into memory.
 LONG_LOG: Final = knob("tools.series.long_log", 256 * 1024 * 1024)
 HOLDER: Final = "backup"
@@ -72,8 +75,8 @@ class Backup(NamedTuple):
     start, stop: the first and last position, as sequence numbers.
     start_ms, stop_ms: their wall-clock times, in milliseconds since 1970 UTC.
     log_bytes: the size of its log.
-    begun_ms: the start by the store's clock, which unlike the wall clock never goes back.
-    is_abandoned: the store has since gone back to an earlier state.
+    begun_ms: the start by the store's clock, which a step of the wall clock does not move.
+    is_abandoned: the store has since gone back to an earlier state, or to an earlier time.
     is_dated: its times are the store's. They are not if 0.6 has made a checkpoint in it.
     lost_ms: how much time is missing at its end.
     """
@@ -267,6 +270,8 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
                 continue
             _check_unambiguous(each, found, to)
             _warn_of_others(each, [other for other in found if other.holds(to)])
+            if any(_is_set_back(each, other, to) for other in found):
+                _logger.warning(SET_BACK, to)
             return each
     if refusal is not None:
         raise refusal
@@ -280,9 +285,21 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
     )
 
 
+def _is_set_back(backup: Backup, other: Backup, to: RestorePoint) -> bool:
+    """Whether another backup was written later, and yet ends before a time that this one holds."""
+    is_later = other.history == backup.history and other.ended_ms > backup.ended_ms
+    return is_later and other.stop_ms < to.time_ms
+
+
+def _current(backups: Sequence[Backup]) -> list[Backup]:
+    """Leave out the abandoned backups of earlier epochs, whose times may lie in the future."""
+    epoch = max((each.epoch for each in backups if not each.is_abandoned), default=0)
+    return [each for each in backups if not each.is_abandoned or each.epoch >= epoch]
+
+
 def _newest_like(backup: Backup, found: Sequence[Backup]) -> Backup:
     """Return the backup of the same store that was written last."""
-    same = [each for each in found if each.history == backup.history]
+    same = _current([each for each in found if each.history == backup.history])
     if not all(each.is_dated for each in same):
         return max(same, key=lambda each: (each.stop, each.is_dated, each.ended_ms))
     return max(same, key=lambda each: (each.ended_ms, each.stop, each.begun_ms))
@@ -297,7 +314,7 @@ def _warn_of_others(chosen: Backup, found: Sequence[Backup]) -> None:
                 "is of another store, or of this one before a restore"
             )
         elif each != chosen and each.is_abandoned:
-            others[each] = "has writes that were undone when the store was put back"
+            others[each] = "has writes that were undone when the store, or its clock, was put back"
         elif each.stop > chosen.stop and each.ended_ms < chosen.ended_ms:
             others[each] = "is older, but has later positions"
     for other, why in others.items():
@@ -335,6 +352,16 @@ def _check_unambiguous(chosen: Backup, found: Sequence[Backup], to: RestorePoint
             )
 
 
+def window_start(copied_ms: Sequence[int], keep_ms: int, now_ms: int) -> int:
+    """Return the earliest time that has to stay restorable. copied_ms: those of the full copies.
+
+    A wrong date looks like a long pause between two copies, so the longest of those does not count.
+    """
+    times = [*sorted(each for each in copied_ms if each <= now_ms), now_ms]
+    pauses = [stop - start for start, stop in pairwise(times) if stop > now_ms - keep_ms]
+    return now_ms - keep_ms - max((each for each in pauses if each > _LONG_PAUSE_MS), default=0)
+
+
 def outdated(backups: Sequence[Backup], since_ms: int, now_ms: int) -> list[Backup]:
     """Return the backups that no point between these times needs. backups: oldest first."""
     begun = [index for index, backup in enumerate(backups) if backup.start_ms <= since_ms]
@@ -354,7 +381,7 @@ class BackupSeries:
 
     def newest(self) -> Backup | None:
         """Return the backup that the next run extends, and retain the log that this needs."""
-        own = self._own()
+        own = _current(self._own())
         if not own:
             self._store.history.unhold(HOLDER)
             return None
@@ -376,10 +403,12 @@ class BackupSeries:
             made = self._add(verifies)
         except OSError as error:
             if error.errno in NO_SPACE:  # or no later run would find room either
-                self._prune()
+                self._prune(self._own(), is_full=True)
             raise
         self._store.history.hold(HOLDER, made.stop)
-        self._prune()
+        own = self._own()
+        self._abandon_later(own, made)
+        self._prune(own)
         return made
 
     def _add(self, verifies: bool) -> Backup:
@@ -434,9 +463,18 @@ class BackupSeries:
         found = backups_in(self._env, self._root)
         return [each for each in found if each.is_scheduled and each.history == history]
 
-    def _prune(self) -> None:
+    def _abandon_later(self, own: Sequence[Backup], made: Backup) -> None:
+        """Mark the backups that seem newer than `made`: an earlier primary's clock was ahead."""
+        for each in own:
+            if each.epoch < made.epoch and each.ended_ms > made.ended_ms and not each.is_abandoned:
+                record = reach_of(self._env, each.path).record
+                write_record(self._env, each.path, record._replace(is_abandoned=True))
+
+    def _prune(self, own: Sequence[Backup], *, is_full: bool = False) -> None:
+        """is_full: the disk is. The pause since the last copy counts then, or it would not end."""
         now_ms = self._env.wall_ms()
-        for each in outdated(self._own(), now_ms - self._keep_ms, now_ms):
+        copied_ms = [] if is_full else [each.start_ms for each in own]
+        for each in outdated(own, window_start(copied_ms, self._keep_ms, now_ms), now_ms):
             _remove(self._env, each.path)
 
     def _remove_remains(self) -> None:
