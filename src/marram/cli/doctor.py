@@ -220,7 +220,8 @@ def old_backup(figures: Figures) -> Finding | None:
             "fix the cause; the server will retry",
         )
     age_s = figures["server"]["server_time_usec"] // 1_000_000 - last_s
-    if not last_s or age_s <= 2 * every_s + 600:
+    # Where the backups are another server's job, this one's notes say what they lack.
+    if not last_s or age_s <= 2 * every_s + 600 or figures["replication"]["role"] != "master":
         return None
     return Finding(
         Level.SOON,

@@ -31,17 +31,24 @@ from marram.cli.cluster.status import (
     users_of,
 )
 from marram.errors import Error
+from marram.foundation.env import posix_env
 
 _OF_CERTIFICATE: Final = ("tls_refused", "certificate_expired")
 """The problems that a follower may have with its own certificate, while its leader sees none."""
+_CLOCKS_APART_S: Final = 1
 
 
 class Answers(NamedTuple):
-    """What one node has answered. name: the node in messages. info: INFO's fields by section."""
+    """What one node has answered. name: the node in messages. info: INFO's fields by section.
+
+    asked_s, answered_s: by this machine's monotonic clock.
+    """
 
     name: str
     info: dict[str, Json]
     users: dict[str, object]
+    asked_s: float
+    answered_s: float
 
 
 def status_with_notes(server: Target) -> Json:
@@ -93,7 +100,9 @@ def _compare(servers: dict[str, Target]) -> list[Json]:
     unasked: dict[str, list[str]] = defaultdict(list)  # the servers, by the error
     for name, server in servers.items():
         try:
-            answers.append(Answers(name, info_sections(ask(server, b"INFO")), users_of(server)))
+            asked_s = posix_env().monotonic_ns() / 1e9
+            info, users = info_sections(ask(server, b"INFO")), users_of(server)
+            answers.append(Answers(name, info, users, asked_s, posix_env().monotonic_ns() / 1e9))
         except Error as error:
             unasked[str(error)].append(name)
     notes = [note for compare in _COMPARISONS if answers for note in compare(*answers)]
@@ -123,5 +132,19 @@ def _of_users(first: Answers, *others: Answers) -> Iterator[Json]:
         yield problem("users_differ", text, advice)
 
 
-_COMPARISONS: Final = (_of_users,)
+def _of_clocks(first: Answers, *others: Answers) -> Iterator[Json]:
+    """The servers were asked one after another, which may explain a part of the difference."""
+    for other in others:
+        own, theirs = (each.info["server"]["server_time_usec"] / 1e6 for each in (first, other))
+        if abs(theirs - own) > _CLOCKS_APART_S + other.answered_s - first.asked_s:
+            side = "ahead of" if theirs > own else "behind"
+            text = f"the clock of {other.name} is {abs(theirs - own):.0f} s {side} {first.name}"
+            advice = (
+                "Run chrony or another time service on both. A server that starts with its clock "
+                "ahead, and then leads, expires keys early"
+            )
+            yield problem("clocks_differ", text, advice)
+
+
+_COMPARISONS: Final = (_of_users, _of_clocks)
 """Each gets the answers of one shard's nodes, with the leader's first, and yields notes."""

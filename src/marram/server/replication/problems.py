@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Final
 
 from marram.server.node.features.access_notes import of_access
-from marram.server.node.reports.problems import Problem
+from marram.server.node.reports.problems import Note, Problem
 from marram.server.replication.role import ServerRole
 
 CHECK_LINKS: Final = (
@@ -28,6 +28,9 @@ def find_problems(replication: ServerRole, own: Iterable[Problem]) -> Iterator[P
         advice = "Start it again with an empty directory" if link.is_lost else "Check the bucket"
         reason = "bucket_gap" if link.is_lost else "upstream_down"
         yield Problem(reason, f"this replica does not follow: {link.trouble}", advice)
+    if replication.is_replica and (lack := replication.node.upkeep.backups.lack()):
+        advice = "Give the primary this --backup-to, unless it makes backups elsewhere"
+        yield Note("not_backed_up", f"{lack}: a replica uploads only once it is promoted", advice)
     yield from _of_primary(replication)
     yield from of_replica(replication, _advice_for_replica(replication), "this replica")
     if replication.why_no_data and not replication.is_verified:

@@ -7,6 +7,9 @@ With --backup-to, a ContinuousBackup does all this instead, and is only started 
 --restore-from is the same URL, the bucket is the store's home: the next server starts from what is
 there. So once another server has taken it over, this one refuses writes, which would be lost.
 
+Only a leader uploads. So writes that the bucket lacks for long are a leader's problem, and on a
+replica only a note: its primary may back up to another place. A shard's followers report nothing.
+
 The owner of a shared directory gets a program's plan instead of these options. It serves even if it
 cannot carry that out, keeps the log, and gives the programs the reason (shared/uploads.py).
 
@@ -91,6 +94,7 @@ class Backups:
         self._failures = 0
         self._last_error = ""
         self._knows_commit = False
+        self._awaited = store.committed, self._due_ns  # a position for the bucket, and since when
 
     def open(self, replication: Leadership, of_programs: BackupPlan | None = None) -> None:
         """Start the continuous backup, if there is one. It blocks: call it before serving.
@@ -135,6 +139,8 @@ class Backups:
     def tick(self) -> None:
         """Start the next backup if it is due."""
         if self.continuous is not None:
+            if self._is_uploaded(self._awaited[0]):
+                self._awaited = self._store.committed, self._env.monotonic_ns()
             if self._replication is not None:
                 self._replication.note_replaced(self.continuous.replaced)
             return
@@ -160,7 +166,9 @@ class Backups:
         uploaded_bytes: of batches. upload_s: how long the last upload took.
         """
         if self.continuous is not None:
-            return dict(self.continuous.figures())
+            found = self.continuous.figures()
+            lack = "" if self._store.read_only else self.lack()
+            return {**found, "last_error": found["last_error"] or lack}
         newest, took_s = self._newest, (self._env.monotonic_ns() - self._began_ns) // 10**9
         is_late = self._is_running and took_s > self.every_s + _LATE_S
         late = f"it is late: it has been running for {took_s} s" if is_late else ""
@@ -173,6 +181,22 @@ class Backups:
             "last_sequence": 0 if newest is None else newest.stop,
             "last_error": self._last_error or late,
         }
+
+    def lack(self) -> str:
+        """Say for how long the bucket has lacked committed writes; "" unless that is too long."""
+        position, since_ns = self._awaited
+        waited_s = (self._env.monotonic_ns() - since_ns) // 10**9
+        if self.plan is None or waited_s <= 2 * self.plan.every_s + _LATE_S:
+            return ""
+        lack = f"{self.plan.url} has lacked committed writes for {waited_s // 60} minutes"
+        return "" if self._is_uploaded(position) else lack
+
+    def _is_uploaded(self, position: int) -> bool:
+        """Whether the bucket can restore the writes up to this position, if there is a bucket."""
+        if self.continuous is None or not position:
+            return True
+        found = self.continuous.figures()
+        return found["last_ms"] > 0 and found["last_sequence"] >= position
 
     def _standing(self, replication: Leadership) -> Standing:
         from marram.storage.bucket.continuous import Standing
