@@ -46,6 +46,7 @@ class Server:
 
     named: it goes by its host's name, as in Kubernetes, and so can return at a new address.
     faulty_disk: it has a `disk`, whose syncs can be slowed and whose unsynced writes can be lost.
+    own_clock: set_clock() works, also before a start. A faulty disk brings that along.
     """
 
     def __init__(
@@ -55,6 +56,7 @@ class Server:
         named: bool = False,
         tls: bool = False,
         faulty_disk: bool = False,
+        own_clock: bool = False,
         release: Release = NEW,
     ) -> None:
         self.net, self.host, self.release = net, net.boot(), release
@@ -75,13 +77,13 @@ class Server:
         if named:
             self.options += ["--host", "0.0.0.0", "--announce", self.host.name]
         self.directory.parent.mkdir()
-        if faulty_disk:
+        if faulty_disk or own_clock:
             shim = _shim(net.folder)
             self.disk = Machine(self.directory.parent, shim)
             self.variables |= {
                 "LD_PRELOAD": str(shim),
                 "PROVE_SHIM": str(self.directory.with_name("shim")),
-                "PROVE_DATA": str(self.directory),
+                "PROVE_DATA": str(self.directory) if faulty_disk else "/no files",
             }
         if tls:
             self.ca, own = _certificates(net.folder, has_addresses=not named)
@@ -122,6 +124,10 @@ class Server:
         """Power its host on again, and start it."""
         self.net.power_on(self.host, new_address=new_address)
         self.start()
+
+    def set_clock(self, ahead_s: int) -> None:
+        """Step its wall clock, so that it is that far ahead of the real one."""
+        self.disk.set_clock(ahead_s)
 
     def log(self) -> str:
         return self._log.read_text()

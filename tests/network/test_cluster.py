@@ -212,3 +212,17 @@ def test_what_a_follower_publishes_reaches_a_shard_whose_leader_has_lost_power(n
             net.power_off(leader.host)
             texts.append(b"after")
             within(20, lambda: messages.read()[2] == b"after")
+
+
+def test_a_former_leader_that_starts_with_its_clock_ahead_takes_the_shards_time(net):
+    shard = Shard(net, own_clock=True)
+    old, *others = shard.by_role()
+    assert old.ask("SET", "session", "1", "EX", "3600") == b"OK"
+    old.kill()
+    within(30, lambda: any(node.write("meanwhile") for node in others))
+    old.set_clock(7200)
+    old.start()
+    leader = shard.by_role()[0]
+    leader.ask("CLUSTER", "HANDOVER", old.status()["node"])
+    within(30, lambda: old.write("again"))
+    assert 3400 < old.ask("TTL", "session") <= 3600

@@ -29,7 +29,7 @@ from tests.upgrade.releases import NEW, released
 RECOVERY_S = 45
 SYSTEMS = ["three shards", "one shard", "replicas"]
 PARTITIONS = ["isolate", "vanish", "deafen", "mute", "split"]
-OTHERS = ["lose", "limit", "close_port", "stop_names", "forget", "slow", "hang", "pause"]
+OTHERS = ["lose", "limit", "close_port", "stop_names", "forget", "slow", "hang", "pause", "clock"]
 ENDINGS = ["kill", "power"]
 BALLAST = {f"{tag}{n}".encode(): b"%1000d" % n for tag in TAGS for n in range(400)}
 
@@ -86,6 +86,10 @@ class Faults:
     def pause(self, server):
         server.process.send_signal(signal.SIGSTOP)
         self.repairs.callback(server.process.send_signal, signal.SIGCONT)
+
+    def clock(self, server):
+        server.set_clock(self.random.choice((-7200, -30, 30, 7200)))
+        self.repairs.callback(server.set_clock, 0)
 
     def kill(self, server):
         server.kill()

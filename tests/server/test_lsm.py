@@ -222,7 +222,7 @@ def test_a_server_drops_no_expired_table_before_it_knows_its_role(
     wall_ms = env.wall_ms
 
     def connect_late(server: Server) -> None:
-        server.store.engine.wait(DEADLINE_S)
+        server.store.compact()
         connect_node(server)
 
     monkeypatch.setattr(type(env), "wall_ms", lambda _: wall_ms() + 7_200_000)
@@ -230,5 +230,5 @@ def test_a_server_drops_no_expired_table_before_it_knows_its_role(
     with socket.create_server(("127.0.0.1", 0)) as silent:
         primary = f"127.0.0.1:{silent.getsockname()[1]}" if is_replica else ""
         with serving(tmp_path, env, replica_of=primary) as running:
-            running.server.store.engine.wait(DEADLINE_S)
+            running.server.store.compact()
             assert running.server.store.stats()["lsm"]["tables"] == is_replica

@@ -9,13 +9,17 @@ import pytest
 import marram
 from marram.cli.sink import StoreSink
 from marram.cli.transfer import _store_rows
+from marram.foundation.options import Options
+from marram.storage.store.opening import open_store
 from marram.storage.tools.backup import backup, extend
-from marram.storage.tools.restore import restore
+from marram.storage.tools.restore import RestorePoint, restore
+from marram.storage.tools.series import BackupSeries, choose
 from tests.server.node.harness import Client, World
-from tests.server.node.replicas import Net, state, told
+from tests.server.node.replicas import Net, port_of, state, told
 from tests.simulated.disk import MemoryEnv
 
 NOW_S = 1_800_000_000
+AHEAD_MS = 2 * 3600_000  # a hardware clock in local time
 YEAR_S = 365 * 86_400
 
 
@@ -188,6 +192,121 @@ def test_a_replica_whose_wall_clock_is_wrong_leads_and_no_key_goes_early(offset_
     replica.node.tick()
     replica.client()("SET", "absolute", "v", "EXAT", NOW_S + offset_s + 600)
     assert 530 <= replica.client()("TTL", "absolute") <= 540
+
+
+def shift_clock(machine: MemoryEnv, by_ms: int) -> None:
+    machine.set_wall_ms(machine.wall_ms() + by_ms)
+
+
+def with_a_session(net: Net) -> tuple[World, World]:
+    primary, replica = net.world("a"), net.world("b", "a")
+    primary.client()("SET", "session", "v", "EX", 3600)
+    net.advance(1000)
+    return primary, replica
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_former_primary_that_has_started_ahead_takes_its_successors_time(restarts: bool) -> None:
+    net = Net()
+    old, new = with_a_session(net)
+    net.stop("a")
+    new.client()("REPLICAOF", "NO", "ONE")
+    shift_clock(old.machine, AHEAD_MS)
+    old = net.world("a", machine=old.machine)
+    net.advance(1000)
+    assert old.client()("GET", "session") is None
+    shift_clock(old.machine, -AHEAD_MS)
+    old.client()("REPLICAOF", "b", port_of("b"))
+    net.advance(2000)
+    assert old.client()("GET", "session") == b"v"
+    net.stop("b")
+    if restarts:
+        old = net.crash("a", 1.0, 1)
+    old.client()("REPLICAOF", "NO", "ONE")
+    assert 3590 < old.client()("TTL", "session") < 3600
+
+
+def test_a_heartbeat_alone_takes_a_replicas_clock_back() -> None:
+    net = Net()
+    _, replica = with_a_session(net)
+    net.stop("b")
+    shift_clock(replica.machine, AHEAD_MS)
+    with marram.open("/data", env=replica.machine) as db:
+        db.checkpoint()  # its files have this program's time now
+    shift_clock(replica.machine, -AHEAD_MS)
+    replica = net.world("b", machine=replica.machine)
+    net.advance(2000)
+    assert 3590 < replica.client()("TTL", "session") < 3600
+
+
+@pytest.mark.parametrize("name", ["a", "b"])
+def test_a_start_that_fails_leaves_no_time_behind(name: str) -> None:
+    net = Net()
+    with_a_session(net)
+    net.stop("b")
+    net.stop("a")
+    machine = net.worlds[name].machine
+    shift_clock(machine, AHEAD_MS)
+    open_store("/data", machine, Options(), may_follow=True).close()
+    shift_clock(machine, -AHEAD_MS)
+    assert 3590 < net.world(name, "none", machine=machine).client()("TTL", "session") <= 3600
+
+
+def test_on_a_lone_store_a_key_that_was_seen_to_expire_stays_expired() -> None:
+    machine = MemoryEnv()
+    with marram.open("/data", env=machine) as db:
+        db.put(b"k", b"v", ttl=10)
+    with marram.open("/data", env=machine) as db:
+        machine.advance(20_000)
+        assert (list(db.scan()), db.store.last) == ([], 1)
+    shift_clock(machine, -15_000)
+    with marram.open("/data", env=machine) as db:
+        assert list(db.scan()) == []
+
+
+@pytest.mark.parametrize("ahead_ms", [AHEAD_MS, YEAR_S * 1000])
+def test_a_former_primarys_folder_gives_the_newest_state_after_its_clock_went_back(
+    ahead_ms: int,
+) -> None:
+    net = Net()
+    old, new = with_a_session(net)
+    machine = old.machine
+    BackupSeries(old.store, "/backups", 86_400).run()
+    net.stop("a")
+    new.client()("REPLICAOF", "NO", "ONE")
+    shift_clock(machine, ahead_ms)
+    old = net.world("a", machine=machine)
+    series = BackupSeries(old.store, "/backups", 86_400)
+    series.run()
+    shift_clock(machine, -ahead_ms)
+    old.client()("REPLICAOF", "b", port_of("b"))
+    paths = set()
+    for number in range(3):
+        new.client()("SET", "k", number)
+        net.advance(2000)
+        paths.add(series.run().path)
+    assert paths == {choose(machine, "/backups", None).path}
+    assert restore(machine, *paths, "/restored").position.sequence == new.store.last
+
+
+def test_the_backup_of_a_replica_that_has_caught_up_has_each_write_at_its_time() -> None:
+    net = Net()
+    primary, replica = with_a_session(net)
+    backup(replica.store, "/backup")
+    net.stop("b")
+    times = []
+    for number in range(8):
+        primary.client()("SET", "k", number)
+        net.run()
+        net.advance(50)
+        times.append(primary.machine.wall_ms() - 1)
+    replica = net.world("b", machine=replica.machine)
+    net.advance(2000)
+    extend(replica.store, "/backup")
+    for number, time_ms in enumerate(times):
+        restore(replica.machine, "/backup", f"/restored{number}", to=RestorePoint(time_ms))
+        with marram.open(f"/restored{number}", env=replica.machine) as db:
+            assert db.get(b"k") == b"%d" % number
 
 
 def test_a_key_that_expires_within_a_turn_can_be_kept_though_it_is_copied() -> None:

@@ -1,4 +1,7 @@
-"""The lsm engine drops expired rows outside the log. No replica may lose a key by that."""
+"""The lsm engine drops expired rows by a logged time, so no replica loses a key that was renewed.
+
+See rule time-is-in-the-log.
+"""
 
 from __future__ import annotations
 
@@ -6,15 +9,18 @@ import pytest
 
 import marram
 from marram.cluster.replication.effects import FollowTime
+from marram.foundation.options import Options
 from marram.storage.bucket import archive
 from marram.storage.bucket.restore import Purpose, restore
 from marram.storage.bucket.uploader import Uploader
+from marram.storage.store.opening import open_store
 from tests.server.node import harness
 from tests.server.node.replicas import Net, port_of, state
 from tests.simulated.disk import MemoryEnv
 from tests.storage.bucket.unreliable import Unreliable
 
 LSM = {"engine": "lsm"}
+URL = "file:///bucket"
 
 
 def write_list_that_expires(net: Net, primary: harness.World) -> None:
@@ -35,63 +41,123 @@ def close(net: Net) -> None:
         net.stop(name)
 
 
-@pytest.mark.parametrize("crashes", [False, True])
-@pytest.mark.parametrize("change", [("PERSIST", "list"), ("RPUSH", "list", "c"), ("SET", "k", "v")])
-def test_a_former_primary_takes_a_copy_if_it_has_dropped_a_key_that_was_changed(
-    change: tuple[str, ...], crashes: bool
-) -> None:
-    net = Net()
+def tables(world: harness.World) -> int:
+    return world.store.stats()["lsm"]["tables"]
+
+
+def fail_over(net: Net) -> tuple[harness.World, harness.World]:
+    """Return a primary that is cut off, and its successor. Both have a list that expires."""
     old, new = net.world("a", options=LSM), net.world("b", of="a", options=LSM)
     write_list_that_expires(net, old)
     net.cut(old, new)
     new.client()("REPLICAOF", "NO", "ONE")
     net.settle()
-    new.client()(*change)
+    return old, new
+
+
+def bucket_for(monkeypatch: pytest.MonkeyPatch) -> archive.Archive:
+    objects = Unreliable()
+    monkeypatch.setattr(archive, "open_objects", lambda env, url: objects)
+    return archive.Archive.open(MemoryEnv(), URL)
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_former_primary_that_has_dropped_rows_takes_a_copy_and_saves_no_file(
+    crashes: bool,
+) -> None:
+    net = Net()
+    old, new = fail_over(net)
+    new.client()("PERSIST", "list")
     net.advance(30_000)
-    assert not old.store.stats()["lsm"]["tables"]
+    assert not tables(old)
     net.heal()
     if crashes:
         old = net.crash("a", 1.0, 1, of="b")
     else:
         old.client()("REPLICAOF", "b", port_of("b"))
     net.advance(2000)
+    assert (state(old), old.client()("LLEN", "list"), full_syncs(old)) == ("STREAMING", 2, 1)
+    assert not [name for name in old.machine.list_dir("/data") if "diverged" in name]
+    close(net)
+
+
+def test_a_memory_replica_that_has_copied_a_former_primary_gets_the_renewed_key() -> None:
+    net = Net()
+    old, new = fail_over(net)
+    new.client()("PERSIST", "list")
+    net.advance(30_000)
+    replica = net.world("c", of="a", options={"engine": "memory"})
+    net.advance(1000)
+    assert not tables(old) and state(replica) == "STREAMING"
+    replica.client()("REPLICAOF", "b", port_of("b"))
+    net.advance(2000)
+    assert replica.client()("LLEN", "list") == 2
+    close(net)
+
+
+def test_a_former_primary_that_has_dropped_rows_does_not_follow_its_successors_bucket(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    net = Net()
+    old, new = fail_over(net)
+    new.client()("PERSIST", "list")
+    Uploader(new.store, bucket_for(monkeypatch)).upload()
+    net.advance(30_000)
+    old = net.restart("a", of=URL)
+    net.advance(2000)
+    assert old.node.replication.bucket_link.is_lost
+    close(net)
+
+
+@pytest.mark.parametrize("starts_as_primary", [False, True])
+@pytest.mark.parametrize("change", [("PERSIST", "list"), ("RPUSH", "list", "c"), ("SET", "k", "v")])
+def test_a_former_primary_that_0_7_has_compacted_takes_a_copy_if_it_lacks_a_changed_key(
+    change: tuple[str, ...], starts_as_primary: bool
+) -> None:
+    net = Net()
+    old, new = fail_over(net)
+    new.client()(*change)
+    if "list" in change:
+        new.client()("PERSIST", "list")
+    net.stop("a")
+    net.advance(30_000)
+    store = open_store("/data", old.machine, Options())
+    store.engine.map.flushed_ms = store.now_ms()  # 0.7 went by its clock, and logged nothing
+    store.engine.compact(None, None)
+    assert not store.stats()["lsm"]["tables"]
+    store.close()
+    new.client()("SET", "recent", "v")
+
+    old = net.world("a", of="" if starts_as_primary else "b", machine=old.machine)
+    old.client()("REPLICAOF", "b", port_of("b"))
+    net.advance(2000)
+
     assert state(old) == "STREAMING"
-    assert old.client()("LLEN", "list") == (2 if "PERSIST" in change else 0)
+    assert old.client()("LLEN", "list") == new.client()("LLEN", "list")
     assert full_syncs(old) == ("list" in change)
     close(net)
 
 
-@pytest.mark.parametrize("restarts", [False, True])
-def test_a_former_primary_checks_its_whole_backlog(restarts: bool) -> None:
-    """The change arrives in one frame with a recent write, or after a restart in the new epoch."""
+def test_a_replica_drops_what_its_idle_primary_drops_and_a_feed_reports_nothing() -> None:
     net = Net()
-    old, new = net.world("a", options=LSM), net.world("b", of="a", options=LSM)
-    write_list_that_expires(net, old)
-    net.cut(old, new)
-    new.client()("REPLICAOF", "NO", "ONE")
-    net.settle()
-    if restarts:
-        old.machine.advance(30_000)
-        old.node.tick()
-        old.store.engine.compactor.poke()
-        old.machine.run_background()
-        old = net.crash("a", 1.0, 1, of="b")
-        net.advance(1000)
-        assert old.store.positions.newest_epoch == new.store.epoch
-        net.cut(old, new)
-    new.client()("RPUSH", "list", "c")
-    new.client()("PERSIST", "list")
+    primary, replica = net.world("a", options=LSM), net.world("b", of="a", options=LSM)
+    write_list_that_expires(net, primary)
+    before = primary.store.position
+    net.advance(90_000)
+    assert (tables(primary), tables(replica), replica.store.last) == (0, 0, before.sequence + 1)
+    assert primary.client()("CHANGES", str(before))[1] == []
+    close(net)
+
+
+def test_a_primary_whose_writes_are_paused_logs_no_time() -> None:
+    net = Net()
+    primary = net.world("a", options=LSM)
+    write_list_that_expires(net, primary)
+    last = primary.store.last
+    primary.client()("CLIENT", "PAUSE", 40_000, "WRITE")
     net.advance(30_000)
-    assert not old.store.stats()["lsm"]["tables"]
-    if restarts:
-        old = net.crash("a", 1.0, 1)
-    else:
-        old.client()("REPLICAOF", "b", port_of("b"))
-        net.advance(1000)
-        new.client()("SET", "k", "v")
-    net.heal()
-    net.advance(30_000)
-    assert (old.client()("LLEN", "list"), full_syncs(old)) == (3, 1)
+    primary.store.compact()
+    assert (tables(primary), primary.store.last) == (1, last)
     close(net)
 
 
@@ -152,13 +218,13 @@ def test_new_collections_cause_one_copy_at_most(engine: str, copies: int) -> Non
 def test_a_buckets_replica_keeps_a_key_whose_renewal_is_committed_after_its_deadline(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    net, machine, objects, url = Net(), MemoryEnv(), Unreliable(), "file:///bucket"
-    monkeypatch.setattr(archive, "open_objects", lambda env, url: objects)
-    primary, backups = net.world("a"), archive.Archive.open(machine, url)
+    net, backups = Net(), bucket_for(monkeypatch)
+    primary = net.world("a")
     uploader = Uploader(primary.store, backups)
     uploader.upload()
     restore(backups, "/data", purpose=Purpose.FOLLOW, engine="lsm")
-    replica = net.world("b", of=url, machine=machine)
+    replica = net.world("b", of=URL, machine=backups.bucket.env)
+    second = net.world("c", of="b", options=LSM)
     for key in "k", "not renewed":
         primary.client()("SET", key, "v", "PX", 200)
     net.advance(100)
@@ -169,10 +235,12 @@ def test_a_buckets_replica_keeps_a_key_whose_renewal_is_committed_after_its_dead
     net.unsynced.clear()
     net.advance(2000)
     replica.store.compact()
+    second.store.compact()
     uploader.upload()
     net.advance(2000)
     assert replica.store.last == primary.store.last
-    assert replica.client()("MGET", "k", "not renewed") == [b"v", None]
+    for world in replica, second:
+        assert world.client()("MGET", "k", "not renewed") == [b"v", None]
 
     replica.client()("REPLICAOF", "NO", "ONE")
     net.settle()

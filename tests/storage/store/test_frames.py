@@ -372,7 +372,9 @@ def test_a_follower_s_time_is_its_primary_s_and_it_deletes_nothing(engine: str) 
         assert store.expire_due(100) == 0
         assert store.last == 1, "the deletion is the primary's to write"
         store.clock.hear(now)
-        assert store.now_ms() == now + 1000
+        assert db.get(b"k") == b"v", "the key was only hidden"
+        store.clock.hear(now - 60_000)
+        assert store.now_ms() == now - 50_000, "a batch's time is not taken back"
         store.lead()
         assert store.now_ms() == now + 5_000
         assert db.get(b"k") is None

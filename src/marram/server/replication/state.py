@@ -41,6 +41,8 @@ class ReplicationState:
         self.received_bytes = 0
         self.received_batches = 0
         self.diverged_files: list[str] = []
+        self.may_lack_rows: bool = store.engine.drops_expired
+        """Until it has caught up once: see storage/store/earlier/dropped_rows.py."""
 
     def write_frame(self, frame: Frame) -> None:
         """Apply batches from the upstream, and notify the clients that observe their keys.

@@ -395,7 +395,7 @@ class LogReader(FrameReader):
 
         Returns whether it has batches. Raises Corruption.
         """
-        self.time_ms = max(self.time_ms, self._frame_ms)
+        self.time_ms = self._frame_ms  # not the latest: a follower's clock may have gone back
         # A replica's frames have their own epoch, and may follow a mark of a higher one.
         self.epoch = max(self.epoch, self._frame_epoch)
         if self._first != self.last_sequence + 1:

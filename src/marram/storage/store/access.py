@@ -289,7 +289,7 @@ class StoreAccess:
             return sequence
 
     def write_frame(self, frame: Frame) -> int:
-        """Write a primary's frame (Writer.write_frame()), and advance the clock to its time."""
+        """Write a primary's frame (Writer.write_frame()), and set the clock to its time."""
         sequence = self.writer.write_frame(frame)
-        self.clock.hear(frame.time_ms)
+        self.clock.hear_batch(frame.time_ms)
         return sequence

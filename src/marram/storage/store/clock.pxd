@@ -11,6 +11,7 @@ cpdef int64_t ask(object monotonic_ns) except? -1
 
 cdef class StoreClock:
     cdef object _env
+    cdef long long _batch_ms
     cdef readonly tuple anchor
     cdef readonly tuple heard
     cdef public long long ahead_ms

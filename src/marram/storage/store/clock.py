@@ -1,19 +1,19 @@
 """The store's clock, which deadlines are measured by. It stays right when the wall clock is set.
 
-Rule clock-never-goes-back: now_ms() only grows, also from one opening to the next. At an opening it
-starts at the time of the log's last frame, plus what the wall clock says has passed since. From
-then on it follows the monotonic clock, so a step of the wall clock neither expires keys early nor
-brings expired ones back.
+Rule own-clock-never-goes-back: while the store leads, now_ms() only grows, also from one opening to
+the next. At an opening it starts at the time of the log's last frame, plus what the wall clock says
+has passed since. From then on it follows the monotonic clock, so a step of the wall clock neither
+expires keys early nor brings expired ones back.
 
 Clients give and get times by the wall clock. `ahead_ms` is how far the store's clock is ahead of
 that, and store_time() and wall_time() convert between the two. The offset is saved in the file
 `clock`, or keys would expire early or late after a restart. A positive offset is dropped at an
 opening if the wall clock has passed the log's last time: the wall clock was behind, and is no more.
 
-A replica's clock is set to its primary's (follow(), the one step that may go back), and advances
-only when the primary sends the time. So a key expires there when it does on the primary, however
-the machines' clocks differ. A replica that is promoted continues from that time, and if its own
-wall clock disagrees, the wall clock counts as wrong.
+A replica's clock stands at the last time that its primary has sent, also if that is an earlier one:
+it has only hidden keys (rule time-is-in-the-log). So a key expires there when it does on the
+primary, however the machines' clocks differ. A replica that is promoted continues from that time,
+and if its own wall clock disagrees, the wall clock counts as wrong.
 
 Threading: now_ms() and look() from any thread; everything else by one thread at a time.
 """
@@ -76,14 +76,15 @@ class StoreClock:
     (ms, ns). None if that is unknown.
     """
 
-    __slots__ = ("_env", "ahead_ms", "anchor", "heard", "noted_ms")
+    __slots__ = ("_batch_ms", "_env", "ahead_ms", "anchor", "heard", "noted_ms")
 
     ahead_ms: int
     noted_ms: int
 
     def __init__(self, env: Env, floor_ms: int, noted_ms: int = 0) -> None:
-        """floor_ms: the latest time found in the log; 0 for a new store."""
+        """floor_ms: the time of the log's last frame; 0 for a new store."""
         self._env = env
+        self._batch_ms: int = 0  # of the primary's last batch, if one has come since follow()
         self.ahead_ms = self.noted_ms = noted_ms
         self.anchor: tuple[int, int, Callable[[], int]] = (floor_ms, 0, _standing)
         self.heard: tuple[int, int] | None = None
@@ -115,11 +116,20 @@ class StoreClock:
 
     def follow(self, time_ms: int) -> None:
         """Stop at this time, which may be long ago, until hear() or lead()."""
-        self.anchor, self.heard = (time_ms, 0, _standing), None
+        self.anchor, self.heard, self._batch_ms = (time_ms, 0, _standing), None, 0
+
+    def hear_batch(self, time_ms: int) -> None:
+        """hear() the time of the primary's newest batch."""
+        self._batch_ms = time_ms
+        self.hear(time_ms)
 
     def hear(self, time_ms: int) -> None:
-        """Advance to a time that the primary has reached, if this clock is earlier."""
-        if time_ms > self.now_ms():
+        """Go to a time that the primary has reached. Only a replica's clock goes back for that.
+
+        It stops at the time of the newest batch, because a heartbeat's time may be older.
+        """
+        time_ms = max(time_ms, self._batch_ms)
+        if self.is_led or time_ms > self.now_ms():
             _, _, monotonic_ns = self.anchor
             self.anchor = (time_ms, monotonic_ns(), monotonic_ns)
 

@@ -7,7 +7,13 @@ two, and each checkpoint first deletes all. (An event loop deletes them between 
 A server's commands read without the lock, at the time at which their turn or script began. A key
 that such a command can still see is not deleted.
 
-All this holds for the fields of hashes, too. The key is deleted with its last field.
+Rule time-is-in-the-log: a time has passed for good only when a batch says so. Any other clock may
+hide keys, and must be able to take that back. So an engine drops an expired row without a deletion
+only if a flushed batch has logged a time after its deadline. No later batch can renew that row, and
+a flush is neither replayed nor rolled back. A store that leads logs its time before each flush that
+finds expired rows, and its followers drop theirs by the same batch.
+
+The fields of hashes are deleted like keys. The key is deleted with its last field.
 
 Not here: which keys are due (the engine's contract.Space.due()).
 Threading: under the store's lock.
@@ -20,7 +26,7 @@ from typing import Final, Protocol
 
 from marram.foundation.coding.batch import Batch, Change, edit, expire_delete
 from marram.foundation.coding.collections import HASH, REMOVE
-from marram.foundation.coding.entry import Entry, is_expired
+from marram.foundation.coding.entry import NEVER_MS, Entry, is_expired
 from marram.foundation.knobs import knob
 from marram.foundation.native.elements import op
 from marram.storage.engines.contract import DueFields, Space
@@ -49,6 +55,9 @@ class Expiry:
 
     is_active: whether keys that no client reads are deleted. Reads hide them either way.
     is_paused: likewise, none are deleted while the store has another shard's keys (Store.serve()).
+    is_leading: the store is known to be no follower, so its own clock counts.
+    kept_since_ms: no later time is logged (Store.serve()).
+    may_write: returns whether a server that leads may write on its own initiative now.
     count, field_count: how many expired keys and hash fields were deleted, here or by commands.
     on_expire, on_expire_fields: called under the lock with what is about to be deleted.
     began_ms: returns the time of the commands that are running without the lock.
@@ -60,7 +69,10 @@ class Expiry:
         "count",
         "field_count",
         "is_active",
+        "is_leading",
         "is_paused",
+        "kept_since_ms",
+        "may_write",
         "on_expire",
         "on_expire_fields",
         "watch_clocks",
@@ -74,6 +86,9 @@ class Expiry:
         self.field_count: int = 0
         self.is_active: bool = True
         self.is_paused: bool = False
+        self.is_leading: bool = False
+        self.kept_since_ms: int = NEVER_MS
+        self.may_write: Callable[[], bool] = lambda: True
         self.on_expire: Callable[[list[tuple[int, bytes]]], None] | None = None
         self.on_expire_fields: Callable[[list[Change]], None] | None = None
         self.watch_clocks: Callable[[], None] | None = watch_clocks
@@ -83,6 +98,11 @@ class Expiry:
     def passed_ms(self) -> int:
         """Return the time up to which deadlines have passed for every running command."""
         return min(self._now_ms(), self.began_ms())
+
+    def time_to_log(self) -> int:
+        """Return the time that the store may declare to have passed for good; 0 for none."""
+        is_allowed = self.is_leading and self.may_write()
+        return min(self.passed_ms(), self.kept_since_ms) if is_allowed else 0
 
     def delete_due(
         self,
@@ -122,7 +142,7 @@ class Expiry:
         """Return the changes that delete the expired keys and hash fields which a command found.
 
         Not all of a hash's expired fields need be deleted. The batch's time is in the log, and
-        keeps the others hidden after a restart (rule clock-never-goes-back).
+        keeps the others hidden after a restart (rule own-clock-never-goes-back).
         """
         keys: list[Change] = []
         hashes: list[tuple[int, DueFields]] = []

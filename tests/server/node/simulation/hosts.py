@@ -138,7 +138,6 @@ class Server:
         replication.address = f"resp={self.name}:7379 frame={self.name}:{FRAME_PORT}"
         committer.audience = replication
         replication.open("")
-        self.store.checkpointer.drop_expired(self.store.recovered.time_ms)
         if self.membership:
             committer.request_heartbeat = self.membership.ask
         self._later(self._shard.rng.randrange(TICK_MS), self._tick)

@@ -261,7 +261,7 @@ def test_a_row_that_a_replay_needs_outlives_its_deadline(change: Change, after: 
         assert (again.get(b"k"), len(again)) == (after, 3)
 
 
-def test_rows_that_expire_after_one_that_replay_needs_are_kept_until_a_flush() -> None:
+def test_expired_rows_are_kept_until_a_flush_has_logged_the_time() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     for ttl in (1, 2, 3):
@@ -272,7 +272,7 @@ def test_rows_that_expire_after_one_that_replay_needs_are_kept_until_a_flush() -
     env.advance(9000)
 
     compact_tables(db)
-    assert compactor_of(db).totals.expired_rows == 1
+    assert compactor_of(db).totals.expired_rows == 0
     db.compact()
     assert compactor_of(db).totals.expired_rows == 2
     assert (db.get(b"2"), len(db.store.engine.spaces[0])) == (b"1", 3)
@@ -300,25 +300,36 @@ def test_a_row_is_kept_while_a_change_that_needs_it_is_being_flushed() -> None:
         assert again.get(b"k") == b"1"
 
 
-def test_a_late_change_cancels_the_job_that_dropped_its_row() -> None:
+def test_a_logged_time_counts_only_once_it_is_flushed() -> None:
     env = MemoryEnv()
-    db = open_lsm(env)
+    faulty = FaultyEnv(env)
+    db = open_lsm(faulty)
     db.put(b"k", b"1", ttl=1)
     flush(db, a=b"1", z=b"1")
     flush(db, a=b"2", z=b"2")
+    db.persist(b"k")
     env.advance(2000)
-    late = [expire(0, b"k", 0)]  # of one who looked when it had not expired
+    faulty.add(Fault("write", "*.sst", error=errno.ENOSPC))
+    with pytest.raises(StoreFull):
+        db.checkpoint()
+    assert engine_of(db).map.logged_ms == env.wall_ms()
 
-    def come(done: int, total: int) -> None:
-        if late:
-            db.commit([late.pop()])
+    compact_tables(db)
 
-    compactor_of(db).compact(b"\0", None, come)
-
-    assert compactor_of(db).totals.expired_rows == 0
-    assert env.list_dir(TABLES) == listed(db), "what the first job wrote is gone"
     with open_lsm(env.crash_clone(1.0, seed=1)) as again:
         assert again.get(b"k") == b"1"
+
+
+def test_a_time_that_cannot_be_logged_causes_no_loop_of_flushes() -> None:
+    env = MemoryEnv()
+    with open_lsm(env) as db:
+        db.put(b"k", b"1", ttl=1)
+        db.checkpoint()
+        db.store.writer.refuse("for this test")
+        for _ in range(20):
+            env.advance(1000)
+            env.run_background()
+        assert listed(db) and 1 < db.stats()["checkpoint"]["count"] <= 5
 
 
 # -- being told to stop ----------------------------------------------------------------------------

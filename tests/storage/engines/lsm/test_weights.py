@@ -121,6 +121,7 @@ def test_a_weighed_row_that_a_compaction_then_removes_is_subtracted_once() -> No
         db.put_many({b"key": b"old", b"other": b"old"}, ttl=1)
         db.checkpoint()
         env.advance(2000)
+        db.checkpoint()  # it logs the time
         db.put(b"key", b"new")
         engine_of(db).compact(None, None)
 

@@ -61,6 +61,7 @@ class Upkeep:
         self._env = env
         self._loop = loop
         self._node = node
+        store.expiry.may_write = node.allows_own_writes
         self._started_s = env.wall_ms() // 1000
         self._checkpoints = Work(env, loop, "marram-checkpoint")
         self._syncs = Work(env, loop, "marram-sync")

@@ -7,7 +7,7 @@ from marram.storage.engines.lsm.read.tables cimport Tables
 
 @cython.final
 cdef class LsmMap:
-    cdef public object count_asked, frozen_pins, kept_since_ms, store_id, unindexed
+    cdef public object count_asked, flushed_ms, frozen_pins, logged_ms, store_id, unindexed
     cdef readonly object counting, table_counts
     cdef readonly dict hashes
     cdef public Tables tables

@@ -265,18 +265,18 @@ class LogFiles:
             self._env.wait(_WRITING_WAIT_S)
         self.close_ended(self._group_commit.log)
 
-    def finish(self, *, marks: bool) -> CloseNote:
+    def finish(self, time_ms: int | None) -> CloseNote:
         """Write and sync all batches for a clean close; return the end. Raises StoreFailed.
 
-        marks: end the log with a mark, which has the present time.
+        time_ms: that of the mark which ends the log; None for no mark.
         """
         group_commit, positions = self._group_commit, self._positions
         group_commit.wait(positions.last, None, True)
         log = group_commit.log
         try:
             log.sync()
-            if marks:
-                self._mark_end(log)
+            if time_ms is not None:
+                self._mark_end(log, time_ms)
             with contextlib.suppress(FileBusy):  # the next opening cuts it
                 log.trim()
         except OSError as error:
@@ -284,7 +284,7 @@ class LogFiles:
             group_commit.check_not_failed()
         return CloseNote(log.number, log.end)
 
-    def _mark_end(self, log: LogWriter) -> None:
+    def _mark_end(self, log: LogWriter, time_ms: int) -> None:
         try:
             log.max_growth = 0  # only the mark is to come
             log.reserve(0, 0)
@@ -292,5 +292,5 @@ class LogFiles:
             if error.errno not in TRANSIENT_ERRORS:  # on a full disk it ends without the mark
                 raise
         else:
-            log.mark(self._positions.last, self._positions.epoch, self._clock.now_ms())
+            log.mark(self._positions.last, self._positions.epoch, time_ms)
             log.sync()

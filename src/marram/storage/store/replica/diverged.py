@@ -11,11 +11,14 @@ Threading: any thread; the log is read while it is being written.
 from __future__ import annotations
 
 import logging
+from contextlib import closing
 
+from marram.foundation.coding.batch import changes_of, logged_time
 from marram.foundation.env import layout
 from marram.storage.log.format import LogHeader
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.store import Store
+from marram.storage.store.write.frames import batches_of
 
 _logger = logging.getLogger("marram.store")
 
@@ -23,7 +26,8 @@ _logger = logging.getLogger("marram.store")
 def save_diverged(store: Store, after: int) -> str | None:
     """Write the batches after position `after` to a file, durably; return its path.
 
-    Returns None if there are none. Batches that the log no longer has are skipped, with a warning.
+    Returns None if they change nothing. Those that the log no longer has are skipped, with a
+    warning.
     Raises OSError, Corruption, OutcomeUnknown, StoreFailed, Closed.
     """
     store.check_open()
@@ -40,6 +44,8 @@ def save_diverged(store: Store, after: int) -> str | None:
             after + 1,
             newest.sequence,
         )
+        return None
+    if first_after == after and not _has_changes(store, after):
         return None
     now_ms = store.now_ms()
     header = LogHeader(
@@ -67,3 +73,13 @@ def save_diverged(store: Store, after: int) -> str | None:
         path,
     )
     return path
+
+
+def _has_changes(store: Store, after: int) -> bool:
+    """Whether any batch after this position does more than log the time."""
+    with closing(store.history.tail(after)) as tail:
+        while frames := tail.read(1):
+            for batch in batches_of(frames[0]):
+                if not all(map(logged_time, changes_of(batch))):
+                    return True
+    return False

@@ -34,7 +34,7 @@ from marram.storage.store.write.invalidation import invalidating_all
 
 
 def truncate(store: Store, after: int, *, is_committed: bool = True) -> str | None:
-    """Undo all batches after this position; return the file that has them, None if there were none.
+    """Undo all batches after this position; return the file that has them, if one was needed.
 
     Threads that wait for them get OutcomeUnknown. is_committed: as for GroupCommit.restart().
     Raises LogGone if the checkpoint is past the position; InvalidArgument if there is no such

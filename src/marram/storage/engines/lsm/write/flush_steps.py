@@ -67,6 +67,7 @@ class LsmGeneration:
         self._memtables = memtables
         self._spaces = spaces
         self._count_asked = count_asked
+        self._logged_ms = map_.logged_ms
         self._origin: Origin | None = None
         self._files = self._editor.new_files(map_.store_id)
         self._tables: list[TableMeta] = []  # oldest first
@@ -129,6 +130,7 @@ class LsmGeneration:
             self._editor.install_flush(
                 self._number, new, listing, self._tables, self._pointers, context.lock
             )
+            map_.flushed_ms = max(map_.flushed_ms, self._logged_ms)
         if self._compactor is not None:
             self._compactor.retry()
 
