@@ -19,8 +19,11 @@ import os
 import shutil
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
+import time
+from collections.abc import Callable
+from concurrent.futures import Executor, ProcessPoolExecutor, ThreadPoolExecutor, as_completed
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -46,9 +49,11 @@ _MADE_FROM = _SHIPPED_C / "made-from"  # a digest of the sources; patched ones n
 
 _PROCESSORS = os.cpu_count() or 1
 
-# Processor time for all modules, on a cloud machine of 2025.
-_CYTHON_S = 160
-_COMPILER_S = 240
+# Processor time for all modules, on a Xeon of 2 GHz.
+_CYTHON_S = 200
+_COMPILER_S = 760
+
+_REPORT_EVERY_S = 15
 
 _DIRECTIVES = {
     "language_level": 3,
@@ -57,6 +62,10 @@ _DIRECTIVES = {
     # A fifth of the C otherwise, which the C compiler only reads: nobody pickles a store.
     "auto_pickle": False,
     "emit_code_comments": False,
+    # What follows `if cython.compiled: return ...` is there for the interpreter.
+    "warn.unreachable": False,
+    # These advise leaving out checks of bounds, which stay on purpose.
+    "show_performance_hints": False,
 }
 
 # GCC: -O1, and what -O2 has beyond it that is worth its time: as fast as -O2, half as long to
@@ -127,6 +136,26 @@ def _say(text: str) -> None:
             print(f"\nmarram: {text}", file=terminal)
 
 
+def _run_all(step: str, pool: Executor, jobs: dict[Path, Callable[[], Any]]) -> list[Any]:
+    """Run the job of each file, and say now and then how far they are. Returns their results."""
+    sizes = {path: path.stat().st_size if path.exists() else 0 for path in jobs}
+    # The longest first, so that no processor is alone with one in the end.
+    order = sorted(jobs, key=sizes.__getitem__, reverse=True)
+    running = {pool.submit(jobs[path]): sizes[path] for path in order}
+    reported, done_bytes = time.monotonic(), 0
+    try:
+        for count, future in enumerate(as_completed(running), 1):
+            future.result()
+            done_bytes += running[future]
+            if time.monotonic() - reported >= _REPORT_EVERY_S:
+                reported = time.monotonic()
+                percent = 100 * done_bytes // max(1, sum(sizes.values()))
+                _say(f"{step}: {percent} %, {count} of {len(jobs)} modules")
+    finally:
+        pool.shutdown(cancel_futures=True)
+    return [future.result() for future in running]
+
+
 def _extensions() -> list[Extension]:
     must_compile = _switch("MARRAM_REQUIRE_COMPILED")
     # The C of marram.foundation.native includes headers that only Linux has.
@@ -156,15 +185,20 @@ def _make_c(flags: list[str]) -> None:
         shutil.rmtree(_C_FILES)
     _C_FILES.mkdir(parents=True, exist_ok=True)
     _MADE_BY.write_text(made_by)
-    gc.set_threshold(100_000)  # or Cython spends a quarter of its time in the garbage collector
-    cythonize(
-        [Extension(name, [str(source)]) for name, source in _sources().items()],
+    translate = partial(
+        cythonize,
         build_dir=str(_C_FILES),
         shared_utility_qualified_name=_constant("SHARED"),
         compiler_directives=_DIRECTIVES,
-        nthreads=_PROCESSORS,
         quiet=True,
     )
+    jobs = {
+        source: partial(translate, [Extension(name, [str(source)])])
+        for name, source in _sources().items()
+    }
+    # With the usual threshold, Cython spends a quarter of its time in the garbage collector.
+    pool = ProcessPoolExecutor(_PROCESSORS, initializer=gc.set_threshold, initargs=(100_000,))
+    _run_all("translating to C", pool, jobs)
 
 
 class _Build(build_ext):
@@ -183,10 +217,8 @@ class _Build(build_ext):
 
     def build_extension(self, library: Extension) -> None:
         """Compile the modules that have changed, and link all of them into the library."""
-        # The longest first, so that no processor is alone with one in the end.
-        modules = sorted(self._c_files, key=lambda module: -self._c_files[module].stat().st_size)
-        with ThreadPoolExecutor(_PROCESSORS) as pool:
-            objects = sorted(pool.map(self._compile, modules))
+        jobs = {source: partial(self._compile, module) for module, source in self._c_files.items()}
+        objects = sorted(_run_all("compiling the C", ThreadPoolExecutor(_PROCESSORS), jobs))
         each = " ".join(f'DO("{module}", {_init_function(module)})' for module in self._c_files)
         library.define_macros = [("EACH_MODULE(DO)", each)]
         library.extra_objects = library.depends = objects
@@ -235,7 +267,8 @@ class _Build(build_ext):
 def _announce(processor_s: int) -> None:
     minutes = math.ceil(processor_s / _PROCESSORS / 60)
     _say(
-        f"compiling {len(_sources())} modules, which takes about {minutes} min on this machine. "
+        f"compiling {len(_sources())} modules, which takes about {minutes} min on "
+        f"{_PROCESSORS} processors of 2 GHz. "
         "With MARRAM_PURE=1 marram installs in seconds, and runs interpreted."
     )
 
