@@ -1,4 +1,4 @@
-# `make demo` shows what marram does within seconds, `make test` builds and tests; both on a fresh machine.
+# `make demo` shows what marram does within seconds, `make test` tests it within minutes; neither compiles.
 PYTHON ?= python3
 VENV   := .venv
 BIN    := $(VENV)/bin
@@ -7,12 +7,15 @@ BIN    := $(VENV)/bin
 # Only if $(PYTHON) has none, .venv gets its own. `pip` is there either way, for whoever activates it.
 OUTER := $(PYTHON) -m pip --python $(BIN)/python
 PIP    = $(if $(shell $(PYTHON) -m pip --version 2>/dev/null),$(OUTER),$(BIN)/python -m pip) \
-	 install --quiet --disable-pip-version-check --no-compile
+	 install --quiet --disable-pip-version-check --no-compile --constraint $(LOCK)
+
+# The version of each package that may come into .venv, for every Python.
+LOCK := tests/constraints.txt
 
 SUITES := test test-slow test-adapters test-benchmarks test-bucket test-console test-hosts \
 	test-interpreted test-macos test-network test-sanitized test-upgrade test-wear test-windows \
 	stress coverage
-.PHONY: $(SUITES) demo serve lint install tools windows build check-c bench peers wheels pages pictures docs clean
+.PHONY: $(SUITES) demo serve lint lock install tools windows build check-c bench peers wheels pages pictures docs clean
 .DEFAULT_GOAL := install
 
 install: build $(VENV)/.has-test
@@ -30,7 +33,7 @@ $(VENV)/.made:
 	@touch $@
 
 # marram itself as it is here, with what one of its extras names.
-$(VENV)/.has-%: pyproject.toml | $(VENV)/.made
+$(VENV)/.has-%: pyproject.toml $(LOCK) | $(VENV)/.made
 	MARRAM_PURE=1 $(PIP) --no-build-isolation --editable '.[$*]'
 	@touch $@
 
@@ -81,12 +84,19 @@ PYTEST := -m pytest --durations=10
 # The folders that have a target of their own. WITHOUT: more to leave out, such as "crash server/node".
 APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console hosts network upgrade wear $(WITHOUT))
 
-# `make test` runs the quick tests, `make test-slow` the others; with ARGS, all that these select.
-test: MARKS := not slow
-test-slow: MARKS := slow
-test test-slow:
+# The quick tests (tests/quick.py); with ARGS, all that these select. It compiles nothing, and runs the
+# compiled modules only if they are built and current.
+STATE = $(BIN)/python -W ignore -c 'from marram import compiled; print(compiled.state())'
+test: $(VENV)/.has-test
+	@state=$$($(STATE)) && echo "marram runs $$state" && \
+	{ test $$state = compiled || export MARRAM_PURE=1; } && TEST_DEPTH=$${TEST_DEPTH-0.05} \
+	    $(BIN)/python $(PYTEST) $(SPREAD) -rfEs $(APART) $(or $(ARGS),-m 'not slow')
+	$(if $(ARGS),,@echo 'These were the quick tests. `make test-slow` compiles marram, and runs the rest.')
+
+# The tests that `make test` leaves out, compiled.
+test-slow:
 	@$(MAKE) --no-print-directory --jobs=2 install
-	$(BIN)/python $(PYTEST) $(SPREAD) -rfEs $(APART) $(or $(ARGS),-m '$(MARKS)')
+	$(BIN)/python $(PYTEST) $(SPREAD) -rfEs $(APART) $(or $(ARGS),-m slow)
 
 # The whole product, in combinations that seeds draw. SEEDS: such as 7, 1-1000 or ci.
 SEEDS ?= ci
@@ -191,13 +201,14 @@ PLAIN := api/embedded commands crash foundation server/node storage/engines stor
 	 api/test_deep_stack.py $(patsubst %,server/test_%.py,commit frames resp wires)
 test-interpreted: $(VENV)/.has-test
 	MARRAM_PURE=1 TEST_DEPTH=$${TEST_DEPTH-0.1} TEST_SEED=$${TEST_SEED-2} \
-	    $(BIN)/python $(PYTEST) $(SPREAD) $(or $(ARGS),$(addprefix tests/,$(filter-out $(WITHOUT),$(PLAIN))))
+	    $(BIN)/python $(PYTEST) $(SPREAD) $(or $(ARGS),$(PLAIN:%=tests/%))
 
 # The library on a simulated macOS; on a Mac, on the real one.
 ON_MACOS := api/embedded foundation/env shared storage/engines storage/store
 test-macos: $(VENV)/.has-test
 	PYTHONPATH=$(if $(filter Linux,$(shell uname)),$(abspath tests/simulated/macos)) \
-	    TEST_DEPTH=$${TEST_DEPTH-0.1} $(BIN)/python $(PYTEST) $(SPREAD) -rs $(or $(ARGS),$(ON_MACOS:%=tests/%))
+	    TEST_DEPTH=$${TEST_DEPTH-0.1} $(BIN)/python $(PYTEST) $(SPREAD) -rs \
+	    $(or $(ARGS),$(addprefix tests/,$(filter-out $(WITHOUT),$(ON_MACOS))))
 
 # The pure wheel in Windows' Python, under Wine. WINDOWS_PYTHON: its version, by default 3.11.
 WINE   := $(BIN)/python tools/wine.py
@@ -220,6 +231,13 @@ tools: $(VENV)/.has-dev,test-hosts,page-tests,peers
 	@touch $(addprefix $(VENV)/.has-,test dev test-hosts page-tests peers)
 	@$(MAKE) --no-print-directory $(BIN)/valkey-server >/dev/null 2>&1 || true
 	@$(MAKE) --no-print-directory $(VENV)/gcc/bin/gcc $(VENV)/seaweedfs/bin/weed $(ADAPTERS)/.made windows
+
+# Brings the lock in step with pyproject.toml. ARGS=--upgrade takes the newest version of everything.
+LOCKED := all dev docs page-tests peers test-hosts wheels
+lock: | $(VENV)/.made
+	$(PIP) uv
+	$(BIN)/uv pip compile --quiet --system-certs --universal --python-version 3.11 --no-annotate \
+	    --custom-compile-command 'make lock' $(LOCKED:%=--extra %) --output-file $(LOCK) pyproject.toml $(ARGS)
 
 lint: $(VENV)/.has-dev
 	$(BIN)/ruff check src tests examples benchmarks tools docs/site

@@ -1,4 +1,7 @@
-"""For every test: how hypothesis runs, no outdated compiled module, no import on a thread."""
+"""For every test: how hypothesis runs, no outdated compiled module, no import on a thread.
+
+tests/quick.py says which tests `make test` runs.
+"""
 
 from __future__ import annotations
 
@@ -15,19 +18,25 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from marram import compiled
+from tests import quick
 from tests.audited import sitecustomize as audit
-from tests.depth import DEPTH, deep
+from tests.depth import DEPTH, SEED, deep
 
 # A busy machine is no failure: neither a slow example nor slow data counts as one.
 settings.register_profile(
     "marram",
     max_examples=deep(100),
     deadline=None,
+    database=None,
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("marram")
+# Examples follow from TEST_SEED alone. Hypothesis would mix in the constants of all modules that
+# earlier tests happen to have imported, and it has no setting against that.
+providers._get_local_constants = lambda: providers._local_constants
 
 
 def _keep_wake_ups(kind: type[asyncio.AbstractEventLoop]) -> None:
@@ -45,7 +54,10 @@ def _keep_wake_ups(kind: type[asyncio.AbstractEventLoop]) -> None:
     kind._make_self_pipe = make_blocking
 
 
+@pytest.hookimpl(tryfirst=True)  # before hypothesis reads its option
 def pytest_configure(config: pytest.Config) -> None:
+    if config.option.hypothesis_seed is None:
+        config.option.hypothesis_seed = SEED
     # A shell lets what it starts in the background ignore SIGINT, and so would what tests start.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     if sys.platform == "win32":
@@ -94,6 +106,12 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
     return report
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Importing a file takes longer than many tests do, so `make test` leaves out what it can."""
+    is_unwanted = config.option.markexpr == "not slow" and quick.is_all_slow(collection_path)
+    return is_unwanted or None  # False would overrule --ignore
+
+
 def _import_share(config: pytest.Config) -> None:
     """Have each worker begin with other files: what one has compiled, the others only read."""
     number = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
@@ -101,7 +119,8 @@ def _import_share(config: pytest.Config) -> None:
     root, ignored = config.rootpath, {Path(name).resolve() for name in config.option.ignore or ()}
     named = [root / name.partition("::")[0] for name in config.args]
     found = sorted({path for one in named for path in one.rglob("test_*.py")})
-    wanted = [path for path in found if not ignored & set(path.parents)]
+    kept = [path for path in found if not ignored & set(path.parents)]
+    wanted = [path for path in kept if not pytest_ignore_collect(path, config)]
     for path in wanted[number::count] if count > 1 else ():
         with suppress(Exception, pytest.skip.Exception):  # which collecting it tells of
             import_module(".".join(path.relative_to(root).with_suffix("").parts))
@@ -119,19 +138,11 @@ def pytest_collection(session: pytest.Session) -> Iterator[None]:
         gc.enable()
 
 
-# Many short tests add up, so `make test` keeps to the library and a single server.
-_SLOW_AS_A_WHOLE = re.compile(
-    r"^tests/(cluster|differential|e2e|lab)/"
-    r"|/test_\w*(cluster|etcd|groups|postgres|removal|replica|shard)\w*\.py"
-    r"|\[.*(Etcd|Groups?|Postgres)DB"  # a face (tests/api/client/faces.py)
-)
-
-
 @pytest.hookimpl(tryfirst=True)  # before tests are selected by their marks
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Mark the parts that are slow as a whole, and give deeper tests more time."""
     for item in items:
-        if _SLOW_AS_A_WHOLE.search(item.nodeid):
+        if quick.is_of_slow_part(item):
             item.add_marker(pytest.mark.slow)
     default = config.getoption("timeout") or float(config.getini("timeout"))
     for item in items if DEPTH > 1 else ():

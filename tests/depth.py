@@ -1,4 +1,4 @@
-"""How deep the tests look: as deep as `make test` has time for, or as the environment says.
+"""How deep the tests look: as deep as CI has time for, or as the environment says.
 
     TEST_DEPTH=10 TEST_SEED=7 pytest tests/crash
 

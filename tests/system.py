@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from contextlib import suppress
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -24,6 +25,8 @@ def linux_only(why: str) -> pytest.MarkDecorator:
 def not_on_windows(why: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(IS_WINDOWS, reason=f"not on Windows: {why}")
 
+
+needs_lua = pytest.mark.skipif(not find_spec("lupa"), reason="lupa is not installed: no scripts")
 
 counts_imports = pytest.mark.skipif(
     "marram._measured" in sys.modules, reason="under `make coverage`, coverage.py imports these"

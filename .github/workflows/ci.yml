@@ -57,7 +57,8 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: "3.13"
-      - run: make test
+      - run: make build
+      - run: make test TEST_DEPTH=0.2
       - run: make test-slow
 
   macos:

@@ -14,19 +14,26 @@ jobs:
   # The long suites have run before the tag. Here a timeout of theirs, or a failure on an experimental
   # system, would hold back all wheels.
   tests:
+    name: make test, Python ${{ matrix.python }}
     runs-on: ubuntu-24.04
     timeout-minutes: 60
-    env:
-      MARRAM_REQUIRE_COMPILED: "1"
+    strategy:
+      matrix:
+        python: ["3.11", "3.x"] # the oldest and the newest
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
-          fetch-depth: 0 # some tests run earlier releases
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: "3.11"
+          python-version: ${{ matrix.python }}
+          check-latest: true
       - run: make test
+      - name: The same tests, compiled
+        if: matrix.python == '3.11'
+        run: make build && make test
+        env:
+          MARRAM_REQUIRE_COMPILED: "1"
 
   sdist:
     name: sdist and py3-none-any

@@ -50,7 +50,7 @@ def inherited(kind: type) -> set[str]:
         is_method = callable(getattr(kind, name)) or getattr(kind, name) is None
         if is_method and not origin.__module__.startswith("marram."):
             found.add(name)
-    return found
+    return found - {"__annotate_func__"}  # where Python keeps a class's annotations, from 3.14 on
 
 
 @pytest.mark.parametrize("kind", DECIDED, ids=lambda kind: kind.__name__)

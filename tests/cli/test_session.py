@@ -19,6 +19,9 @@ from marram.errors import ConnectionLost
 from marram.foundation.env import posix_env
 from tests.server.serving import DEADLINE_S, serving
 from tests.simulated.faulty import Fault, FaultyEnv
+from tests.system import needs_lua
+
+pytestmark = pytest.mark.essential
 
 
 class Notebook:
@@ -244,6 +247,7 @@ def test_subscribing_shows_the_confirmation_in_a_directory(tmp_path):
     backend.close()
 
 
+@needs_lua
 def test_ctrl_c_ends_a_script(tmp_path):
     backend = Embedded(str(tmp_path / "d"), 0, create=True)
     serve = backend._node.scripts.shell.serve

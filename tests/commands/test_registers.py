@@ -26,6 +26,8 @@ from tests.differential.inprocess import InProcess
 from tests.server.node.harness import World
 from tests.server.node.replicas import Net, told
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("most", [3, 32, 51])
 @pytest.mark.parametrize("reach", [40, REGISTERS])

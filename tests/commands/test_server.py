@@ -11,6 +11,7 @@ from marram.foundation.protocol.replies import NO_REPLY, OK, ErrorReply, Push, S
 from marram.server.config import ServerConfig
 from marram.server.node.settings import OutputLimit, Settings
 from tests.server.node.harness import PENDING, Client, World
+from tests.system import needs_lua
 
 
 @pytest.fixture
@@ -121,6 +122,7 @@ def test_info_says_how_fast_commands_come(world: World, client: Client) -> None:
     assert 90 <= int(info(client, "stats")["instantaneous_ops_per_sec"]) <= 110
 
 
+@needs_lua
 def test_info_counts_scripts_denials_and_bytes_per_second(world: World, client: Client) -> None:
     client("SCRIPT", "LOAD", "return 1")
     client("AUTH", "nobody", "secret")

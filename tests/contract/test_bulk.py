@@ -113,6 +113,7 @@ def test_a_batch_of_load_is_bounded_in_rows_and_in_bytes():
     assert sizes == [4, 3, 1]
 
 
+@pytest.mark.slow
 def test_load_keeps_no_pair_that_it_has_written(tmp_path):
     class Value(bytearray):
         pass

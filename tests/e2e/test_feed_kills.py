@@ -41,7 +41,7 @@ def by_grpc(ports: dict[str, int]) -> Iterator[bytes]:
                     yield event.key
 
 
-@pytest.mark.slow
+@pytest.mark.essential
 @pytest.mark.timeout(280)
 @pytest.mark.parametrize("reader", [by_resp, by_grpc])
 def test_every_change_is_told_once_and_in_order(

@@ -1,11 +1,14 @@
 """What a newcomer types first, with the flags of Go programs, and only the README's extras."""
 
 import os
+import shutil
 
 import pytest
 
 from marram.cli.serve import serve
 from tests.repo.reader import reading
+
+pytestmark = pytest.mark.essential
 
 OTHER_EXTRAS = "grpc lupa redis psycopg isal obstore cronsim matplotlib numpy pydantic msgspec"
 
@@ -69,6 +72,7 @@ def reader(tmp_path, monkeypatch):
         yield found
 
 
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_a_server_answers_curl_and_is_followed(reader):
     reader.enter(CURL)
     reader.enter(FOLLOWER.format("-dir backup -backup-of", port=7390))

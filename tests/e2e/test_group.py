@@ -20,7 +20,7 @@ ROUNDS = deep(3)
 CLIENTS, KEYS = 8, 5
 
 
-@pytest.mark.slow
+@pytest.mark.essential
 @pytest.mark.timeout(60 + 20 * ROUNDS)
 def test_a_shard_stays_linearizable_under_faults(tmp_path: Path) -> None:
     rng = random.Random(SEED)

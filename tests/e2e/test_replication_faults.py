@@ -297,10 +297,10 @@ def test_rounds_of_faults_lose_nothing_and_end_in_equal_servers(tmp_path: Path, 
             print(f"round {number}: {rounds.check(number)}", flush=True)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize(
-    ("acks", "level", "also_lost"), [(1, "received", 0), (1, "disk", 0), (2, "disk", 1)]
+    ("acks", "level", "also_lost"),
+    [(1, "received", 0), pytest.param(1, "disk", 0, marks=pytest.mark.essential), (2, "disk", 1)],
 )
 def test_what_was_acknowledged_is_on_the_survivor(
     tmp_path: Path, acks: int, level: str, also_lost: int

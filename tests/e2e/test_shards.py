@@ -157,7 +157,7 @@ class Shards:
         assert not mover.is_alive(), "the slots did not arrive"
 
 
-@pytest.mark.slow
+@pytest.mark.essential
 @pytest.mark.timeout(60 + 20 * ROUNDS)
 def test_each_key_stays_linearizable_while_slots_move_and_servers_die(tmp_path: Path) -> None:
     rng = random.Random(SEED)

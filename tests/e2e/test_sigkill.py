@@ -22,7 +22,7 @@ ENGINES = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.essential
 @pytest.mark.timeout(280)
 @pytest.mark.parametrize(("engine", "part"), PARTS)
 def test_p1_p2_kill_9_under_pipelined_load(tmp_path: pathlib.Path, engine: str, part: int) -> None:

@@ -139,6 +139,7 @@ def test_importing_marram_loads_nothing_heavy() -> None:
     foreign = {n for n in loaded if n not in sys.stdlib_module_names and n != "marram"}
     # A compiled leaf brings two modules that are Cython's book-keeping and have no file.
     foreign = {n for n in foreign if n != "cython_runtime" and not n.startswith("_cython")}
+    foreign.discard("_missing_stdlib_info")  # Python's own from 3.15 on, although it is not listed
     assert foreign <= {"isal"}, f"third-party modules: {foreign}"
 
 

@@ -117,7 +117,8 @@ def refused(capsys: pytest.CaptureFixture[str], config: ServerConfig) -> tuple[i
     code = serve(config)
     captured = capsys.readouterr()
     assert captured.out == ""
-    (line,) = captured.err.splitlines()
+    # A system with a low limit on open files gets a warning before it.
+    (line,) = [each for each in captured.err.splitlines() if "too few file descriptors" not in each]
     assert line.startswith("marram: ")
     return code, line
 

@@ -27,6 +27,8 @@ from tests.cli.running import Cli
 from tests.server.serving import DEADLINE_S, Running, serving
 from tests.storage.bucket.unreliable import Unreliable
 
+pytestmark = pytest.mark.slow
+
 URL = "file:///no/such/bucket"
 
 
@@ -245,7 +247,6 @@ def test_a_replica_with_another_engine_is_not_ready_once_it_stops_at_a_gap(
         assert "does not continue" in why and "empty directory" in why
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("recovers", [True, False])
 def test_a_shard_without_a_leader_uploads_the_rest_when_it_stops_or_says_that_it_cannot(
     tmp_path: Path, objects: Unreliable, recovers: bool, caplog: pytest.LogCaptureFixture

@@ -42,6 +42,8 @@ from marram.foundation.protocol.resp_client import ReplyParser
 from marram.shared.connect import READY
 from tests.server.serving import DEADLINE_S, serving, wire
 
+pytestmark = pytest.mark.slow
+
 FOLDER: Final = Path(__file__).parents[1] / "golden/handshakes"
 RELEASES: Final = sorted(path.name for path in FOLDER.iterdir())
 

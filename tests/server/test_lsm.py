@@ -22,7 +22,7 @@ from marram.foundation.protocol.replies import ErrorReply
 from marram.server.app import Server
 from marram.server.process import ready_line
 from tests.api.client.faces import url_of
-from tests.server.serving import DEADLINE_S, Running, serving
+from tests.server.serving import Running, serving
 
 LSM = {"engine": "lsm", "memtable_bytes": 64 << 10}
 

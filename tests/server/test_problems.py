@@ -38,6 +38,8 @@ from tests.server.node.replicas import Net
 from tests.server.node.test_health import fill, leader, make_room, membership
 from tests.simulated.faulty import Fault
 
+pytestmark = pytest.mark.slow
+
 BIG = "v" * 100_000
 
 
@@ -301,7 +303,6 @@ def enter(shard: Shard, state: State) -> None:
     shard.advance(4000)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("state", STATES.values(), ids=STATES)
 def test_every_tool_reports_the_same_problems(shard: Shard, cli: Cli, state: State) -> None:
     enter(shard, state)
@@ -495,7 +496,6 @@ def test_leadership_goes_to_the_node_that_is_named(shard: Shard, cli: Cli) -> No
     assert leader(shard) == "b"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("old", "down_ms"), [("a", 0), ("c", 0), ("c", 100), ("c", 12_000)])
 def test_a_node_is_replaced_while_three_vote(
     shard: Shard, cli: Cli, old: str, down_ms: int

@@ -15,6 +15,8 @@ from marram.server.tls import Files, Tls
 from marram.storage.bucket.bucket import read_key
 from tests.server.serving import serving
 
+pytestmark = pytest.mark.slow
+
 FORMS = [
     ("", "utf-8"),
     ("\ufeff", "utf-8"),

@@ -21,6 +21,7 @@ from marram.foundation.env import shared_values
 from marram.foundation.env.key_versions import KeyVersions, KeyVersionWriter
 from tests.api.client.faces import open_shared, wait_ended
 from tests.shared.test_processes import kill, owner_of, until
+from tests.system import needs_lua
 
 
 @pytest.fixture(scope="module")
@@ -243,7 +244,9 @@ ROADS: Final[dict[str, Callable[[Any], object]]] = {
 }
 
 
-@pytest.mark.parametrize("road", ROADS)
+@pytest.mark.parametrize(
+    "road", [pytest.param(road, marks=needs_lua if "script" in road else ()) for road in ROADS]
+)
 def test_every_road_by_which_a_key_changes_is_seen(both: tuple[Any, Any], road: str) -> None:
     db, other = both
     other.clear()

@@ -31,7 +31,7 @@ from marram.testing import (
     instance,
     redirected,
 )
-from tests.system import not_on_windows
+from tests.system import needs_lua, not_on_windows
 
 
 def wait_for_blocked(client: redis.Redis) -> None:
@@ -94,6 +94,7 @@ def test_clients_share_a_server_as_with_fakeredis() -> None:
 
 
 @not_on_windows("it lists /dev/fd")
+@needs_lua
 def test_no_thread_or_descriptor_is_opened_and_the_log_is_not_kept() -> None:
     gc.collect()
     before = set(threading.enumerate()), set(os.listdir("/dev/fd"))
@@ -128,6 +129,7 @@ def test_advance_expires_keys_and_ends_blocked_commands() -> None:
             server.advance(nonsense)  # type: ignore[arg-type]
 
 
+@needs_lua
 def test_advance_deletes_every_key_that_is_due() -> None:
     server = FakeServer()
     client = FakeRedis(server=server)

@@ -12,6 +12,8 @@ import pytest
 
 import marram
 
+pytestmark = pytest.mark.slow
+
 OPERATIONS = ("checkpoint", "verify", "compact")
 # The memory engine's compact() makes no reports.
 ON_ENGINES = [*product(OPERATIONS, ["lsm"]), *product(OPERATIONS[:2], ["memory"])]
@@ -69,7 +71,6 @@ def test_it_may_write_more_than_fits_before_the_next_flush(tmp_path, operation):
         assert db.count(b"large/") == 100
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("operation", ["checkpoint", "verify"])
 def test_it_may_wait_for_the_store_to_move(tmp_path, operation):
     db = filled(tmp_path, shared=True, linger=0)

@@ -1403,7 +1403,7 @@ def keys_that_left_nothing_out(db):
         memoize(holding(Client())(identity)).key(1),
         memoize(holding(3)(identity)).key(1),
         memoize(lru_cache(identity)).key(1),
-        memoize(abs).key(1),
+        memoize(math.sqrt).key(1),
         memoize(identity).key(Built(lock)),
         db.memoize(name="f", value="json")(partial(with_first, prompt="a")).key(1),
         db.memoize(name="f", ignore=("value",))(shadowed).key(1, 2),

@@ -364,6 +364,7 @@ def test_much_lies_in_huge_pages_and_its_memory_comes_back() -> None:
     assert huge > 30
 
 
+@pytest.mark.slow
 def test_removing_ranges_leaves_what_removing_their_keys_does() -> None:
     draw, large = random.Random(1), bytes(5000)
     packed, model = Packed(Held), Packed(Held)

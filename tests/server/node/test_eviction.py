@@ -6,6 +6,7 @@ import pytest
 
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, Push
 from tests.server.node.harness import Client, World
+from tests.system import needs_lua
 
 
 def info(client: Client, name: str) -> str:
@@ -54,6 +55,7 @@ def test_who_watches_caches_or_listens_hears_of_an_eviction() -> None:
     world.close()
 
 
+@needs_lua
 def test_a_transaction_and_a_script_find_what_they_began_with() -> None:
     world = World(max_bytes=3000, eviction="lru")
     client = world.client()

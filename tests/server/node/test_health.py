@@ -15,6 +15,8 @@ from marram.server.shard import peers
 from tests.server.node.replicas import Net
 from tests.simulated.faulty import Fault
 
+pytestmark = pytest.mark.slow
+
 NO_ROOM = "No space left on device"
 
 
@@ -90,7 +92,6 @@ def test_a_leader_without_room_hands_over_and_all_members_name_the_disk(net: Net
     assert len({world.store.last for world in net.worlds.values()}) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("full", ["abc", "ab"])
 def test_leadership_stays_where_no_majority_has_room(net: Net, full: str) -> None:
     begin(net, "abc")
@@ -107,7 +108,6 @@ def test_leadership_stays_where_no_majority_has_room(net: Net, full: str) -> Non
     assert net.worlds["a"].client()("SET", "k", "v" * 100_000) == OK
 
 
-@pytest.mark.slow
 def test_among_five_nodes_one_with_disk_space_leads(net: Net) -> None:
     begin(net, "abcde")
     fill(net, "bd")

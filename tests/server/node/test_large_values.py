@@ -18,6 +18,7 @@ from marram.server.node.clients import NOT_RUN
 from marram.server.node.deferred import Deferred
 from marram.server.node.key_slots import OWN_CLIENT
 from tests.server.node.harness import Client, World
+from tests.system import needs_lua
 
 ELEMENTS = [b"%0700d" % n for n in range(200)]
 assert sum(map(len, ELEMENTS)) > LARGE_COLLECTION_BYTES
@@ -116,6 +117,7 @@ def test_a_decode_whose_result_was_invalidated_is_repeated_in_the_background(
     assert (waiting.reply, decodings) == (200, [True])
 
 
+@needs_lua
 def test_a_write_during_a_decode_is_not_undone(reopened: World) -> None:
     waiting, other = begin(reopened.client(), "LLEN", "a"), reopened.client()
     other("MULTI")
@@ -161,6 +163,7 @@ def test_writers_of_a_key_wait_for_its_rename_and_other_commands_do_not(
     again.close()
 
 
+@needs_lua
 def test_a_postponed_command_is_judged_by_the_state_in_which_it_runs_again(
     world: World, client: Client
 ) -> None:

@@ -9,6 +9,7 @@ from marram.errors import OutOfMemory
 from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.storage.engines.engine import LARGE_BYTES
 from tests.server.node.harness import Client, World
+from tests.system import needs_lua
 
 REFUSED = "OOM not enough memory"
 
@@ -62,6 +63,7 @@ def test_a_hash_that_has_to_be_copied_or_enlarged(world: World, client: Client) 
     assert client("HSET", "h", "0", "new", "one more", "v") == 1
 
 
+@needs_lua
 def test_one_command_of_several(world: World, client: Client) -> None:
     leave_little(world)
     client("MULTI")

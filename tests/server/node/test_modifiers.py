@@ -12,6 +12,7 @@ from marram.server.node.deferred import Deferred
 from tests.server.node.harness import Client, World
 from tests.server.node.replicas import Net, NetHooks
 from tests.server.node.test_large_values import ELEMENTS, begin
+from tests.system import needs_lua
 
 End = Callable[[], object]
 
@@ -99,7 +100,9 @@ WAITS = {
     "no leader": Wait(no_leader, "SET k v", "GET k"),
     "slot move": Wait(slot_move, "SET k v", "GET k"),
 }
-EACH_WAIT = pytest.mark.parametrize("name", WAITS)
+EACH_WAIT = pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=needs_lua if "script" in name else ()) for name in WAITS]
+)
 
 
 @pytest.fixture
@@ -225,6 +228,7 @@ def test_the_deletion_of_a_migrated_key_has_the_ack_level(net: Net) -> None:
     check_is_in_doubt(net, waiting.reply_position)
 
 
+@needs_lua
 def test_an_ack_level_is_for_scripts_that_may_write_also_inside_a_transaction(net: Net) -> None:
     client = cut_off_replica(net).client()
     client("ACKS", 1, "TIMEOUT", 250)

@@ -6,6 +6,7 @@ from typing import Any
 
 from marram.foundation.protocol.replies import OK, QUEUED
 from tests.server.node.harness import PENDING, Client, World
+from tests.system import needs_lua
 
 READER = "#!lua flags=no-writes\nreturn 12"
 LIBRARY = """#!lua name=lib
@@ -24,6 +25,7 @@ def invalidated(client: Client) -> list[Any]:
     return found
 
 
+@needs_lua
 def test_a_write_pause_lets_scripts_without_writes_run(world: World, client: Client) -> None:
     client("FUNCTION", "LOAD", LIBRARY)
     name = client("SCRIPT", "LOAD", READER)
@@ -42,17 +44,20 @@ def test_a_write_pause_lets_scripts_without_writes_run(world: World, client: Cli
         assert world.client()(*call, 0) is PENDING
 
 
+@needs_lua
 def test_a_function_cannot_register_another(client: Client) -> None:
     client("FUNCTION", "LOAD", LIBRARY)
     assert "can only be called on FUNCTION LOAD" in client.error("FCALL", "late", 0)
 
 
+@needs_lua
 def test_a_blocking_command_in_a_script_returns_at_once(client: Client) -> None:
     client("RPUSH", "list", "a")
     script = "return redis.call('blpop', 'list', 0)"
     assert [client("EVAL", script, 0) for _ in range(2)] == [[b"list", b"a"], None]
 
 
+@needs_lua
 def test_monitor_shows_a_script_before_what_it_calls(world: World, client: Client) -> None:
     monitor = world.client()
     monitor("MONITOR")
@@ -62,6 +67,7 @@ def test_monitor_shows_a_script_before_what_it_calls(world: World, client: Clien
     assert second == '[0 lua] "get" "k"'
 
 
+@needs_lua
 def test_the_slow_log_has_scripts_calls_and_blocked_commands(world: World, client: Client) -> None:
     client("CONFIG", "SET", "slowlog-log-slower-than", 0)
     assert world.client()("BLPOP", "list", 0) is PENDING
@@ -72,6 +78,7 @@ def test_the_slow_log_has_scripts_calls_and_blocked_commands(world: World, clien
     assert entries[0][2] < 5_000_000, "the wait is not counted"
 
 
+@needs_lua
 def test_each_error_of_a_script_is_counted_once(world: World, client: Client) -> None:
     client("SET", "k", "v")
     for script in (
@@ -87,6 +94,7 @@ def test_each_error_of_a_script_is_counted_once(world: World, client: Client) ->
     assert [rows[name] for name in ("eval", "incr", "get")] == [(5, 0), (2, 0), (0, 1)]
 
 
+@needs_lua
 def test_a_scripts_reads_and_writes_are_its_callers(world: World, client: Client) -> None:
     caching = world.client(3)
     caching("CLIENT", "TRACKING", "ON", "NOLOOP")

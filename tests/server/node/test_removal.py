@@ -16,6 +16,8 @@ from marram.storage.tools.backup import backup
 from tests.server.node.replicas import Net
 from tests.simulated.disk import MemoryEnv
 
+pytestmark = pytest.mark.slow
+
 REMOVED = "this node was removed from its cluster: shard"
 
 
@@ -83,7 +85,6 @@ def write_as_first_release(env: MemoryEnv) -> None:
     put_in_place(env, "/data", NEW_MEMBER, MEMBER)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("recorded_by", ["this release", "the first release"])
 @pytest.mark.parametrize(("name", "contact"), [("a", "new"), ("a", ""), ("b", "a"), ("b", "")])
 def test_a_removed_node_stays_removed_when_restarted_with_its_old_options(
@@ -101,7 +102,6 @@ def test_a_removed_node_stays_removed_when_restarted_with_its_old_options(
         check_removed(net, name)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("recorded_by", ["this release", "the first release"])
 @pytest.mark.parametrize(("name", "contact"), [("a", "new"), ("b", "a")])
 @pytest.mark.parametrize("is_down", [True, False])
@@ -231,7 +231,6 @@ def test_recover_refuses_a_removed_node(net: Net) -> None:
     assert REMOVED in membership(net, "c").trouble
 
 
-@pytest.mark.slow
 def test_the_founder_of_a_shard_among_others_stays_removed() -> None:
     net = Net()
     net.world("a", cluster="new")
@@ -255,7 +254,6 @@ def test_the_founder_of_a_shard_among_others_stays_removed() -> None:
         world.store.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", "ab")
 @pytest.mark.parametrize("is_down", [True, False])
 def test_a_voter_that_the_majority_needs_is_not_removed(net: Net, name: str, is_down: bool) -> None:

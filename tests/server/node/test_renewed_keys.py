@@ -19,6 +19,8 @@ from tests.server.node.replicas import Net, port_of, state
 from tests.simulated.disk import MemoryEnv
 from tests.storage.bucket.unreliable import Unreliable
 
+pytestmark = pytest.mark.slow
+
 LSM = {"engine": "lsm"}
 URL = "file:///bucket"
 

@@ -27,6 +27,7 @@ from tests.server.node.harness import PENDING, Client, World
 from tests.server.node.replicas import Net
 from tests.server.node.watching import Watcher, check
 from tests.simulated.disk import MemoryEnv
+from tests.system import needs_lua
 
 
 @pytest.fixture
@@ -170,6 +171,7 @@ def test_a_shard_without_room_says_so_and_takes_slots_once_there_is_some(net: Ne
     assert b("GET", "k") == b"v" * 10_000
 
 
+@pytest.mark.slow
 def test_a_shard_with_room_for_only_part_of_a_move_keeps_reporting_it(net: Net) -> None:
     a, b = begin(net, "ab").values()
     for number in range(3000):
@@ -452,6 +454,7 @@ def test_a_blocked_client_is_redirected_with_its_key_while_other_slots_are_leavi
     assert [message.items[0] for message in cacher.messages] == [b"invalidate"]
 
 
+@needs_lua
 def test_a_script_writes_no_key_of_another_shard(net: Net) -> None:
     clients = begin(net, "ab")
     move(net, clients["b"], "0-8191")

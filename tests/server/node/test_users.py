@@ -20,6 +20,7 @@ from tests.server.node.harness import PENDING, Client, World
 from tests.server.node.replicas import Net, told
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault
+from tests.system import needs_lua
 
 
 def row_of(world: World) -> bytes:
@@ -168,6 +169,7 @@ def test_a_client_that_loses_its_user_is_no_longer_listed(world: World, client: 
 # -- ACL LOG ---------------------------------------------------------------------------------------
 
 
+@needs_lua
 def test_the_log_names_the_context_and_the_real_client(world: World, client: Client) -> None:
     ann = as_user(world, "+@all", "~a", "(+@all ~a ~b)")
     ann.error("MGET", "a", "b", "c")

@@ -22,6 +22,8 @@ from tests.depth import SEED
 from tests.simulated.disk import MemoryEnv
 from tests.storage.store.replicas import DIRECTORY, open_store, put, read_all
 
+pytestmark = pytest.mark.slow
+
 
 def open_db(env: MemoryEnv, **options: object) -> DB:
     return marram.open(DIRECTORY, env=env, **{"durability": "none", **options})  # type: ignore[arg-type]
@@ -75,7 +77,6 @@ def test_lru_of_few_keys_is_exact_and_replays_find_the_same() -> None:
             assert set(again) == set(model.held)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
 @pytest.mark.parametrize("policy", EVICTIONS)
 def test_the_bound_holds_after_each_write_and_only_keys_of_the_policy_are_evicted(

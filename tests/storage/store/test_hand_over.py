@@ -31,6 +31,8 @@ from marram.foundation.options import ENGINES
 from marram.storage.store.commit.wait_queue import ThreadListener
 from tests.system import open_files
 
+pytestmark = pytest.mark.slow
+
 PATIENCE_S = 30
 ROWS = {b"k%04d" % n: b"%d." % n * (60 if n % 5 == 0 else 2) for n in range(600)}
 
@@ -167,7 +169,6 @@ def test_a_hand_over_is_refused_within_a_call_of_the_store(open_db: Open) -> Non
     db.put(b"a", b"1")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("durability", ["sync", "interval", "none"])
 def test_a_write_has_happened_unless_it_raised_moved(
     open_db: Open, pool: ThreadPoolExecutor, durability: str
@@ -206,7 +207,6 @@ def test_a_writer_that_comes_to_wait_afterwards_gets_its_answer(open_db: Open) -
     assert open_db()[b"a"] == b"1"
 
 
-@pytest.mark.slow
 def test_a_read_that_overlaps_a_hand_over_is_right_or_raises_moved(
     open_db: Open, pool: ThreadPoolExecutor
 ) -> None:
@@ -233,7 +233,6 @@ def test_a_read_that_overlaps_a_hand_over_is_right_or_raises_moved(
             reader.result()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["checkpoint", "backup", "verify"])
 def test_a_long_operation_gives_up_and_can_be_repeated(
     open_db: Open, path: pathlib.Path, pool: ThreadPoolExecutor, name: str, monkeypatch
@@ -267,7 +266,6 @@ def test_a_long_operation_gives_up_and_can_be_repeated(
     assert dict(following.scan()) == ROWS
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["lsm"])
 def test_a_merge_is_cancelled_and_leaves_no_table(
     open_db: Open, path: pathlib.Path, pool: ThreadPoolExecutor
@@ -322,7 +320,6 @@ def test_another_store_at_the_same_path_is_left_alone(open_db: Open, path: pathl
 # -- snapshots -------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_snapshots_and_scans_outlive_the_files(open_db: Open, path: pathlib.Path) -> None:
     db = filled(open_db)
     scan, older = db.scan(), db.snapshot()
@@ -387,7 +384,6 @@ def no_collector() -> Iterator[None]:
     gc.enable()
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("ending", ["none", "closed", "dropped", "large"])
 def test_memory_and_descriptors_are_released_though_handles_live(

@@ -32,6 +32,7 @@ from tests.storage.store.released import (
     files_of,
     shown,
 )
+from tests.system import needs_lua
 
 EARLIER = [each for each in STORES if each.release in TRANSLATED]
 
@@ -230,6 +231,7 @@ def test_a_released_store_has_its_dicts_tasks_and_results(engine: str) -> None:
         assert double.get_result(things["waiting"]).get(timeout=0) == 8
 
 
+@needs_lua
 @for_each(["memory", "lsm"])
 def test_a_released_store_has_what_libraries_and_servers_kept(engine: str) -> None:
     """Of 0.2: jobs, typed views, memoized results; groups of streams, functions, users."""

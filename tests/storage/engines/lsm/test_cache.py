@@ -24,6 +24,8 @@ from tests.depth import deep
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.sstable.tables import STORE_ID, make_table
 
+pytestmark = pytest.mark.slow
+
 MIB = 2**20
 
 

@@ -15,6 +15,7 @@ from tests.depth import deep
 from tests.server.node.harness import World
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.stores import engine_of, flush, open_lsm
+from tests.system import needs_lua
 
 
 @pytest.fixture(autouse=True)
@@ -176,6 +177,7 @@ def test_other_clients_are_served_while_dbsize_counts_and_randomkey_needs_no_cou
     world.close()
 
 
+@needs_lua
 def test_a_new_script_waits_for_the_count_that_its_dbsize_needs_and_runs_once():
     world = World(engine="lsm")
     counter, other = world.client(), world.client()

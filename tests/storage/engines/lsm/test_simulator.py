@@ -15,6 +15,8 @@ from marram.foundation.options import MIB
 from marram.storage.engines.lsm.compaction.options import LevelOptions
 from tests.simulated.compaction import Figures, Workload, simulate
 
+pytestmark = pytest.mark.slow
+
 SCALE = 256
 LOAD = Workload(keys=5_000_000 // SCALE, overwrites=0.2, memtable_bytes=64 * MIB // SCALE)
 OPTIONS = LevelOptions.for_memtable(LOAD.memtable_bytes)
@@ -48,7 +50,6 @@ def test_every_key_is_found_in_the_first_table_that_has_it(figures: Figures) -> 
     assert figures.lost == 0
 
 
-@pytest.mark.slow
 def test_figures_are_the_same_for_the_same_seed(figures: Figures) -> None:
     assert simulate(LOAD) == figures
     assert simulate(replace(LOAD, seed=2)) != figures
@@ -60,7 +61,6 @@ def test_figures_depend_on_how_sizes_relate_not_on_sizes(figures: Figures) -> No
     assert quarter.space_amplification == pytest.approx(figures.space_amplification, rel=0.05)
 
 
-@pytest.mark.slow
 def test_overwrites_alone_leave_the_last_level_nine_tenths() -> None:
     figures = simulate(replace(LOAD, keys=LOAD.keys // 2, overwrites=4.0))
     assert figures.write_amplification < 9
@@ -68,7 +68,6 @@ def test_overwrites_alone_leave_the_last_level_nine_tenths() -> None:
     assert figures.lost == 0
 
 
-@pytest.mark.slow
 def test_level_0_stays_below_the_stop_where_compactions_write_5_bytes_a_byte() -> None:
     figures = simulate(replace(LOAD, overwrites=1.0, compaction_ratio=5.0))
     assert OPTIONS.level0_trigger < figures.level0_depth < OPTIONS.level0_stop
@@ -90,7 +89,6 @@ def test_ascending_keys_are_never_written_twice() -> None:
     assert {kind for kind, _ in figures.jobs} == {"move"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("deletes", [0.3, 0.9])
 def test_deleting_gives_the_space_back(deletes: float) -> None:
     figures = simulate(replace(LOAD, deletes=deletes))
@@ -109,13 +107,11 @@ def test_deleting_everything_leaves_nothing() -> None:
 # -- the figures can be bad ------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_a_policy_that_compacts_each_flush_writes_more(figures: Figures) -> None:
     eager = simulate(LOAD, OPTIONS._replace(level0_trigger=1))
     assert eager.write_amplification > 1.4 * figures.write_amplification
 
 
-@pytest.mark.slow
 def test_many_small_levels_cost_too_many_writes() -> None:
     options = OPTIONS._replace(level0_trigger=1, base_bytes=OPTIONS.base_bytes // 100)
     assert simulate(LOAD, options).write_amplification > 10

@@ -20,6 +20,8 @@ from tests.depth import SEED, deep
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.stores import engine_of, freeze, open_lsm
 
+pytestmark = pytest.mark.slow
+
 ROOMY = {"max_bytes": 10**9, "durability": "none", "blob_bytes": 200}
 
 
@@ -73,7 +75,6 @@ def change(db: DB, env: MemoryEnv, random: Random) -> None:
     random.choice(steps)()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEED, SEED + deep(15)))
 @pytest.mark.usefixtures("in_slices")
 def test_the_total_is_exact_after_any_history(seed: int) -> None:

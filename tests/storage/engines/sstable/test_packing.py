@@ -12,6 +12,8 @@ from marram.storage.engines.sstable.frozen import FrozenRows, frozen_strings
 from marram.storage.engines.sstable.writer import TableInfo, TableOptions, TableWriter
 from tests.simulated.disk import MemoryEnv
 
+pytestmark = pytest.mark.slow
+
 NUMBER, STORE_ID = 7, bytes(range(16))
 Held = dict[bytes, Stored]
 Bounds = list[tuple[int, bool]]
