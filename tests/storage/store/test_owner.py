@@ -229,6 +229,24 @@ def test_a_handle_lost_in_a_cycle_goes_with_the_cycle(tmp_path: Path) -> None:
         assert dict(again) == {b"k": b"v"}
 
 
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_cycle_does_not_close_the_files_before_the_store(
+    tmp_path: Path, engine: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    jobs: list[Any] = []
+    monkeypatch.setattr(DirectoryLock, "leave", lambda _, close: jobs.append(close))
+    circle: dict[str, Any] = {"db": marram.open(tmp_path, engine=engine, durability="none")}
+    circle["self"], circle["watch"] = circle, circle["db"].watch()
+    circle["db"].put(b"k", b"v")
+    with pytest.warns(ResourceWarning, match="was not closed"):
+        del circle
+        gc.collect()
+    jobs.pop()()  # as late as the thread can be: all other finalizers have run
+    with marram.open(tmp_path) as again:
+        assert dict(again) == {b"k": b"v"}
+        assert again.stats()["recovery"]["cut_bytes"] == 0
+
+
 def test_whatever_a_handle_gave_out_keeps_it(tmp_path: Path) -> None:
     db = marram.open(tmp_path)
     db.put(b"k", b"v")
