@@ -31,6 +31,7 @@ settings.register_profile(
     max_examples=deep(100),
     deadline=None,
     database=None,
+    derandomize=False,  # which is true where CI is set, and would overrule the seed
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("marram")

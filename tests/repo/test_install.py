@@ -7,6 +7,7 @@ import runpy
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -60,6 +61,17 @@ def test_a_compiler_that_refuses_gccs_flags_gets_others(tmp_path: Path) -> None:
         command = [compiler(tmp_path / "cc", script)]
         build = SimpleNamespace(compiler=SimpleNamespace(compiler_so=command, include_dirs=[]))
         assert setup["_Build"]._working_flags(build) == setup[flags]
+
+
+def test_a_build_says_how_far_it_is(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    run_all, said = runpy.run_path(str(ROOT / "setup.py"))["_run_all"], []
+    monkeypatch.setitem(run_all.__globals__, "_say", said.append)
+    monkeypatch.setitem(run_all.__globals__, "_REPORT_EVERY_S", 0)
+    jobs = {tmp_path / name: name.upper for name in "ab"}
+    for path in jobs:
+        path.write_text("source")
+    assert run_all("compiling", ThreadPoolExecutor(1), jobs) == ["A", "B"]
+    assert said == ["compiling: 50 %, 1 of 2 modules", "compiling: 100 %, 2 of 2 modules"]
 
 
 @pytest.mark.slow
