@@ -66,6 +66,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot log in to another node ({{ $labels.reason }})"
           description: Give all nodes the same password, and certificates that they trust.
+      - alert: MarramDiskContradicted
+        expr: marram_problem{reason=~"writes_missing"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: a disk was cloned, wiped or put back ({{ $labels.reason }})"
+          description: Acknowledged writes are in danger. `marram doctor` says what to do.
       - alert: MarramChangeStuck
         expr: marram_problem{reason=~"changing_voters|one_voter|slots_stuck|catching_up|unknown_shard"} > 0
         for: 15m

@@ -21,7 +21,8 @@ def promote(location: Location, as_json: bool) -> None:
 
     The replica starts a new epoch and accepts writes. Every server that knows the new epoch refuses
     the old primary; point that at the new one with `marram follow`. On a primary this command
-    changes nothing, unless it was deposed: then it accepts writes again.
+    changes nothing, with two exceptions. If it was deposed, it accepts writes again. If it refuses
+    a replica for having writes that it has lost itself, that replica rolls them back.
 
     Writes that the old primary acknowledged and this replica lacks are lost to readers; the old
     primary saves them to a diverged-*.log file when it follows. So promote the replica with the

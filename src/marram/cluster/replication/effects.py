@@ -81,6 +81,11 @@ class Admit:
 
 
 @dataclass(frozen=True, slots=True)
+class Contradicted:
+    """The replica has batches of our own epoch that we lack (rule own-epoch-stays)."""
+
+
+@dataclass(frozen=True, slots=True)
 class Hold:
     """Keep the log after this position on disk, for the replica (history.hold)."""
 
@@ -240,6 +245,7 @@ Effect = (
     | Close
     | FindMarks
     | Admit
+    | Contradicted
     | Hold
     | Acked
     | OpenTail

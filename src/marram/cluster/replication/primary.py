@@ -10,6 +10,10 @@ Rule compare-after-sync: a replica that reconnects may have batches that were se
 not durable here yet. The histories are compared only once they are. Otherwise the replica would be
 told to roll back batches that it has acknowledged.
 
+Rule own-epoch-stays: only a later epoch undoes writes that replicas had to acknowledge. A primary
+that lacks batches of its own epoch has lost them, as when its disk is put back from a snapshot. So
+it refuses a replica that has them, until the operator promotes one of the two.
+
 * Until the replica has proved the password, no data is sent and nothing it says is believed.
 * Batches are sent in order and without a gap, from the durable log, or ahead of it by ahead().
 * The bytes in flight stay within the replica's window, and within ours. In addition, the result of
@@ -40,6 +44,7 @@ from marram.cluster.replication.effects import (
     Acked,
     Admit,
     Close,
+    Contradicted,
     Effect,
     FindMarks,
     HigherEpoch,
@@ -98,6 +103,7 @@ class Host:
     raised its epoch and still hold the batches of a deposed primary.
     primary: where the primary serves clients, or "".
     route: on a replica, the run ids from its upstream to the primary.
+    keeps_own_epoch: whether rule own-epoch-stays applies.
     """
 
     store_id: bytes
@@ -107,6 +113,7 @@ class Host:
     is_verified: bool
     primary: str = ""
     route: tuple[bytes, ...] = ()
+    keeps_own_epoch: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +171,7 @@ class ReplicaFeed:
         self.phase: Phase = Phase.CHALLENGED
         self.node_id: bytes = b""  # the replica's, after Admit
         self.address: str = ""
+        self.had: int = 0  # its newest batch at that time
         self.received: int = 0  # acknowledged positions, 0 before the tail
         self.durable: int = 0
         self.sent: Mark = Mark(0, 0, 0)  # the last batch sent, or that the replica had
@@ -404,7 +412,7 @@ class ReplicaFeed:
         if not host.is_verified:
             return self._refuse(Code.BEHIND, "this replica has not reached its own upstream yet")
         self._login = login
-        self.node_id, self.address = login.node_id, login.address
+        self.node_id, self.address, self.had = login.node_id, login.address, login.newest.sequence
         self.window.size_bytes = max(1, min(login.window_bytes, self._options.window_bytes))
         self.phase = Phase.JUDGING
         return [Admit(login.node_id, login.address), FindMarks((login.newest.sequence,))]
@@ -458,6 +466,9 @@ class ReplicaFeed:
         if is_further and is_common and not self._host.is_primary:
             text = f"the replica is at {theirs.sequence}, this at {ours.sequence}"
             return self._refuse(Code.BEHIND, text)
+        if self._host.keeps_own_epoch and theirs.epoch == self._host.epoch:
+            text = f"the primary lacks writes of its own epoch {theirs.epoch} that this replica has"
+            return [Contradicted(), *self._refuse(Code.DIVERGED, text)]
         if common is None:
             return self._welcome(Plan.FULL, login.oldest, now_ns)
         return self._welcome(Plan.ROLL_BACK if common >= login.floor else Plan.FULL, common, now_ns)

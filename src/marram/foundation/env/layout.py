@@ -147,6 +147,11 @@ def diverged_path(directory: str, epoch: int, first: int, last: int) -> str:
     return f"{directory}/diverged-{epoch}-{first}-{last}.log"
 
 
+def diverged_epoch(path: str) -> int:
+    """The epoch in a diverged_path()."""
+    return int(path.rsplit("-", 3)[1])
+
+
 def is_diverged(name: str) -> bool:
     """Whether a file of that name contains diverged batches. The store does not need it."""
     kind, *numbers = name.removesuffix(".log").split("-")

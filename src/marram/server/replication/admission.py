@@ -83,4 +83,5 @@ def _host(role: ServerRole) -> Host:
         role.is_verified,
         primary,
         route,
+        not (role.is_replica or role.node.is_member) and role.levels.rules.need > 0,
     )

@@ -31,6 +31,7 @@ def find_problems(replication: ServerRole, own: Iterable[Problem]) -> Iterator[P
     if replication.is_replica and (lack := replication.node.upkeep.backups.lack()):
         advice = "Give the primary this --backup-to, unless it makes backups elsewhere"
         yield Note("not_backed_up", f"{lack}: a replica uploads only once it is promoted", advice)
+    yield from _of_lost_writes(replication)
     yield from _of_primary(replication)
     yield from of_replica(replication, _advice_for_replica(replication), "this replica")
     if replication.why_no_data and not replication.is_verified:
@@ -72,6 +73,25 @@ def of_replica(
     if replication.read_refusal:
         advice = "It serves reads once it has caught up"
         yield Problem("commit_unknown", replication.read_refusal, advice, node_id)
+
+
+def _of_lost_writes(replication: ServerRole) -> Iterator[Problem]:
+    """The signs that a primary has lost writes: at the primary, and at a replica."""
+    cause = "as after its disk was put back from a snapshot"
+    if replicas := ", ".join(replication.refused_replicas.values()):
+        yield Problem(
+            "writes_missing",
+            f"this primary lacks writes that replica {replicas} has from it, {cause}",
+            "To keep those writes, `marram promote` the replica with the newest history_mark, and "
+            "`marram follow` it here: that rolls back any writes made here since. To roll the "
+            "replica's writes back instead, run `marram promote` here",
+        )
+    if (path := replication.forgotten_file) and replication.node.store.env.exists(path):
+        yield Note(
+            "rolled_back",
+            f"this replica has rolled back writes that its primary had lost, {cause}: see {path}",
+            "`marram diverged` shows and replays them. Then delete that file",
+        )
 
 
 def _of_primary(replication: ServerRole) -> Iterator[Problem]:

@@ -62,6 +62,9 @@ class Upstream(Protocol):
     def admit(self, link: ReplicaConnection) -> None:
         """The replica has logged in."""
 
+    def contradicted(self, link: ReplicaConnection) -> None:
+        """The replica is refused by rule own-epoch-stays."""
+
     def copy_begun(self, sequence: int) -> None:
         """The replica gets a full copy, as of this position."""
 
@@ -276,6 +279,9 @@ class ReplicaConnection:
     def _admit(self, effect: fx.Admit) -> None:
         self._upstream.admit(self)
 
+    def _contradicted(self, effect: fx.Contradicted) -> None:
+        self._upstream.contradicted(self)
+
     def _hold(self, effect: fx.Hold) -> None:
         self._store.history.hold(self._hold_name, effect.after)
 
@@ -376,6 +382,7 @@ _STEPS: Final[dict[type, Callable[[ReplicaConnection, Any], None]]] = {
     fx.Close: ReplicaConnection._close,
     fx.FindMarks: ReplicaConnection._find_marks,
     fx.Admit: ReplicaConnection._admit,
+    fx.Contradicted: ReplicaConnection._contradicted,
     fx.Hold: ReplicaConnection._hold,
     fx.Acked: ReplicaConnection._acked,
     fx.OpenTail: ReplicaConnection._open_tail,

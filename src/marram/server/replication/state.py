@@ -16,6 +16,7 @@ from __future__ import annotations
 import hashlib
 
 from marram.foundation.coding.batch import changes_of
+from marram.foundation.env.layout import diverged_epoch
 from marram.server.node.pipeline import Pipeline
 from marram.server.node.work import Work
 from marram.server.replication.hooks import NoServer, ServerHooks
@@ -41,6 +42,8 @@ class ReplicationState:
         self.received_bytes = 0
         self.received_batches = 0
         self.diverged_files: list[str] = []
+        self.forgotten_file: str = ""
+        """The newest of them with writes of the primary's own epoch, which it must have lost."""
         self.may_lack_rows: bool = store.engine.drops_expired
         """Until it has caught up once: see storage/store/earlier/dropped_rows.py."""
 
@@ -61,3 +64,5 @@ class ReplicationState:
         """Record the file to which diverged batches were saved, if there is one."""
         if path is not None:
             self.diverged_files.append(path)
+            if diverged_epoch(path) == self.node.store.epoch:
+                self.forgotten_file = path

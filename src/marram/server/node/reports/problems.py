@@ -53,6 +53,7 @@ REASONS: Final = {
     "commit_unknown": ALL,
     "upstream_down": "",
     "bucket_gap": ALL,
+    "writes_missing": "",  # also in a shard
     # A shard:
     "removed": ALL,
     "not_joined": ALL,

@@ -1,0 +1,119 @@
+"""A primary whose disk was put back from a snapshot meets a replica that has its later writes."""
+
+from __future__ import annotations
+
+import pytest
+
+from marram.foundation.protocol.replies import OK
+from marram.storage.tools.restore import restore
+from tests.server.node.harness import World
+from tests.server.node.replicas import Net, state, told
+from tests.simulated.disk import MemoryEnv
+
+
+def write(net: Net, world: World, *keys: str) -> None:
+    for key in keys:
+        world.client()("SET", key, "v")
+    net.settle()
+
+
+def keys_of(world: World) -> list[bytes]:
+    return sorted(told(world.client(), "KEYS", "*"))
+
+
+def reasons(world: World) -> list[str]:
+    return [each.reason for each in world.node.replication.problems.present()]
+
+
+def snapshot_and_later_writes(net: Net, min_acks: int) -> MemoryEnv:
+    """The primary a is stopped, and its replica b has the key `later`, which the result lacks."""
+    primary = net.world("a", min_acks=min_acks)
+    net.world("b", "a")
+    net.settle()
+    write(net, primary, "early")
+    snapshot = primary.machine.crash_clone(1.0, 1)
+    write(net, primary, "later")
+    net.stop("a")
+    return snapshot
+
+
+@pytest.fixture(params=["shorter", "longer"])
+def net(request: pytest.FixtureRequest, engine: str) -> Net:
+    """The primary was put back. With a longer log, a new replica has let it take writes."""
+    net = Net()
+    primary = net.world("a", machine=snapshot_and_later_writes(net, 1), min_acks=1)
+    if request.param == "longer":
+        net.cut(primary, net.worlds["b"])
+        net.world("c", "a")
+        net.settle()
+        write(net, primary, "new1", "new2")
+        net.heal()
+    net.advance(3000)
+    return net
+
+
+def test_the_replica_is_refused_and_keeps_its_writes(net: Net) -> None:
+    primary, replica = net.worlds["a"], net.worlds["b"]
+    assert keys_of(replica) == [b"early", b"later"]
+    assert "lacks writes of its own epoch" in state(replica)
+    assert reasons(replica) == ["upstream_down"]
+    net.stop("b")
+    net.advance(1000)
+    assert "writes_missing" in reasons(primary), "it lasts until the operator chooses"
+
+
+def test_promoting_the_replica_keeps_its_writes(net: Net) -> None:
+    primary, replica = net.worlds["a"], net.worlds["b"]
+    replica.client()("REPLICAOF", "NO", "ONE")
+    net.settle()
+    primary.client()("REPLICAOF", "b", "1001")
+    net.advance(1000)
+    assert keys_of(primary) == keys_of(replica) == [b"early", b"later"]
+    assert reasons(primary) == reasons(replica) == []
+
+
+def test_promoting_the_primary_rolls_the_replica_back(net: Net) -> None:
+    primary, replica = net.worlds["a"], net.worlds["b"]
+    client = primary.client()
+    client("REPLICAOF", "NO", "ONE")
+    net.advance(11_000)
+    assert client.result() == OK
+    assert b"later" not in keys_of(replica) == keys_of(primary)
+    assert len(replica.node.replication.diverged_files) == 1
+    assert reasons(primary) == reasons(replica) == []
+
+
+def test_emptying_the_replica_ends_the_problem(net: Net) -> None:
+    net.stop("b")
+    net.world("b", "a")
+    net.advance(1000)
+    assert reasons(net.worlds["a"]) == []
+
+
+def test_without_min_acks_the_replica_rolls_back_and_a_note_names_the_file() -> None:
+    net = Net()
+    primary = net.world("a", machine=snapshot_and_later_writes(net, 0))
+    net.advance(3000)
+    replica = net.worlds["b"]
+    assert keys_of(replica) == [b"early"]
+    assert reasons(primary) == reasons(replica) == []
+    (path,), (note,) = (
+        replica.node.replication.diverged_files,
+        replica.node.replication.problems.notes(),
+    )
+    assert path in note.text
+    replica.env.remove(path)
+    assert not replica.node.replication.problems.notes()
+
+
+def test_a_deliberate_restore_rolls_the_replica_back() -> None:
+    net = Net()
+    machine = snapshot_and_later_writes(net, 1)
+    machine.rename("/data", "/backup")
+    restore(machine, "/backup", "/data")
+    primary = net.world("a", machine=machine, min_acks=1)
+    net.advance(3000)
+    replica = net.worlds["b"]
+    assert keys_of(replica) == keys_of(primary) == [b"early"]
+    assert reasons(primary) == reasons(replica) == []
+    assert not replica.node.replication.problems.notes()
