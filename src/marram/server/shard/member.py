@@ -155,11 +155,18 @@ class MemberState:
     # -- as the leader -----------------------------------------------------------------------------
 
     def while_leading(self, call: Callable[[*Arguments], None]) -> Callable[[*Arguments], None]:
-        """Wrap a callback, so that it does nothing once the present leadership has ended."""
+        """Wrap a callback, so that it does nothing once the present leadership has ended.
+
+        During a transfer it waits for the outcome, because it may write (rule transfer-when-quiet).
+        """
         leadership = self.leadership
 
         def guarded(*arguments: *Arguments) -> None:
-            if self.leadership is leadership:
+            if self.leadership is not leadership:
+                return
+            if leadership is not None and leadership.transfer is not None:
+                leadership.transfer.callers.append(lambda: guarded(*arguments))
+            else:
                 call(*arguments)
 
         return guarded

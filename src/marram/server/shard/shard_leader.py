@@ -82,7 +82,7 @@ class ShardLeader:
         try:
             self.vetting.advance()
             self.catch_up.advance()
-            if not self._shard.is_idle:
+            if not self._shard.is_idle and self._leadership.transfer is None:
                 self.importer.advance()
                 self._sweeper.advance()
         except (Error, OSError) as error:  # such as a full disk; the next tick tries again

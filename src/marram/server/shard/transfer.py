@@ -3,6 +3,7 @@
 Rule transfer-when-quiet: the leader holds new commands back, and waits until every earlier one can
 be answered and the successor has the whole log. Only then does it ask the successor to campaign. So
 no reply is in doubt when it steps down, and the held commands are redirected without having run.
+Importing slots and deleting their keys pause too, or the successor would never have the whole log.
 
 The waiting may take one election timeout, and so may the successor's election. Slow syncs add their
 slack to each. After that the leader serves again.

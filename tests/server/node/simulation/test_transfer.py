@@ -6,7 +6,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from marram.cluster.sharding.moves import Moves
+from marram.foundation.coding.slots import Slots, slot_of
 from marram.foundation.protocol.replies import OK
+from marram.server.shard import slot_migration
 from tests.server.node.simulation.hosts import Host
 from tests.server.node.simulation.shard import Shard
 
@@ -129,3 +132,22 @@ def test_a_voter_that_is_briefly_down_across_a_handover_keeps_its_vote(shard: Sh
     shard.time.advance(1500)
     assert shard.roster.voters == voters
     assert shard.time.until(lambda: shard.node_id(down) not in shard.roster.voting, 11_000)
+
+
+@pytest.mark.parametrize("is_answered", [True, False])
+def test_deleting_the_keys_of_moved_slots_pauses_for_a_transfer_and_then_goes_on(
+    shard: Shard, monkeypatch: pytest.MonkeyPatch, is_answered: bool
+) -> None:
+    monkeypatch.setattr(slot_migration, "_SLICE_KEYS", 1)
+    leader = shard.leader
+    assert leader is not None and leader.server is not None
+    assert shard.ask(leader, "MSET", *(f"{{moved}}{n // 2}" for n in range(400))) == OK
+    slots = leader.server.membership.shard
+    moves = Moves(orphaned=Slots.read(str(slot_of(b"moved"))))
+    leader.server.run(lambda: slots.write(moves=moves))
+    shard.time.advance(100)
+    if not is_answered:
+        leader.server.membership.election.transfer_leadership = lambda member: []
+    assert (shard.ask(leader, "CLUSTER", "HANDOVER") == OK) == is_answered
+    assert slots.moves.orphaned
+    assert shard.time.until(lambda: not slots.moves.orphaned, 5000)
