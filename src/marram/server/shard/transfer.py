@@ -50,8 +50,8 @@ class Transfer:
         self._node = state.replication.node
         self._limit_ns = state.election_timeout_ns + state.election.slack_ns
         self._until_ns = self._node.env.monotonic_ns() + self._limit_ns
-        # No read that has run waits for a later heartbeat than this.
-        self._heartbeat = state.election.last_heartbeat + 1
+        self.heartbeat: int = state.election.last_heartbeat + 1
+        """The last that any reply waits for. No read begins after it, because reads are held."""
         self._has_asked = False
         self._node.loop.call_later(0, self._advance)
 
@@ -75,7 +75,7 @@ class Transfer:
     def _is_quiet(self) -> bool:
         """Whether all commands that have run can be answered."""
         store = self._node.store
-        return store.committed == store.last and self._state.election.confirmed >= self._heartbeat
+        return store.committed == store.last and self._state.election.confirmed >= self.heartbeat
 
     def _end(self, now_ns: int) -> None:
         self._leadership.transfer = None

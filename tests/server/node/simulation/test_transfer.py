@@ -151,3 +151,16 @@ def test_deleting_the_keys_of_moved_slots_pauses_for_a_transfer_and_then_goes_on
     assert (shard.ask(leader, "CLUSTER", "HANDOVER") == OK) == is_answered
     assert slots.moves.orphaned
     assert shard.time.until(lambda: not slots.moves.orphaned, 5000)
+
+
+def test_a_ping_is_answered_during_a_transfer(shard: Shard) -> None:
+    leader = shard.leader
+    assert leader is not None
+    other(shard).sync_ms = lambda: 50
+    done = shard.tell(leader, "CLUSTER", "HANDOVER", shard.node_id(other(shard)).hex())
+    pings = []
+    while not done:
+        pings.append(shard.tell(leader, "PING"))
+        shard.time.advance(2)
+    shard.time.advance(300)
+    assert {reply.text for (reply,) in pings} == {"PONG"}
