@@ -27,6 +27,7 @@ from marram.server.banner import lines
 from marram.server.config import ServerConfig
 from marram.server.process import serve
 from tests.server.serving import DEADLINE_S, Client, GatedEnv, Running, config_for, serving, wire
+from tests.server.test_bucket import until
 from tests.simulated.faulty import Fault, FaultyEnv
 
 OK = Simple("OK")
@@ -528,3 +529,22 @@ def test_a_client_that_comes_during_the_stop_gets_no_max_clients_error(
         running.call(lambda server: setattr(server.clients, "closing", True))
         with socket.create_connection(running.address(), DEADLINE_S) as late:
             assert late.recv(100) == b""
+
+
+@pytest.mark.slow
+def test_a_stop_waits_for_a_successor_no_longer_than_it_may(tmp_path: Path) -> None:
+    options = {"frame_port": 0, "election_timeout_ms": 60_000, "shutdown_timeout_s": 2}
+    with contextlib.ExitStack() as stack:
+        leader = stack.enter_context(serving(tmp_path / "1", cluster="new", **options))
+        peer = "{}:{}".format(*leader.address("frame"))
+        for name in "23":
+            stack.enter_context(serving(tmp_path / name, cluster=peer, **options))
+        membership = leader.server.node.replication.membership
+        until(lambda: len(membership.roster.members.voters) == 3)
+        membership.election.transfer_leadership = lambda member: []  # TimeoutNow is lost
+        with leader.connect() as client:
+            assert client.ask(b"SET", b"k", b"1") == OK
+            leader.call(Server.request_stop)
+            until(membership.why_held)
+            assert client.ask(b"SET", b"k", b"2") == OK
+        leader.stop()

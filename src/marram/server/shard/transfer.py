@@ -15,6 +15,7 @@ Source: Raft thesis, section 3.10.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -52,12 +53,18 @@ class Transfer:
         self._until_ns = self._node.env.monotonic_ns() + self._limit_ns
         self.heartbeat: int = state.election.last_heartbeat + 1
         """The last that any reply waits for. No read begins after it, because reads are held."""
+        self._latest_ns = math.inf
         self._has_asked = False
         self._node.loop.call_later(0, self._advance)
 
+    def end_within(self, limit_s: float) -> None:
+        """Give up after so long at the latest, however long the election timeout is."""
+        self._latest_ns = min(self._latest_ns, self._node.env.monotonic_ns() + limit_s * 1e9)
+
     def _advance(self) -> None:
         now_ns = self._node.env.monotonic_ns()
-        if self._state.leadership is not self._leadership or now_ns >= self._until_ns:
+        is_late = now_ns >= min(self._until_ns, self._latest_ns)
+        if self._state.leadership is not self._leadership or is_late:
             self._end(now_ns)
             return
         # A successor that was asked closes its link before its request for votes arrives here.
