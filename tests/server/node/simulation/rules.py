@@ -11,13 +11,22 @@ know where each epoch branches off.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import count
 from typing import Any
 
-from marram.cluster.replication.election import LeaderHeartbeat, RequestVote, Tip, VoteReply
+from marram.cluster.replication.election import (
+    HeartbeatReply,
+    LeaderHeartbeat,
+    RequestVote,
+    Tip,
+    VoteReply,
+)
 from marram.cluster.replication.members import Members, decode
 from marram.cluster.replication.messages import Ack
+from marram.foundation.protocol.replies import ErrorReply
 from marram.server.replication.record import Ballot, read_ballot
 from marram.server.replication.shard_copy import MEMBERS_KEY, read_row
 from tests.server.node.simulation.hosts import Host, Server
@@ -83,6 +92,11 @@ class Rules:
         self._votes: dict[tuple[bytes, int], bytes] = {}  # by (voter, epoch)
         self._requests: dict[tuple[bytes, int], Tip] = {}  # by (candidate, epoch)
         self._left_out: set[bytes] = set()  # by some leader's log
+        self._all_members: list[Members] = []  # that any leader has had, in order
+        self._moments = count()
+        # By leader and follower: the moment of its last acknowledgement, or reply to a heartbeat.
+        self._followed: defaultdict[Server, dict[bytes, int]] = defaultdict(dict)
+        self._removals: set[Server] = set()  # those that were found on disk
 
     def forget(self, host: Host) -> None:
         """Call it when an operator has changed a host's disk: it no longer has what it had."""
@@ -93,6 +107,8 @@ class Rules:
     def check(self, server: Server) -> None:
         if not server.membership:
             return
+        self._check_gate(server)
+        self._check_removal(server)
         seen, positions, replication = (
             self._seen[server.host],
             server.store.positions,
@@ -123,6 +139,29 @@ class Rules:
         assert not is_removed or seen.node_id in self._left_out, f"{server} was not removed"
         seen.was_removed = is_removed
 
+    def _check_gate(self, server: Server) -> None:
+        gate, membership = server.replication.hooks.gate, server.membership
+        lease_ns = server.node.settings.replication.read_lease_ms * 10**6
+        assert gate.leased_until_ns <= server.store.env.monotonic_ns() + lease_ns, (
+            f"leader-lease: {server} has a longer one than its followers keep to"
+        )
+        if membership.leadership is None:
+            assert all(each.waits_for_heartbeat <= gate.confirmed for each in gate._waiting), (
+                f"leadership-ends-whole: {server} keeps a reply that a later epoch would confirm"
+            )
+        elif gate.next_heartbeat and not membership.is_seeking:
+            assert gate.next_heartbeat > membership.election.last_heartbeat, (
+                f"confirm-reads-by-heartbeat: reads at {server} wait for one that was sent before"
+            )
+
+    def _check_removal(self, server: Server) -> None:
+        is_due = server.membership.is_removed and not server.world.machine.tasks
+        if is_due and server not in self._removals:
+            self._removals.add(server)
+            assert _durable_ballot(server).removed_by, (
+                f"removed-node-stays-out: the disk of {server} does not say that it was removed"
+            )
+
     def _check_log(self, server: Server, seen: _Seen) -> None:
         epoch, sequence, chain = server.store.history.newest()
         before, seen.durable = seen.durable, (epoch, sequence)
@@ -144,7 +183,8 @@ class Rules:
         )
         self._note_leader(server, epoch)
         if epoch not in self.logs.parents:
-            self.logs.parents[epoch] = seen.durable
+            durable = server.store.history.newest()[:2]  # it may have grown in this very step
+            self.logs.parents[epoch] = durable if durable[0] < epoch else seen.durable
             seen.row, seen.members = None, []
             self.counts["elected"] += 1
             assert tip[0] == epoch, f"commit-own-epoch-first: {server} has appended no batch"
@@ -183,6 +223,7 @@ class Rules:
             self.counts["removed"] += len(gone)
         if not seen.members or members != seen.members[-1][1]:
             seen.members.append((server.store.last, members))
+            self._all_members.append(members)
 
     def _check_commit(self, server: Server, seen: _Seen, batch: Tip) -> None:
         logs, epoch = self.logs, server.store.epoch
@@ -201,6 +242,29 @@ class Rules:
         )
         logs.commits[epoch] = batch
 
+    # -- for each read -----------------------------------------------------------------------------
+
+    def watch_read(self, server: Server, then: Callable[[Any], None]) -> Callable[[Any], None]:
+        """A client sends a read that must be fresh. Returns what checks its reply, before then().
+
+        Without a lease, a majority must have followed this server at some time since then.
+        """
+        began, at = next(self._moments), len(self._all_members)
+        first = server.membership.roster.members
+
+        def answered(reply: Any) -> None:
+            if not isinstance(reply, ErrorReply) and not server.host.replication.get(
+                "read_lease_ms"
+            ):
+                nodes = {node for node, moment in self._followed[server].items() if moment > began}
+                nodes.add(server.membership.node_id)
+                assert any(
+                    _is_majority(nodes, each) for each in (first, *self._all_members[at:])
+                ), f"confirm-reads-by-heartbeat: {server} answers, and {len(nodes)} nodes follow"
+            then(reply)
+
+        return answered
+
     # -- for each message --------------------------------------------------------------------------
 
     def watch_member(self, wire: Wire) -> None:
@@ -214,6 +278,8 @@ class Rules:
     def _member_sends(self, server: Any, other: Any, message: Any) -> None:
         if isinstance(message, LeaderHeartbeat):
             self._note_leader(server, message.epoch)
+        elif isinstance(message, HeartbeatReply) and self.leaders.get(message.epoch) is other:
+            self._followed[other][server.membership.node_id] = next(self._moments)
         elif isinstance(message, RequestVote) and not message.is_pre_vote:
             assert message.tip <= _tip(server), f"up-to-date-log: {server} claims {message.tip}"
             self._requests[server.membership.node_id, message.epoch] = message.tip
@@ -251,6 +317,7 @@ class Rules:
             f"step-down-first: {server} acknowledges in epoch {epochs[0]}, and knows a later one"
         )
         assert message.durable <= store.positions.durable, f"ack-only-durable: {server}, {message}"
+        self._followed[leader][server.membership.node_id] = next(self._moments)
         seen.acked = self.logs.at(_tip(server), message.durable)
 
 

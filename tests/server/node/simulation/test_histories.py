@@ -6,10 +6,12 @@ from collections import Counter
 
 import pytest
 
+from marram.foundation.protocol.replies import OK
 from tests.depth import SEED, deep
 from tests.lab.prove.planted import planted
 from tests.server.node.simulation.history import check_history
 from tests.server.node.simulation.planted import BUGS
+from tests.server.node.simulation.shard import Shard
 
 HISTORIES = deep(400)
 PARTS = 4
@@ -30,6 +32,21 @@ def test_a_shard_keeps_the_rules_and_its_writes_under_any_faults(part: int) -> N
 @pytest.mark.slow
 def test_a_seed_gives_the_same_history_again() -> None:
     assert check_history(SEED) == check_history(SEED)
+
+
+def test_a_node_is_elected_before_it_has_synced_a_committed_batch() -> None:
+    with Shard(1, election_timeout_ms=1000) as shard:
+        shard.found(3)
+        leader, slow, _ = shard.hosts.values()
+        assert leader.server is not None and slow.server is not None
+        shard.time.advance(300)
+        slow.sync_ms = lambda: 500
+        assert shard.ask(leader, "SET", "k", "v") == OK
+        shard.time.advance(5)
+        slow.sync_ms = shard.sync_ms
+        assert slow.server.store.positions.durable < slow.server.store.last
+        leader.server.run(lambda: leader.server.membership._ask_to_lead(shard.node_id(slow)))
+        assert shard.time.until(lambda: shard.leader is slow, 1000)
 
 
 def test_each_planted_mistake_still_fits_the_code() -> None:
