@@ -19,7 +19,7 @@ from marram.server.commit import PendingReplies
 class ReplyGate(Protocol):
     """Holds replies back until their position is committed, and the leader is confirmed.
 
-    moment: the number of the heartbeat that a read which begins now must wait for; 0 for none.
+    next_heartbeat: the heartbeat that a read which begins now must wait for; 0 for none.
     confirmed: the newest heartbeat that a majority has answered (rule confirm-reads-by-heartbeat).
     leased_until_ns: until then reads wait for no heartbeat (rule leader-lease).
     """

@@ -151,9 +151,8 @@ class ShardLeader:
         except ValueError as error:
             raise CommandError(f"ERR {error}") from None
         self.vetting.advance()
-        self._state.replication.node.depend_on(
-            self._leadership.row_at
-        )  # gossip only what is committed
+        # Gossip only what is committed.
+        self._state.replication.node.depend_on(self._leadership.row_at)
         return self._gossip_text(objection)
 
     def _merge_gossip(self, sender: bytes, text: bytes, *, is_reply: bool) -> tuple[bool, str]:
