@@ -8,6 +8,7 @@ threads, clock and disk are simulated.
     hosts.py        a machine and its server: slow syncs, pauses, kills and power cuts
     clients.py      steady writers and readers, which check what they are told
     rules.py        Raft's safety rules, checked after each step of a node and for each message
+    deadlines.py    keys that expire; nodes at one position and one time have equal data
     shard.py        all of these together, for a test that tells its own story
     events.py       what may happen to the shard; add an event here
     history.py      one history: a shard, events from a seed, and a calm end

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from marram.foundation.protocol.replies import ErrorReply
 from marram.foundation.protocol.resp_client import ReplyParser, encode_command
+from tests.server.node.simulation.deadlines import renewal
 from tests.server.node.simulation.network import Wire
 
 if TYPE_CHECKING:
@@ -159,6 +160,8 @@ class SteadyClient:
             elif command == "SET":  # fills the log and the memtable, so that old log is deleted
                 words = ("SET", f"{{k}}filler{rng.randrange(20)}", rng.randbytes(200).hex())
                 requests.append((words, lambda reply: None))
+            elif command == "RENEW":
+                requests += [(words, lambda reply: None) for words in renewal(rng)]
             else:
                 requests.append(((command,), lambda reply: None))
         return requests

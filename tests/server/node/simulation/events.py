@@ -158,6 +158,36 @@ def heartbeats_are_lost(shard: Shard) -> None:
     shard.time.later(a_while(shard), shard.network.heal)
 
 
+# -- clocks ----------------------------------------------------------------------------------------
+
+
+def _wrong_ms(shard: Shard) -> int:
+    return shard.rng.choice((-1, 1)) * shard.rng.choice((700, 5000, 7200_000, 3000 * 86_400_000))
+
+
+@event(1)
+def a_clock_is_set(shard: Shard) -> None:
+    victim(shard).set_clock(shard.rng.choice((0, _wrong_ms(shard))))
+
+
+@event(2)
+def a_node_starts_with_a_wrong_clock(shard: Shard) -> None:
+    host = victim(shard)
+    host.kill()
+    host.set_clock(_wrong_ms(shard))
+    shard.time.later(down_ms := a_while(shard), host.start)
+    shard.time.later(down_ms + a_while(shard), lambda: host.set_clock(0))
+
+
+@event(2)
+def a_node_compacts(shard: Shard) -> None:
+    """Perhaps a leader that is cut off, whose successor renews the keys that expire there."""
+    host = victim(shard)
+    if shard.rng.random() < 0.5:
+        the_leader_is_deposed_unawares(shard)
+    shard.time.later(a_while(shard), lambda: shard.tell(host, "COMPACT"))
+
+
 # -- the operator ----------------------------------------------------------------------------------
 
 

@@ -11,8 +11,8 @@ from typing import Any
 
 from marram.foundation.protocol.replies import ErrorReply
 from tests.server.node.simulation.clients import KEYS
+from tests.server.node.simulation.deadlines import rows_of
 from tests.server.node.simulation.events import WEIGHTS, a_while, timeout_ms
-from tests.server.node.simulation.hosts import Server
 from tests.server.node.simulation.shard import Shard
 
 EVENTS = 16
@@ -52,6 +52,7 @@ def _begin(shard: Shard) -> None:
     shard.note(f"{shard.replication} {shard.options}, delays {delays_ms}, syncs {syncs_ms}")
     shard.found(rng.choice((3, 3, 3, 4, 5)))
     shard.add_writers(3, pause_ms=election_ms // 2)
+    shard.add_expiring_keys(pause_ms=election_ms)
     for host in shard.hosts.values():
         shard.add_readers(host, pause_ms=election_ms // 2)
 
@@ -86,23 +87,22 @@ def _takes_a_write(shard: Shard) -> bool:
 
 
 def _check_data(shard: Shard) -> None:
-    def data() -> list[Any]:
-        return [_rows(host.server) for host in shard.members if host.server]
+    """All members come to one time, and show the same keys then."""
+
+    def data() -> list[tuple[int, list[Any]]]:
+        servers = [host.server for host in shard.members if host.server]
+        for server in servers:
+            server.host.advance_clocks()
+        times = [server.store.now_ms() for server in servers]
+        return [
+            (now_ms, rows_of(each, min(times))) for now_ms, each in zip(times, servers, strict=True)
+        ]
 
     def is_equal() -> bool:
-        first, *others = data()
-        return all(other == first for other in others)
+        (first_ms, first), *others = data()
+        return all(rows == first and abs(now_ms - first_ms) < 2000 for now_ms, rows in others)
 
     assert shard.time.until(is_equal, _CALM_MS, step_ms=200), f"the members differ: {data()}"
-
-
-def _rows(server: Server) -> list[Any]:
-    store = server.store
-    pin, _ = store.marked_snapshot()
-    try:
-        return [row for rows in store.rows(pin, 0) for row in rows]
-    finally:
-        store.release(pin)
 
 
 def _counts(shard: Shard) -> Counter[str]:

@@ -50,6 +50,7 @@ class Host:
         """How long a job that needs the disk takes, if it begins now."""
         self.server: Server | None = None
         self._clock_ms = 0  # the simulation's time, when the machine's clocks were last advanced
+        self._ahead_ms = 0
 
     def __repr__(self) -> str:
         return self.name
@@ -85,6 +86,12 @@ class Host:
         if passed_ms := self.shard.time.now_ms - self._clock_ms:
             self._clock_ms += passed_ms
             self.machine.advance(passed_ms)
+
+    def set_clock(self, ahead_ms: int) -> None:
+        """Step the wall clock, so that it is that far ahead of the right time."""
+        self.advance_clocks()
+        self.machine.set_wall_ms(self.machine.wall_ms() + ahead_ms - self._ahead_ms)
+        self._ahead_ms = ahead_ms
 
     def _end(self, survival: float) -> None:
         if self.server is not None:

@@ -154,6 +154,13 @@ BUGS = {
         "= election.leased_until_ns",
         "= election.leased_until_ns and 1 << 62",
     ),
+    "drops by its own clock": Bug(
+        "time-is-in-the-log",
+        "a flush lets a node drop the rows that have expired by its own clock",
+        "storage/engines/lsm/write/flush_steps.py",
+        "self._logged_ms = map_.logged_ms",
+        "self._logged_ms = context.env.wall_ms()",
+    ),
 }
 
 

@@ -18,6 +18,7 @@ from typing import Any, Self
 from marram.cluster.replication.members import Members
 from tests.server.node.simulation.agenda import Time
 from tests.server.node.simulation.clients import Connection, Counters, SteadyClient
+from tests.server.node.simulation.deadlines import Comparison
 from tests.server.node.simulation.hosts import Host, Server
 from tests.server.node.simulation.network import Network
 from tests.server.node.simulation.rules import Rules
@@ -133,6 +134,11 @@ class Shard:
         pipelines = [("INCR",), ("INCR",), ("SET", "INCR"), ("GET", "INCR"), ("INCR", "GET")]
         for _ in range(count):
             SteadyClient(self, pipelines, pause_ms, patience_ms=8000)
+
+    def add_expiring_keys(self, pause_ms: int) -> None:
+        """A client that sets and renews deadlines, and the comparison of the nodes' data."""
+        SteadyClient(self, [("RENEW", "RENEW", "RENEW", "GET")], pause_ms, patience_ms=8000)
+        Comparison(self)
 
     def add_readers(self, host: Host, pause_ms: int) -> None:
         """Clients that stay with one host, whoever leads. One of them reads from a follower too."""
