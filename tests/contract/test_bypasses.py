@@ -15,12 +15,6 @@ from marram.api.recipes.coroutines import done, finished
 from tests.api.client.faces import Blocking
 from tests.contract.backends import needs
 
-
-async def _batch(db):
-    async with entered(db.batch()) as batch:
-        batch.put(b"k", b"1")
-
-
 WRITES = {
     "put": lambda db: db.put(b"k", b"1"),
     "compare_and_set": lambda db: db.compare_and_set(b"k", b"1", b"2"),
@@ -35,11 +29,11 @@ WRITES = {
     "load": lambda db: db.load({b"k": b"1"}),
     "commit_if": lambda db: db.commit_if({}, {b"k": b"2"}),
     "delete": lambda db: db.delete(b"k"),
-    "a batch": _batch,
-    "a transaction": lambda db: db.run(lambda t: t.put(b"k", b"1")),
     "a dict": lambda db: db.dict("users").put("ada", 1),
     "a dict's update": lambda db: db.dict("users").update("ada", lambda number: number + 1),
+    "a dict's clear": lambda db: db.dict("users").clear(),
     "a queue": lambda db: db.queue("jobs").put(1),
+    "a unique job": lambda db: db.queue("jobs").put(1, unique="one"),
     "clear": lambda db: db.clear(),
 }
 
@@ -120,6 +114,51 @@ def test_a_block_is_quiet_if_it_is_used_or_the_write_is_not_past_it(db, tmp_path
         assert not warnings_of(db, program)
 
 
+def test_what_could_not_be_part_of_the_block_is_quiet(db):
+    async def double(number):
+        return 2 * number
+
+    async def program(db):
+        jobs = db.queue("jobs")
+        await done(jobs.put(1))
+        async with entered(db.batch()):
+            async with entered(db.lock("import")):
+                await done(db.memoize()(double if db._is_async else abs)(1))
+            job = await done(jobs.take(timeout=0))
+            await done(job.renew())
+            await done(job.done())
+            async with entered(db.batch()) as inner:
+                inner.put(b"k", b"1")
+            await done(db.run(lambda t: t.put(b"k", b"2")))
+
+    assert not warnings_of(db, program)
+
+
+@pytest.mark.parametrize("kind", ["batch", "transaction"])
+def test_a_generator_s_block_is_quiet_about_the_writes_of_its_consumer(tmp_path, kind):
+    def rows():
+        with getattr(db, kind)():
+            yield b"k"
+
+    with marram.open(tmp_path, durability="none") as db, warnings.catch_warnings(action="error"):
+        for key in rows():
+            db.put(key, b"1")
+        assert db.get(b"k") == b"1"
+
+
+@pytest.mark.parametrize("kind", ["batch", "transaction"])
+def test_the_warning_does_not_take_the_place_of_a_cancellation(tmp_path, kind):
+    async def main():
+        opening = marram.open_async(tmp_path, durability="none")
+        async with opening as db, asyncio.timeout(None) as limit, getattr(db, kind)():
+            await db.put(b"k", b"1")
+            limit.reschedule(0)
+            await asyncio.Event().wait()
+
+    with warnings.catch_warnings(action="error"), pytest.raises(TimeoutError):
+        asyncio.run(main())
+
+
 def test_the_write_of_another_thread_or_task_is_quiet(tmp_path):
     async def main():
         async def write():
@@ -132,11 +171,12 @@ def test_the_write_of_another_thread_or_task_is_quiet(tmp_path):
                 await task
                 thread.start()
                 thread.join()
-            with pytest.warns(RuntimeWarning, match="was not used"):
-                async with db.transaction():
-                    await asyncio.gather(write(), write())
+                await asyncio.create_task(write())  # these two copy the block's context
+                await asyncio.to_thread(db.blocking.put, b"k", b"3")
+            assert await db.get(b"k") == b"3"
 
-    asyncio.run(main())
+    with warnings.catch_warnings(action="error"):
+        asyncio.run(main())
 
 
 def test_a_block_that_is_dropped_costs_later_writes_nothing(tmp_path):

@@ -23,7 +23,7 @@ from marram.api.handles.aio_operators import (
     AsyncSnapshotOperators,
     AsyncTransactionOperators,
 )
-from marram.api.handles.bypasses import OfStore, note_end, note_opening, note_write, warn_of_unused
+from marram.api.handles.bypasses import OfStore, note_end, note_opening
 from marram.api.handles.pending import Overlay
 from marram.api.handles.scans import (
     CHUNK_ROWS,
@@ -143,10 +143,8 @@ class AsyncBatch(BatchWrites):
     async def end(self, *, commits: bool) -> None:
         """Commit the collected changes, or discard them."""
         writes, self._writes = self._writes, None
-        if note_end(self._mark) and writes == []:
-            warn_of_unused("batch")
+        note_end(self._mark, "batch", is_used=bool(writes))
         if commits and writes:
-            note_write(self._db)
             await self._db._commit_batch(writes, self._acks)
 
 
@@ -320,8 +318,6 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
         try:
             self._has_ended, self._has_failed, self._shows_writes = True, True, False
             self._warn_if_unused()
-            if self._done.writes:
-                note_write(self._db)
             await self._reader.commit(self._done)
             self._has_failed, self._shows_writes = False, True
         except Conflict:
@@ -351,8 +347,7 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
 
     def _warn_if_unused(self) -> None:
         done = self._done
-        if note_end(self._mark) and not (done.keys or done.ranges or done.writes):
-            warn_of_unused("transaction")
+        note_end(self._mark, "transaction", is_used=bool(done.keys or done.ranges or done.writes))
 
     def _check_writable(self) -> None:
         if self._has_ended:

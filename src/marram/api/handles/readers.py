@@ -19,7 +19,7 @@ from itertools import islice
 from typing import Final, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.acks import Acks
-from marram.api.handles.bypasses import OfStore, note_end, note_opening, note_write, warn_of_unused
+from marram.api.handles.bypasses import OfStore, note_end, note_opening
 from marram.api.handles.operators import (
     HandleOperators,
     SnapshotOperators,
@@ -142,10 +142,8 @@ class Batch(BatchWrites):
     def end(self, *, commits: bool) -> None:
         """Commit the collected changes, or discard them."""
         writes, self._writes = self._writes, None
-        if note_end(self._mark) and writes == []:
-            warn_of_unused("batch")
+        note_end(self._mark, "batch", is_used=bool(writes))
         if commits and writes:
-            note_write(self._db)
             self._db._commit_batch(writes, self._acks)
 
 
@@ -317,8 +315,6 @@ class Transaction(_Reads, TransactionOperators):
         try:
             self._has_ended, self._has_failed, self._shows_writes = True, True, False
             self._warn_if_unused()
-            if self._done.writes:
-                note_write(self._db)
             self._reader.commit(self._done)
             self._has_failed, self._shows_writes = False, True
         except Conflict:
@@ -348,8 +344,7 @@ class Transaction(_Reads, TransactionOperators):
 
     def _warn_if_unused(self) -> None:
         done = self._done
-        if note_end(self._mark) and not (done.keys or done.ranges or done.writes):
-            warn_of_unused("transaction")
+        note_end(self._mark, "transaction", is_used=bool(done.keys or done.ranges or done.writes))
 
     def _check_writable(self) -> None:
         if self._has_ended:

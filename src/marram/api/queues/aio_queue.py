@@ -141,11 +141,12 @@ class AsyncQueue(Generic[V]):
         Raises InvalidType if `value` is not of the queue's type.
         """
         id_, due_ms, data = self._new_job(value, delay, attempts, unique, ahead)
+        if on is None:
+            note_write(self._db)
         if unique is not None:
             return (await self._add_unique(id_, due_ms, data, on)).decode()
         job, state = (self._keys.job + id_, data), (self._keys.waiting(id_, due_ms), b"0")
         if on is None and self._terms.sql is not None:
-            note_write(self._db)
             await self._terms.sql.add(*job, *state)
         else:
             await self._write([job, state], on)

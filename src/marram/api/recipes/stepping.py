@@ -17,7 +17,6 @@ from collections.abc import Callable, Hashable, Mapping, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
-from marram.api.handles.bypasses import note_write
 from marram.api.handles.scans import Scan
 from marram.api.recipes.coroutines import (
     AnyHandle,
@@ -83,8 +82,6 @@ class Stepper:
 
     async def run_once(self, step: Step, args: Sequence[Argument], wait_s: float) -> Result:
         """Return a step's result. A server may park it for `wait_s`; else the caller waits."""
-        if step.writes:
-            note_write(self.db)
         wait_ms = int(wait_s * 1000) + 1 if wait_s > 0 else 0
         result = self.db._step(step, self.root, args, self.db._wall_ms(), wait_ms)
         if type(result) is list:  # HOT: the usual reply of a blocking handle

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar, cast, overload
 
 from marram.api.handles.aio_operations import AsyncOperations
+from marram.api.handles.bypasses import note_write
 from marram.api.typed.aio_scans import async_chunks_of
 from marram.api.typed.coding import (
     GAPS_MAX,
@@ -217,6 +218,7 @@ class AsyncTypedMethods(TypedBase[K, V]):
         kept = None
         with unless_server_is_older():
             kept = await self._db.keys_of(None, *bounds, limit=GAPS_MAX + 1)
+        note_write(self._db)
         async with self._db.batch() as batch:
             if kept is not None and len(kept) <= GAPS_MAX:
                 collections = [(key, key + b"\0") for key in kept]

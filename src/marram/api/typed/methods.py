@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar, cast, overload
 
+from marram.api.handles.bypasses import note_write
 from marram.api.handles.operations import Operations
 from marram.api.typed.coding import (
     GAPS_MAX,
@@ -212,6 +213,7 @@ class TypedMethods(TypedBase[K, V]):
         kept = None
         with unless_server_is_older():
             kept = self._db.keys_of(None, *bounds, limit=GAPS_MAX + 1)
+        note_write(self._db)
         with self._db.batch() as batch:
             if kept is not None and len(kept) <= GAPS_MAX:
                 collections = [(key, key + b"\0") for key in kept]
