@@ -190,6 +190,7 @@ def test_edit_is_quiet_if_the_result_is_a_part_or_the_same_or_the_value_has_chan
     users["ada"] = {"settings": {"a": 1}, "old": {"b": 2}}
     users.edit("ada", lambda user: user.setdefault("settings", {}))
     users.edit("ada", lambda user: user.pop("old"))
+    users.edit("ada", lambda user: user.pop("old", {}))
     users.edit("ada", dict)
     users.edit("ada", lambda user: {"not storable": object()})
     assert users["ada"] == {"settings": {"a": 1}}

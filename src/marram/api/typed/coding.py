@@ -205,7 +205,8 @@ class TypedBase(Copying, Generic[K, V]):
 
     def _is_changed_copy(self, returned: Any, value: V, key: K, data: bytes) -> bool:
         """Return whether `value` is still as stored, and `returned` is another that could be."""
-        if returned is value or id(returned) in nested_parts(value):
+        is_empty = isinstance(returned, dict | list) and not returned  # the default of a pop()
+        if is_empty or returned is value or id(returned) in nested_parts(value):
             return False
         with suppress(InvalidType):
             return self._data(returned) != self._data(value) == self._data(self._value(key, data))
