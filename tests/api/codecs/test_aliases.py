@@ -13,6 +13,7 @@ import pytest
 import typing_extensions
 
 import marram
+from marram.api.codecs.aliases import unaliased
 from marram.api.codecs.values import value_codec
 from marram.api.queues.calls import Function
 
@@ -57,6 +58,11 @@ def test_a_value_is_stored_as_the_value_of_its_alias_stores_it():
         data = value_codec(alias).encode(value)
         assert data == value_codec(plain).encode(value)
         assert repr(value_codec(alias).decode(data)) == repr(value)
+
+
+def test_an_annotation_without_an_alias_stays_the_same_object():
+    for annotation in (list[int], typing.Callable[[int], str] | None, Annotated[int, []]):
+        assert unaliased(annotation) is annotation
 
 
 def test_views_check_keys_and_values_by_their_aliases(db):

@@ -40,7 +40,7 @@ def unaliased(annotation: Any, *, keeps_extras: bool = False, outer: tuple[Any, 
 
 def with_parts(annotation: Any, parts: tuple[Any, ...]) -> Any:
     """Return an annotation such as list[X] with these type arguments; itself if it has them."""
-    if all(new is old for new, old in zip(parts, get_args(annotation), strict=True)):
+    if parts == get_args(annotation):
         return annotation
     origin: Any = get_origin(annotation)
     return (Union if origin is UnionType else origin)[parts]

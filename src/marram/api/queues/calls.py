@@ -287,5 +287,5 @@ def _flaw(kind: object) -> str:
         try:
             value_codec(kind)
         except InvalidType as error:
-            return f". Its annotation does not do: {str(error).partition(': pass value=')[0]}"
+            return f". Its annotation cannot be used: {str(error).partition(': pass value=')[0]}"
     return ""
