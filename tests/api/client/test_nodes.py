@@ -9,8 +9,9 @@ import pytest
 
 import marram
 from marram.api.client import patience
-from marram.api.client.leader import Route, Topology
+from marram.api.client.leader import Member, Route, SlotRange, Topology
 from marram.api.client.target import Target
+from marram.foundation.coding.slots import SLOTS
 from tests.api.client.faces import Blocking, LoopThread, url_of
 from tests.api.client.spread import _await, address_of, await_voters, group
 
@@ -98,3 +99,24 @@ def test_only_a_parked_call_or_a_first_handshake_is_silent_for_long_before_it_as
         assert not asked
         judge.check(after_s, 10)
         assert asked
+
+
+def test_a_leader_that_answers_by_another_name_ends_no_call_at_itself(monkeypatch):
+    """A silent handshake takes any leader. A slow call beside it needs a different one."""
+    monkeypatch.setattr(patience, "ask_in_background", lambda route, ask, pause_s: ask())
+    members = [Member("127.0.0.1", 1, b"leader"), Member("127.0.0.1", 2, b"follower")]
+    route = Route(Target("localhost", 1))
+    route.topology = answer = Topology(b"leader", [SlotRange(0, SLOTS - 1, members)])
+    route.meet(members, only=False)
+    with socket.socket() as sock:
+        slow, new = (patience.Patience(sock, "localhost:1", route, lambda _: answer) for _ in "ab")
+        slow.meet(answer)
+        new.check(0.5, 10)
+        with pytest.raises(TimeoutError):
+            new.check(5, 10)
+        assert slow.check(5, 10) > 0
+
+        answer = answer._replace(member=b"follower")
+        slow.check(5, 10)
+        with pytest.raises(TimeoutError):
+            slow.check(5, 10)

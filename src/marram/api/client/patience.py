@@ -92,7 +92,14 @@ class Patience:
 
     def _is_replaced(self, route: Route, now_ns: int, silent_s: float) -> bool:
         found = None if route.is_standalone else route.successor
-        return bool(found and found.of == self._address and now_ns - found.at_ns < silent_s * 1e9)
+        if found is None or found.of != self._address or now_ns - found.at_ns >= silent_s * 1e9:
+            return False
+        # Another connection's handshake may have found this very server, by another name.
+        return self._yields_to(found.topology)
+
+    def _yields_to(self, topology: Topology | None) -> bool:
+        """Return whether the leader that has reported this can take this server's place."""
+        return not self._member or (topology is not None and topology.has_peer(self._member))
 
     def _is_time_to_ask(self, route: Route, silent_s: float) -> bool:
         # Until a cluster's node has answered, the others may be replicas with older data.
@@ -113,8 +120,9 @@ class Patience:
             except Error:
                 pass
             else:
-                if not self._member or (topology and topology.has_peer(self._member)):
-                    route.successor = Successor(target, self._address, posix_env().monotonic_ns())
+                if self._yields_to(topology):
+                    now_ns = posix_env().monotonic_ns()
+                    route.successor = Successor(target, topology, self._address, now_ns)
                     route.target = target
                     break
 
