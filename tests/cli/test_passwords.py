@@ -77,11 +77,11 @@ def test_an_unknown_option_of_a_url_is_not_repeated(query):
         assert "hush" not in str(refused.value)
 
 
-def test_a_command_takes_the_password_from_a_file_as_the_server_does(cli, monkeypatch):
+def test_a_command_takes_the_password_from_a_file_as_the_server_does(cli, monkeypatch, capfdbinary):
     monkeypatch.delenv("MARRAM_PASSWORD", raising=False)
     monkeypatch.setenv("MARRAM_PASSWORD_FILE", "secret")
-    missing = cli("get", "k", "--connect", "127.0.0.1:1")
-    assert missing.code == 1 and "cannot read MARRAM_PASSWORD_FILE secret" in missing.error
+    assert make_location(None, "marram://:own@127.0.0.1:1").target().password == "own"
+    assert b"Warning: cannot read MARRAM_PASSWORD_FILE secret" in capfdbinary.readouterr().err
     Path("secret").write_text("hush\n")
     assert make_location(None, "127.0.0.1:1").target().password == "hush"
     monkeypatch.setenv("MARRAM_PASSWORD", "other")

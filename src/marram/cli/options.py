@@ -219,13 +219,17 @@ def make_location(
 
 
 def password_from_environment() -> str:
-    """Return MARRAM_PASSWORD, or else that in MARRAM_PASSWORD_FILE. Raises InvalidArgument."""
+    """Return MARRAM_PASSWORD, or else that in MARRAM_PASSWORD_FILE."""
     password, path = os.environ.get("MARRAM_PASSWORD", ""), os.environ.get("MARRAM_PASSWORD_FILE")
     if password or not path:
         return password
     from marram.server.config import read_password
 
-    return read_password(expand_home(path), "MARRAM_PASSWORD_FILE")
+    try:
+        return read_password(expand_home(path), "MARRAM_PASSWORD_FILE")
+    except InvalidArgument as error:  # it may be only for a server, and the URL may have a password
+        click.echo(f"Warning: {error}", err=True)
+        return ""
 
 
 def new_directory(path: str) -> str:
