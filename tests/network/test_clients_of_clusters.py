@@ -11,6 +11,7 @@ from contextlib import suppress
 import pytest
 
 import marram
+from tests.api.client.faces import Blocking
 from tests.network.handles import Cast, fill_pool, taking
 from tests.network.hosts import within
 from tests.network.servers import Server, Shard, url
@@ -80,6 +81,53 @@ def test_a_call_asks_the_other_nodes_before_a_parked_one_would(net):
 
     leader, *others = Shard(net).by_role()
     (cast := Cast(url(leader, *others))).play(story)
+
+
+def test_handles_that_knew_one_node_fail_over_to_those_that_joined_later(net):
+    def writer(db, name):
+        keep_using(lambda: db.put(name.encode(), b"1"))
+
+    def reader(db, _):
+        keep_using(lambda: db.get(b"key"))
+
+    def worker(db, name):
+        queue = name.replace("/", "-")
+        is_async = isinstance(db, Blocking)
+        jobs = Blocking(db._loop, db._thing.queue(queue)) if is_async else db.queue(queue)
+        jobs.put_many(range(1000))
+        keep_using(lambda: jobs.take(timeout=5).done())
+
+    def watcher(db, _):
+        events = db.watch(b"elected")
+        cast.together(operator.start)
+        assert next(events).key == b"elected"
+
+    def keep_using(call):
+        call()
+        cast.together(operator.start)
+        while not is_over.wait(0.25):
+            with suppress(marram.OutcomeUnknown):  # a write that is in flight at the kill
+                call()
+        call()
+
+    def grow_and_kill():
+        try:
+            shard.nodes += [Server(net, "--cluster", first.frames).start() for _ in range(2)]
+            shard.await_health()
+            time.sleep(10)  # the limit that the manual states
+            first.kill()
+            within(30, lambda: any(takes_writes(node, "elected") for node in shard.nodes[1:]))
+        finally:
+            is_over.set()
+            has_played.wait()  # the nodes end with the thread that has started them
+
+    shard, is_over, has_played = Shard(net, size=1), threading.Event(), threading.Event()
+    first, operator = shard.nodes[0], threading.Thread(target=grow_and_kill)
+    try:
+        (cast := Cast(shard.url)).play(writer, reader, worker, watcher)
+    finally:
+        has_played.set()
+    operator.join()
 
 
 def test_connecting_succeeds_while_followers_still_name_a_dead_leader(net):
