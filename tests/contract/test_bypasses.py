@@ -31,7 +31,7 @@ WRITES = {
     "delete": lambda db: db.delete(b"k"),
     "a dict": lambda db: db.dict("users").put("ada", 1),
     "a dict's update": lambda db: db.dict("users").update("ada", lambda number: number + 1),
-    "a dict's clear": lambda db: db.dict("users").clear(),
+    "a dict's clear": lambda db: db.dict("{users}").clear(),
     "a queue": lambda db: db.queue("jobs").put(1),
     "a unique job": lambda db: db.queue("jobs").put(1, unique="one"),
     "clear": lambda db: db.clear(),

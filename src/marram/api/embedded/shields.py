@@ -80,7 +80,7 @@ def shielded_update(method: Callable[Concatenate[S, P], T]) -> Callable[Concaten
 
 def shielded_write(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
     """Shield a method that stays in compiled modules, and takes microseconds unless it waits."""
-    return method if cython.compiled else _deferring(method, writes=True, notes=True)
+    return method if cython.compiled else _deferring(method, writes=True)
 
 
 def _deferring(
@@ -111,8 +111,8 @@ else:
 
         __slots__ = ()
 
-        put = shielded_write(KeyMethods.put)
-        delete = shielded_write(KeyMethods.delete)
+        put = _deferring(KeyMethods.put, writes=True, notes=True)
+        delete = _deferring(KeyMethods.delete, writes=True, notes=True)
         _shielded_get = _deferring(KeyMethods._get, writes=False)
 
         @wraps(KeyMethods.get)
