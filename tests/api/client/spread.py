@@ -87,7 +87,8 @@ def _are_at_rest(*groups: Running) -> bool:
     def gossip(server: Any) -> bytes | None:
         shard = _shard(server)
         is_idle = shard.moves == Moves() and shard.store.committed == shard.store.last
-        return shard._gossip_text() if is_idle else None
+        leader = shard._state.shard_leader
+        return leader._gossip_text() if leader and is_idle else None
 
     texts = {running.call(gossip) for running in groups}
     return len(texts) == 1 and None not in texts
