@@ -24,6 +24,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID as Use
 
+from marram.api.client.url import Target
+from marram.errors import ConnectionLost
 from marram.server.certificate import Certificate, _try, expiry_of
 from marram.server.node.reports.problems import Problems
 from marram.server.tls import Files, Tls
@@ -136,6 +138,47 @@ def test_outside_a_cluster_it_is_a_problem_only_if_earlier_files_have_passed(
     assert primary.found() == ([], [])
     primary.renew(Made("node", ROOT, "x"))
     assert primary.found() == (["tls_refused"], [])
+
+
+def test_at_a_node_that_is_alone_in_its_shard_it_is_only_a_note(
+    shard: Shard,  # noqa: F811
+    tmp_path: Path,
+) -> None:
+    world = shard.world("a", cluster="new")
+    shard.advance(3000)
+    alone = Installed(world, tmp_path, [Made("node", ROOT, "x")], [])
+    assert alone.found() == ([], ["tls_refused"])
+    shard.world("b", cluster="a")
+    shard.advance(3000)
+    assert "tls_refused" in alone.found()[0]
+
+
+def test_a_trial_needs_no_name_and_leaves_the_links_checking_names(tmp_path: Path) -> None:
+    own, both, ca = Made("node", ROOT, "a"), tmp_path / "node.pem", tmp_path / "ca.pem"
+    both.write_bytes(own.key_pem + own.pem)
+    ca.write_bytes(ROOT.pem)
+    tls = Tls(Files(str(both), str(both), str(ca)))
+    for name, passes in ((None, True), ("a", True), ("b", False), ("a..b", False), (".a", False)):
+        trial = _try(tls, name)
+        assert (not trial.error, tls.link.check_hostname) == (passes, True), name
+        assert trial.expires_s > time.time(), name
+
+
+def test_status_has_a_problem_with_a_follower_whose_certificate_it_refuses_itself(
+    shard: Shard,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
+    capfdbinary: pytest.CaptureFixture[bytes],
+) -> None:
+    def connect(target: Target, *_: Any, **__: Any) -> Any:
+        if target.host == "c":
+            raise ConnectionLost("it is not trusted") from ssl.SSLCertVerificationError()
+        return shard.connect(target)
+
+    shard.begin()
+    monkeypatch.setattr("marram.cli.cluster.status.Connection", connect)
+    shown = Cli(monkeypatch, capfdbinary)("cluster", "status", "--connect", "a:7379")
+    assert shown.code == 1
+    assert f"! node {shard.id_of('c')} at c:7379 cannot be asked: it is not trusted" in shown.text
 
 
 def test_a_chain_expires_with_its_first_link_and_only_a_needed_one_fails_readyz(

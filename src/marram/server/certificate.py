@@ -4,9 +4,10 @@ Open links outlive a renewal, so a certificate that no peer accepts would show o
 failover. The server therefore shakes hands with itself in memory: under the name that it announces,
 trusting what it trusts in others, and as a client too if it asks clients for certificates.
 
-The nodes of a cluster trust each other alike, so there a failed trial is a problem. A primary may
-never have been told which authority its replicas trust, or by which name they reach it. So outside
-a cluster a failure is only a note, unless earlier files have passed.
+The nodes of a shard trust each other alike, so there a failed trial is a problem. A primary may
+never have been told which authority its replicas trust, or by which name they reach it, and a node
+that is alone in its shard has no failover. There a failure is only a note, unless earlier files
+have passed.
 
 The certificate expires with the first one of the chain that the trial has built, which leaves out
 what the files have besides. Clients may know other roots, and other ways to them. So /readyz fails
@@ -20,6 +21,7 @@ from __future__ import annotations
 
 import re
 import ssl
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -70,7 +72,8 @@ class Certificate:
             advice = "Replace the file: it is reloaded within a second"
             yield Problem("certificate_expired", "has a TLS certificate that has expired", advice)
         elif trial.error and node.role.has_peers:
-            kind = Problem if node.is_member or self._has_passed else Note
+            nodes = () if node.member is None else node.member.membership.roster.members.all_nodes
+            kind = Problem if len(nodes) > 1 or self._has_passed else Note
             yield kind(
                 "tls_refused",
                 f"would not accept its own TLS certificate from another server: {trial.error}",
@@ -98,7 +101,13 @@ class Certificate:
 def _try(tls: Tls, name: str | None) -> _Trial:
     """Shake hands with the listener's context, as a link to another server does."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = tls.link.wrap_bio(back, there, server_hostname=name)
+    tls.link.check_hostname = name is not None  # another context would load all roots again
+    try:
+        client = tls.link.wrap_bio(back, there, server_hostname=name)
+    except ValueError:
+        return _try(tls, None)._replace(error=f"{name!r} is not a host name")
+    finally:
+        tls.link.check_hostname = True
     server = tls.listener.wrap_bio(there, back, server_side=True)
     why, has_root = "", True
     try:
@@ -110,11 +119,17 @@ def _try(tls: Tls, name: str | None) -> _Trial:
         has_root = end is server or error.verify_code != _NO_ISSUER
     except ssl.SSLError as error:
         why = str(error)
-    # It is there after a failure too. The method has a public form only from Python 3.13 on.
-    built = client._sslobj.get_verified_chain() or ()  # type: ignore[attr-defined]
-    chain = [expiry_of(ssl.PEM_cert_to_DER_cert(each.public_bytes())) for each in built] or [0]
+    chain = [expiry_of(each) for each in _chain_of(client)] or [0]
     needed = chain[:1] if has_root and len(chain) == 2 else chain[:2]
     return _Trial(why, min(chain), min(needed))
+
+
+def _chain_of(client: ssl.SSLObject) -> list[bytes]:
+    """The server's chain in DER, as far as the client has built it, even if it has refused it."""
+    if sys.version_info >= (3, 13):
+        return client.get_verified_chain()
+    built = client._sslobj.get_verified_chain() or ()  # type: ignore[attr-defined]
+    return [ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in built]
 
 
 def expiry_of(certificate: bytes) -> int:

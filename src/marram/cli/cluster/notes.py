@@ -11,6 +11,7 @@ Threading: the main thread.
 from __future__ import annotations
 
 import re
+import ssl
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
@@ -35,6 +36,9 @@ from marram.foundation.env import posix_env
 
 _OF_CERTIFICATE: Final = ("tls_refused", "certificate_expired")
 """The problems that a follower may have with its own certificate, while its leader sees none."""
+_CORRECT_CERTIFICATE: Final = (
+    "Correct its certificate, or this command's `ca`: a failover needs new connections"
+)
 _CLOCKS_APART_S: Final = 1
 
 
@@ -63,7 +67,11 @@ def status_with_notes(server: Target) -> Json:
                 try:
                     report = status_of(node)
                 except Error as error:
-                    notes.append(_not_compared([name], str(error)))
+                    if isinstance(error.__cause__, ssl.SSLCertVerificationError):
+                        text = f"{name} cannot be asked: {error}".rstrip(".")
+                        problems.append(problem("tls_refused", text, _CORRECT_CERTIFICATE))
+                    else:
+                        notes.append(_not_compared([name], str(error)))
                     continue
                 nodes[name] = node
                 notes += report.get("notes", [])
