@@ -192,6 +192,23 @@ def test_without_a_login_only_reflection_reads_a_message(tmp_path: Path) -> None
         assert (entry.reason, entry.username, entry.count) == ("auth", "default", 1)
 
 
+def test_idle_reflection_streams_without_a_login_keep_no_other_client_waiting(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("marram.server.listeners.grpc._IDLE_S", 0.2)
+    with serving(tmp_path, grpc_port=0, password="sesame") as running, channel(running) as to_it:
+        ask = reflection_pb2_grpc.ServerReflectionStub(to_it).ServerReflectionInfo
+        streams = []
+        with ExitStack() as stack:
+            for _ in range(3):
+                messages: SimpleQueue[object] = SimpleQueue()
+                stack.callback(messages.put, None)
+                messages.put(reflection_pb2.ServerReflectionRequest(list_services=""))
+                streams.append(ask(iter(messages.get, None), timeout=DEADLINE_S))
+                assert next(streams[-1]).list_services_response.service
+            assert refusal(partial(next, streams[0]))[0] is StatusCode.UNAVAILABLE
+
+
 def test_permissions_are_those_of_the_underlying_commands(running: Running, kv: KVStub) -> None:
     with running.connect() as client:
         client.ask(b"ACL", b"SETUSER", b"ann", b"on", b">pw", b"~k*", b"+@read")

@@ -55,6 +55,7 @@ from marram.storage.store.store import Store
 SERVICE: Final = messages.DESCRIPTOR.services_by_name["KV"].full_name
 _ANONYMOUS_REFLECTIONS: Final = 2  # grpcio may hold a message of the largest size for each
 _ANONYMOUS_BYTES: Final = 16 << 10
+_IDLE_S: Final = 2.0
 _PING_S: Final = 30
 _NEVER_MS: Final = 2**31 - 1
 _CHUNK: Final = knob("listeners.grpc.chunk", 1000)  # entries of a scan that are read at once
@@ -331,7 +332,7 @@ class _Door(aio.ServerInterceptor):  # type: ignore[misc]
         """Serve reflection to a few clients at a time. Health is that of the whole server."""
         if handler.stream_stream is not None:
             async with self._reflecting:
-                short = _short_requests(handler.request_deserializer, context)
+                short = self._short_requests(handler.request_deserializer, context)
                 async for reply in handler.stream_stream(short, context):
                     await context.write(reply)
         elif handler.unary_stream is not None:
@@ -339,18 +340,29 @@ class _Door(aio.ServerInterceptor):  # type: ignore[misc]
         else:
             await context.write(await handler.unary_unary(health_pb2.HealthCheckRequest(), context))
 
+    async def _short_requests(
+        self, parse: Callable[[bytes], object], context: Context
+    ) -> AsyncIterator[object]:
+        """Read the messages of a client without a login. Reflection would echo a long one."""
+        while (request := await self._read_or_give_way(context)) is not aio.EOF:
+            if len(request) > _ANONYMOUS_BYTES:
+                del request  # or the error's traceback keeps it until the next garbage collection
+                why = f"without a login, a message has at most {_ANONYMOUS_BYTES} bytes"
+                await context.abort(StatusCode.RESOURCE_EXHAUSTED, why)
+            else:
+                yield parse(request)
 
-async def _short_requests(
-    parse: Callable[[bytes], object], context: Context
-) -> AsyncIterator[object]:
-    """Read the messages of a client without a login. Reflection would echo a long one."""
-    while (request := await context.read()) is not aio.EOF:
-        if len(request) > _ANONYMOUS_BYTES:
-            del request  # or the error's traceback keeps it until the next garbage collection
-            why = f"without a login, a message has at most {_ANONYMOUS_BYTES} bytes"
-            await context.abort(StatusCode.RESOURCE_EXHAUSTED, why)
-        else:
-            yield parse(request)
+    async def _read_or_give_way(self, context: Context) -> Any:
+        """Read a message. Tools keep their stream open, so an idle one ends if no place is free."""
+        reading = asyncio.ensure_future(context.read())
+        try:
+            while not (await asyncio.wait([reading], timeout=_IDLE_S))[0]:
+                if self._reflecting.locked():
+                    why = "this stream is idle, and has no login; open another one"
+                    await context.abort(StatusCode.UNAVAILABLE, why)
+            return reading.result()
+        finally:
+            reading.cancel()
 
 
 class GrpcListener:
