@@ -164,7 +164,8 @@ class Users:
         users = self._from_file() if self._path else self._from_store()
         presented = digest_of(self._node.settings.replication.password)
         users[DEFAULT] = decide(users.get(DEFAULT, self._default), self.own_digest, presented)
-        self.unconfined = {name for name, user in users.items() if self._is_unconfined(user)}
+        self.unconfined.intersection_update(users)
+        self._review({n: user for n, user in users.items() if user is not self._by_name.get(n)})
         self._adopt(users)
 
     def reload(self) -> None:
@@ -282,6 +283,11 @@ class Users:
                 "--users-file that has no line for default: an empty one will do"
             )
 
+    def _review(self, changed: Mapping[str, User | None]) -> None:
+        """Update `unconfined`. A replica loads after each change, so it must not check them all."""
+        self.unconfined.difference_update(changed)
+        self.unconfined |= {n for n, user in changed.items() if user and self._is_unconfined(user)}
+
     def _is_unconfined(self, user: User) -> bool:
         rows = filter(None, map(self._find, _BEYOND_KEYS))
         return user.has_key_patterns and any(user.denies(row, [b""]) is None for row in rows)
@@ -315,14 +321,12 @@ class Users:
                 "a change of users reaches no other server, because this one has --users-file. "
                 "Change that file on each server, and send each `ACL LOAD`"
             )
-        self.unconfined.difference_update(changed)
+        self._review(changed)
         for name, user in changed.items():
             if user is None:
                 del self._by_name[name]
             else:
                 self._by_name[name] = user
-                if self._is_unconfined(user):
-                    self.unconfined.add(name)
         self._adopt(self._by_name)
 
     def _write(self, changed: Mapping[str, User | None]) -> None:
