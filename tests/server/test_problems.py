@@ -36,6 +36,7 @@ from tests.repo.test_documents import ROOT
 from tests.server.node.harness import PENDING, Client, World
 from tests.server.node.replicas import Net
 from tests.server.node.test_health import fill, leader, make_room, membership
+from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault
 
 pytestmark = pytest.mark.slow
@@ -47,6 +48,13 @@ class Shard(Net):
     """Nodes that the commands can ask by their names. log: what all of them have logged."""
 
     log: list[str]
+
+    def world(self, name: str, of: str = "", **how: Any) -> World:
+        """A new machine has the present time, or its clock would be a note."""
+        if "machine" not in how:
+            how["machine"] = MemoryEnv(seed=ord(name))
+            how["machine"].advance(self.now_ms)
+        return super().world(name, of, **how)
 
     def begin(self, password: str = "") -> None:
         for name in "abc":

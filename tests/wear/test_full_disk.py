@@ -13,7 +13,9 @@ from typing import Any
 import pytest
 
 import marram
+from marram.testing import FakeClock
 from tests.e2e.disks import mount, umount
+from tests.network.hosts import within
 from tests.wear.measures import MB, disk_bytes, on_both_engines, rounds
 
 DISK_BYTES = 4 << 20
@@ -93,6 +95,26 @@ def test_a_full_disk_takes_writes_again_after_clear_however_often(disk: Path, en
             db.compact()
     assert min(counts) > 0.8 * max(counts)
     assert min(counts) * 400 > DISK_BYTES / 4
+
+
+@pytest.mark.parametrize("ends_with_a_flush", [False, True])
+def test_a_disk_that_is_full_of_expired_tables_is_freed_without_any_write(
+    disk: Path, ends_with_a_flush: bool
+) -> None:
+    """That takes a logged time and a flush, for which another program has left no room."""
+    clock, random = FakeClock(), Random(1)
+    with marram.open(disk / "data", engine="lsm", durability="none", env=clock.env) as db:
+        with suppress(marram.StoreFull):
+            for number in range(DISK_BYTES // 2000):
+                db.put(key(number), random.randbytes(2000), ttl=3600)
+        take_the_rest(disk)
+        if ends_with_a_flush:
+            with suppress(marram.StoreFull):
+                db.checkpoint()
+            take_the_rest(disk)
+        clock.advance(7200)
+        within(60, lambda: clock.advance(60) or not db.stats()["lsm"]["tables"], "no tables")
+        db.put(b"key", bytes(100_000))
 
 
 @on_both_engines
