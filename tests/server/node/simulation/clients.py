@@ -156,6 +156,9 @@ class SteadyClient:
             if command in ("INCR", "GET"):
                 key = rng.choice(KEYS)
                 check = self._shard.counters.sent(command, key, may_be_stale="READONLY" in pipeline)
+                server = self._connection.host.server
+                if server and server.membership and "READONLY" not in pipeline:
+                    check = self._shard.rules.watch_read(server, check)  # INCR reads, too
                 requests.append(((command, key), check))
             elif command == "SET":  # fills the log and the memtable, so that old log is deleted
                 words = ("SET", f"{{k}}filler{rng.randrange(20)}", rng.randbytes(200).hex())

@@ -12,9 +12,11 @@ Events overlap, so any number of nodes may be down at once: safety needs no majo
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 
-from tests.server.node.simulation.hosts import Host
+from marram.foundation.env.layout import NEW_MEMBER
+from tests.server.node.simulation.hosts import Host, Server
 from tests.server.node.simulation.shard import Shard
 
 Event = Callable[[Shard], None]
@@ -103,6 +105,18 @@ def a_node_is_paused(shard: Shard) -> None:
         server.pause(a_while(shard))
 
 
+@event(2)
+def a_node_wins_an_election_and_is_paused_before_it_leads(shard: Shard) -> None:
+    def winners() -> list[Server]:
+        servers = [host.server for host in shard.members if host.server]
+        elected = [each for each in servers if each.membership.leader == each.membership.node_id]
+        return [each for each in elected if each.membership.leadership is None]
+
+    the_leader_hands_over(shard)
+    if shard.time.until(winners, timeout_ms(shard), step_ms=1):
+        winners()[0].pause(2 * timeout_ms(shard) + a_while(shard))
+
+
 @event(3)
 def a_disk_is_slow(shard: Shard) -> None:
     host, most_ms = victim(shard), timeout_ms(shard) // shard.rng.choice((1, 4))
@@ -115,6 +129,23 @@ def a_disk_is_slow(shard: Shard) -> None:
     if shard.rng.random() < 0.5:
         shard.time.advance(most_ms // 2)
         connections_break(shard)
+
+
+@event(2)
+def a_disk_refuses_votes(shard: Shard) -> None:
+    """The file `member` cannot be replaced, though the log can be written."""
+    host, call = victim(shard), shard.rng.choice(("create", "write", "sync", "rename"))
+    until_ms = shard.time.now_ms + timeout_ms(shard) + a_while(shard)
+
+    def refuse(operation: str, path: str) -> None:
+        is_voting = host.server and host.server.membership and not host.server.membership.is_removed
+        is_due = operation == call and path.endswith(NEW_MEMBER) and shard.time.now_ms < until_ms
+        if is_voting and is_due:
+            raise OSError(errno.ENOSPC, "No space left on device", path)
+
+    if host.server:
+        host.machine.on_call = refuse
+        shard.rng.choice((the_leader_is_deposed_unawares, the_leader_hands_over))(shard)
 
 
 # -- the network -----------------------------------------------------------------------------------

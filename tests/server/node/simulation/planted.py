@@ -147,6 +147,76 @@ BUGS = {
         "election.last_heartbeat + 1 if needs_others",
         "election.last_heartbeat if needs_others",
     ),
+    "vote not synced": Bug(
+        "persist-vote-before-reply",
+        "the file `member` is renamed, and its directory is not synced",
+        "server/replication/record.py",
+        "put_in_place(env, directory, NEW_MEMBER, MEMBER)",
+        'env.rename(f"{directory}/{NEW_MEMBER}", f"{directory}/{MEMBER}")',
+    ),
+    "failed vote counts": Bug(
+        "persist-vote-before-reply",
+        "a vote is sent although it could not be written",
+        _MEMBERSHIP,
+        "self.election.not_persisted if has_failed else ",
+        "",
+    ),
+    "tip has the election's epoch": Bug(
+        "up-to-date-log",
+        "a node describes its log by the newest epoch that it knows",
+        _MEMBERSHIP,
+        "(positions.newest_epoch, positions.last)",
+        "(self.epoch, positions.last)",
+    ),
+    "received counts as durable": Bug(
+        "commit-by-majority",
+        "a leader counts what a follower has received, and not synced",
+        "server/replication/replica_connection.py",
+        "effect.received, effect.durable)",
+        "effect.received, effect.received)",
+    ),
+    "replies when durable": Bug(
+        "commit-by-majority",
+        "replies are released once the leader's own disk has their batch",
+        "server/commit.py",
+        "committed = self.positions.committed\n",
+        "committed = self.positions.durable\n",
+    ),
+    "replies outlive the leader": Bug(
+        "leadership-ends-whole",
+        "replies go on waiting after a step down",
+        "server/replication/role.py",
+        "self.hooks.give_up(0, store.last)",
+        "pass",
+    ),
+    "read passes for a write": Bug(
+        "confirm-reads-by-heartbeat",
+        "a read of the newest batch takes its commit for a confirmation",
+        "server/listeners/connection.py",
+        "not self._out_since < position",
+        "not self._out_since <= position",
+    ),
+    "HTTP reads unconfirmed": Bug(
+        "confirm-reads-by-heartbeat",
+        "reads by HTTP and gRPC wait for no heartbeat",
+        "server/commit.py",
+        "heartbeat = self.heartbeat_to_wait_for()",
+        "heartbeat = 0",
+    ),
+    "forgets the old voters": Bug(
+        "joint-consensus",
+        "a leader that is elected in a joint consensus counts only the new voters",
+        "server/shard/member.py",
+        "voters=self.roster.members.sets)",
+        "voters=(self.roster.members.voters,))",
+    ),
+    "leads after a step down": Bug(
+        "step-down-first",
+        "a node begins to lead although it has stepped down meanwhile",
+        _MEMBERSHIP,
+        "self.leadership = self._next_role = None",
+        "self.leadership = None",
+    ),
     "lease never ends": Bug(
         "leader-lease",
         "a lease lasts for as long as the leadership",
@@ -169,7 +239,7 @@ def hunt(bug: Bug, folder: Path) -> str:
     shutil.copytree(SOURCE, folder / "marram", ignore=shutil.ignore_patterns("*.so"))
     (folder / "marram" / bug.file).write_text(planted(bug))
     command = [sys.executable, "-m", "pytest", "-xq", "--tb=line", "--show-capture=no"]
-    command.append(str(Path(__file__).parent))
+    command += ["-k", "not still_fits", str(Path(__file__).parent)]  # that fails with any bug
     variables = os.environ | {"PYTHONPATH": str(folder), "MARRAM_PURE": "1"}
     done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
     assert done.returncode in (0, 1), done.stdout + done.stderr
