@@ -89,8 +89,6 @@ OWN_KEYSPACE = DATABASES
 """The internal keyspace, where servers keep a shard's members and the users."""
 KEYSPACES = 17
 
-_TIME_KEY = b"time "  # with the time in decimal: see log_time()
-
 _FLAG_NUMBER = 1  # the change carries a number field
 _FLAG_UNBOUNDED = 2  # a DELETE_RANGE without a stop key
 
@@ -400,25 +398,6 @@ def edit(keyspace: int, key: bytes, type_: int, ops: bytes, takes_away: bool = F
 def delete_range(keyspace: int, start: bytes, stop: bytes | None) -> Change:
     """The change that removes every key in [start, stop); stop None means to the end."""
     return (DELETE_RANGE, keyspace, start, stop, 0, 0)
-
-
-def log_time(time_ms: int) -> Change:
-    """The change that says that a time has passed for good (rule time-is-in-the-log).
-
-    It deletes an empty range, which every release applies and no feed reports. The time is in the
-    range's name, so that the history checksum covers it.
-    """
-    name = _TIME_KEY + b"%d" % time_ms
-    return delete_range(OWN_KEYSPACE, name, name)
-
-
-def logged_time(change: Change) -> int:
-    """Return the time of a change that log_time() has made; 0 for any other change."""
-    kind, keyspace, start, stop, _, _ = change
-    if kind != DELETE_RANGE or keyspace != OWN_KEYSPACE or start != stop:
-        return 0
-    digits = start.removeprefix(_TIME_KEY)
-    return int(digits) if digits.isdigit() else 0
 
 
 def swap(first: int, second: int) -> Change:

@@ -13,8 +13,9 @@ from __future__ import annotations
 import logging
 from contextlib import closing
 
-from marram.foundation.coding.batch import changes_of, logged_time
+from marram.foundation.coding.batch import changes_of
 from marram.foundation.env import layout
+from marram.storage.engines.engine import logged_time
 from marram.storage.log.format import LogHeader
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.store import Store
