@@ -27,8 +27,9 @@ PROCEDURES = {
     "marram cluster replace": "Follow [the runbook](runbooks.md#replace-a-node). "
     "The shard has all its voters throughout.",
     "marram promote": "Follow [the steps of a promotion](replication.md#promotion), because writes "
-    "that this replica lacks are lost. On a primary this command changes nothing, unless it was "
-    "deposed: then it accepts writes again.",
+    "that this replica lacks are lost. On a primary this command changes nothing, with two "
+    "exceptions. If it was deposed, it accepts writes again. If it refuses a replica for having "
+    "writes that it has lost itself, that replica rolls them back.",
 }
 """Commands whose help retells the steps of a guide. This text follows their summary instead."""
 
