@@ -67,7 +67,7 @@ groups:
           summary: "{{ $labels.instance }} cannot log in to another node ({{ $labels.reason }})"
           description: Give all nodes the same password, and certificates that they trust.
       - alert: MarramDiskContradicted
-        expr: marram_problem{reason=~"writes_missing"} > 0
+        expr: marram_problem{reason=~"writes_missing|duplicate_node|member_expected"} > 0
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -192,6 +192,22 @@ def test_replacing_the_leader(tmp_path: Path) -> None:
             assert db[b"k"] == b"v2"
 
 
+def test_moving_the_first_node(tmp_path: Path) -> None:
+    with started(tmp_path) as site:
+        old = ask(parse_address(site.machines["a"].address, password="old"), b"CLUSTER", b"MYID")
+        site.follow("Move a node", {"moved": "a"}, "b", OLD=old[:8].decode())
+        site.machines["b"].kill()  # so that the moved node's vote is needed
+        with site.connect("old", "ac") as db:
+            assert db[b"k"] == b"v"
+
+
+def test_moving_the_whole_cluster(tmp_path: Path) -> None:
+    with started(tmp_path) as site:
+        site.follow("Move a whole cluster", {"each": "abc", "newest": "c", "others": "ab"}, "c")
+        with site.connect("old", "ab") as db:
+            assert db[b"k"] == b"v"
+
+
 def test_changing_the_password(tmp_path: Path) -> None:
     with started(tmp_path) as site:
         allow, reload, store, check = steps("Change the password")

@@ -185,6 +185,8 @@ _LAYOUTS: Final = (
     _Layout(74, member_messages.Located, node_id=ID, address=TEXT),
     _Layout(75, member_messages.Removed),
     _Layout(76, member_messages.Health, has_room=FLAG, trouble=TEXT),  # since version 2
+    _Layout(77, member_messages.Duplicate, is_refused=FLAG, address=TEXT),
+    _Layout(78, member_messages.Expected, node_id=ID),
 )
 _BY_CLASS: Final = {layout.make: layout for layout in _LAYOUTS}
 _BY_KIND: Final = {layout.kind: layout for layout in _LAYOUTS}

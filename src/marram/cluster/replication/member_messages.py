@@ -15,7 +15,7 @@ from typing import Final
 
 from marram.cluster.replication.messages import ID_BYTES
 
-MEMBERS_VERSION: Final = 2
+MEMBERS_VERSION: Final = 3
 """The newest version of this protocol. Version 1 closes the connection on an unknown message, so a
 newer message is sent only to a member that speaks its version."""
 NO_SHARD: Final = bytes(ID_BYTES)
@@ -78,6 +78,24 @@ class Located:
 
 
 @dataclass(frozen=True, slots=True)
+class Duplicate:
+    """Another running process has the receiver's node id. address: that one's frame port.
+
+    is_refused: the receiver is the second of the two.
+    """
+
+    is_refused: bool
+    address: str
+
+
+@dataclass(frozen=True, slots=True)
+class Expected:
+    """The sender has dialled the address of this member of its shard, and met the receiver."""
+
+    node_id: bytes
+
+
+@dataclass(frozen=True, slots=True)
 class Published:
     """A pub/sub message, for the subscribers that are connected to the receiver.
 
@@ -105,3 +123,7 @@ class Response:
 
     number: int
     reply: bytes
+
+
+SINCE_VERSION: Final[dict[type, int]] = {Health: 2, Duplicate: 3, Expected: 3}
+"""The messages that version 1 lacks."""

@@ -10,8 +10,6 @@ Threading: the event loop's thread.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from marram.cluster.replication.encoding import decode_hello
 from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
@@ -20,10 +18,9 @@ from marram.server.assembly import Node
 from marram.server.listeners.links import EventLoopHooks, Link, MemberLink
 from marram.server.replication.admission import accept
 from marram.server.replication.replica_connection import ReplicaConnection
+from marram.server.shard.outsider import Outsider
+from marram.server.shard.peers import Peer
 from marram.server.sockets.paced import Paced
-
-if TYPE_CHECKING:
-    from marram.server.shard.peers import Peer
 
 
 def take_over(node: Node, transport: Paced, request: FrameRequest, peer: str) -> None:
@@ -32,12 +29,20 @@ def take_over(node: Node, transport: Paced, request: FrameRequest, peer: str) ->
     assert isinstance(hooks, EventLoopHooks), "only a server has sockets"
     if request.op is Op.REPLICATE:
         ReplicaLink(hooks, node).begin(transport, request.value, peer)
-    elif node.member is None:
+    elif (other := accept_peer(node, peer.rpartition(":")[0])) is None:
         transport.write(encode_error("ERR this server is not a node of a cluster"))
         transport.close()
     else:
-        other = node.member.membership.mesh.accept(peer.rpartition(":")[0])
         AcceptedMemberLink(hooks, other).begin(transport, other, request.value)
+
+
+def accept_peer(node: Node, host: str) -> Peer | None:
+    """This end of a connection that a node of a cluster has opened; None to refuse it."""
+    expected = node.replication.expected
+    if node.member is not None and not expected.is_holding:
+        return node.member.membership.mesh.accept(host)
+    outsider = Outsider(node.replication)
+    return Peer(outsider, outsider, host=host) if expected.listens else None
 
 
 class ReplicaLink(Link):

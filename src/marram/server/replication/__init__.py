@@ -12,6 +12,7 @@ push.py                 when new batches are sent to which replica
 ack_levels.py           the commit bound, and the waits for replicas
 waits.py                the commands that wait for replicas, or for a position
 record.py               the files in which role and vote survive a restart
+expected.py             whether a shard expects a member at this server's address
 secrets.py              a cache of the secrets derived from the password
 address.py              the syntax of addresses
 shard_copy.py           serving the data of one shard outside its cluster

@@ -24,6 +24,8 @@ CHECK_LINKS: Final = (
 def find_problems(replication: ServerRole, own: Iterable[Problem]) -> Iterator[Problem]:
     """All problems of a server outside a cluster. own: as for of_server()."""
     yield from of_server(replication, own, "this server")
+    if replication.expected.stop is not None:
+        return
     if (link := replication.bucket_link) is not None and link.trouble:
         advice = "Start it again with an empty directory" if link.is_lost else "Check the bucket"
         reason = "bucket_gap" if link.is_lost else "upstream_down"
@@ -48,6 +50,8 @@ def of_server(
     """
     for each in chain(own, of_access(replication.node.users)):
         yield each._replace(text=f"{name} {each.text}", node=node_id)
+    for each in replication.expected.problems():
+        yield each._replace(node=node_id)
     if replication.replaced:
         advice = "Send its clients to the new server, then stop it"
         yield Problem(

@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
+from typing import Final
 
 from marram.foundation.coding.slots import SLOTS, Slots
 from marram.server.node.pipeline import Pipeline
@@ -20,11 +21,18 @@ from marram.server.node.reports.problems import Problem, Problems
 from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.replication.problems import find_problems
-from marram.server.replication.role import ServerRole
+from marram.server.replication.record import copied_from, read_record
+from marram.server.replication.role import NO_ONE, ServerRole
 from marram.server.replication.shard_copy import part_held, refusal_at_replica
 from marram.server.replication.waits import Waits
 
 _logger = logging.getLogger("marram.server.node")
+
+_SERVES_A_COPY: Final = (
+    "%s is a copy of a node's directory, and is served alone: its cluster does not get the writes "
+    "made here. To join that cluster, start it with --cluster HOST:PORT. If it is meant to be "
+    "separate, delete the file `member` in it"
+)
 
 
 class Replication(ServerRole):
@@ -36,6 +44,20 @@ class Replication(ServerRole):
         self.waits: Waits = Waits(self)
         self.problems: Problems = Problems(node, self._find_problems, count_rejected)
 
+    def hold_start(self, upstream: str) -> float:
+        """Apply rule expected-server-stops: return how many seconds to wait before open().
+
+        Meanwhile the server must accept connections on its frame port. upstream: as for open().
+        Raises Corruption, OSError.
+        """
+        return self.expected.hold() if self._may_be_expected(upstream) else 0.0
+
+    def _may_be_expected(self, upstream: str) -> bool:
+        """Whether this server is about to serve a copy of a node's directory as a primary."""
+        env, directory = self._store.env, self._store.directory
+        is_primary = (upstream or read_record(env, directory).upstream) in ("", NO_ONE)
+        return is_primary and bool(copied_from(env, directory))
+
     def open(self, upstream: str) -> None:
         """Take the role that the options and the files say. It blocks: call it before serving.
 
@@ -43,7 +65,14 @@ class Replication(ServerRole):
         `role` says.
         Raises Error, OSError.
         """
-        self._take_recorded_role(upstream)
+        self.expected.decide()
+        if self.expected.stop is not None:
+            self.step_down(lambda: None)
+        else:
+            if self._may_be_expected(upstream):
+                _logger.warning(_SERVES_A_COPY, self._store.directory)
+            self._take_recorded_role(upstream)
+        self.node.clients.await_leader(False)
 
     def tick(self) -> None:
         """Drive the links and the timeouts. Called every 100 ms."""

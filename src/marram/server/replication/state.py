@@ -19,6 +19,7 @@ from marram.foundation.coding.batch import changes_of
 from marram.foundation.env.layout import diverged_epoch
 from marram.server.node.pipeline import Pipeline
 from marram.server.node.work import Work
+from marram.server.replication.expected import Expectation
 from marram.server.replication.hooks import NoServer, ServerHooks
 from marram.server.replication.secrets import Secrets
 from marram.storage.log.tail import Frame
@@ -39,6 +40,7 @@ class ReplicationState:
         where = f"{node.env.hostname()}\0{store.directory}".encode("utf-8", "surrogateescape")
         self.node_id: bytes = hashlib.sha256(where).digest()[:16]
         self.secrets: Secrets = Secrets(node.settings, Work(node.env, node.loop, "marram-secret"))
+        self.expected: Expectation = Expectation(node)
         self.received_bytes = 0
         self.received_batches = 0
         self.diverged_files: list[str] = []

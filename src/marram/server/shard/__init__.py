@@ -10,6 +10,8 @@ A shard that elects its leader (docs/internals/raft.md):
     election_log.py         the leaders so far, and why each was replaced
     mesh.py                 the connections to the other nodes
     peers.py                one of them, and its handshake
+    duplicates.py           refusing a second process with a member's id
+    outsider.py             answering the nodes of a shard, at a server that is in none
     address_book.py         where the other nodes are reached
     reconfiguration.py      how a leader adds and removes members
     health.py               which members could accept writes

@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from marram.cluster.replication.member_messages import MEMBERS_VERSION, Health
+from marram.cluster.replication.member_messages import Health
 from marram.cluster.replication.quorum import reached
 from marram.server.node.reports.problems import AMPLE_BYTES, Problems
 from marram.server.shard.leadership import Leadership
@@ -82,8 +82,7 @@ class HealthReports:
         was_short = self._is_short
         self.own, self._is_short = self._check()
         for peer in self._mesh.reached():
-            if peer.version >= MEMBERS_VERSION:
-                peer.send(self.own)
+            peer.send_if_known(self.own)
         # It must be short twice, so that the others' reports are up to date.
         if was_short and self._is_short and self._can_others_write():
             why = self.own.trouble or "is short of disk space"

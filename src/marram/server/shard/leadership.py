@@ -37,6 +37,8 @@ class Leadership:
     """When each member last sent a message of the election, or else was first missed."""
     unlinked_at: dict[bytes, int] = field(default_factory=dict)
     """Each member's position when its link ended."""
+    forgetful: dict[bytes, int] = field(default_factory=dict)
+    """The members that have returned without batches that they had acknowledged, and how many."""
     shard_leader: ShardLeader | None = None
     """Its work among other shards. None until its first batch is committed, and it serves."""
     transfer: Transfer | None = None

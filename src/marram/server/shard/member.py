@@ -4,7 +4,8 @@ It is the base class of Membership (membership.py), which keeps it up to date. T
 Membership creates are given this class, and the few other parts that they use.
 
 A node *leads* from the commit of its leadership's first batch until it steps down. Commands that
-need a leader are held back for the three reasons of why_held(), and for no other.
+need a leader are held back for the three reasons of why_held(), and for no other. (A founder's
+wait comes before it is a member: see replication/expected.py.)
 
 Not here: carrying the election out (membership.py); the connections to other nodes (mesh.py).
 Threading: the thread that owns the node.
@@ -38,6 +39,8 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.server.node")
 
+NEW: Final = "new"
+"""The value of `contact` that means: create a new shard, rather than join one."""
 _MS_NS: Final = 1_000_000
 SILENT_NS: Final = 3_000 * _MS_NS  # a member that is silent for so long counts as disconnected
 
@@ -96,6 +99,11 @@ class MemberState:
         """Whether this node asks to become a member."""
         is_member = self.node_id in self.roster.members.all_nodes
         return bool(self.contact) and not is_member and not self.is_removed
+
+    @property
+    def may_found(self) -> bool:
+        """Before the start: whether this node is told to found a shard, and was in none yet."""
+        return self.contact == NEW and not (self._ballot.has_joined or self.is_removed)
 
     @property
     def is_removed(self) -> bool:
@@ -208,6 +216,15 @@ class MemberState:
             return link.feed.durable
         unlinked_at = {} if self.leadership is None else self.leadership.unlinked_at
         return unlinked_at.get(member, self.replication.levels.rules.since - 1)
+
+    def linked(self, link: ReplicaConnection) -> None:
+        """A member has logged in, and its earlier links are still open: check what it has kept."""
+        if (leadership := self.leadership) is None:
+            return
+        member, links = link.feed.node_id, self.replication.replica_connections
+        acked = [each.feed.durable for each in links if each.feed.node_id == member]
+        if (lost := max(leadership.unlinked_at.get(member, 0), *acked) - link.feed.had) > 0:
+            leadership.forgetful.setdefault(member, lost)
 
     def unlinked(self, link: ReplicaConnection) -> None:
         """A member's link has ended: remember how far it got, so that its lag stays known."""

@@ -49,7 +49,11 @@ class MemberReplication(Replication):
         """Rejoin, join or found the shard. It blocks. Raises Error, OSError."""
         if upstream:
             raise InvalidArgument("a node of a cluster follows the elected leader only")
+        self.expected.decide()
         self.membership.open()
+
+    def _may_be_expected(self, upstream: str) -> bool:
+        return self.membership.may_found
 
     def stop(self, then: Callable[[], None]) -> None:
         """Also close the connections to the other nodes."""
@@ -105,6 +109,11 @@ class MemberReplication(Replication):
     def observe_epoch(self, epoch: int) -> None:
         """Another server knows of an epoch above ours. The election handles that."""
         self.membership.observe_epoch(epoch)
+
+    def admit(self, link: ReplicaConnection) -> None:
+        """A replica has logged in."""
+        self.membership.linked(link)
+        super().admit(link)
 
     def acked(self, link: ReplicaConnection, received: int, durable: int) -> None:
         """A replica has acknowledged new positions."""

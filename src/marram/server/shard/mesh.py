@@ -8,6 +8,9 @@ Any leader admits a joining node that connects to it, and that node's directory 
 nodes of any shard or cluster. So it dials only its contact, and the leader that it is referred to.
 The contact may be a name of several nodes, so a member is also dialled at its own address.
 
+A server that answers at a missing member's address is notified of that, so that it does not serve
+alone (rule expected-server-stops).
+
 Connections outlive a change of the password. So a node whose password has changed opens a probe to
 each of the others, until that one has the new password too. A rotation that missed a node then
 shows as a problem at once, and not only at the next failover.
@@ -23,7 +26,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final, NamedTuple
 
 from marram.cluster.replication.election import ElectionMessage
-from marram.cluster.replication.member_messages import NO_SHARD
+from marram.cluster.replication.member_messages import NO_SHARD, Expected
 from marram.server.replication.address import split_address
 from marram.server.replication.hooks import Mismatch
 from marram.server.shard.member import SILENT_NS, MemberState
@@ -49,6 +52,8 @@ class Mesh:
         """The connections to nodes of any shard, also unfinished ones; the newest one last."""
         self.failures: dict[str, Failure] = {}
         """By address, for those whose last attempt failed."""
+        self.shards_met: dict[str, bytes] = {}
+        """By address, the shard of the node that last answered there."""
         self._state = state
         self._events = events
         self._contact = contact
@@ -59,6 +64,7 @@ class Mesh:
     def dial(self, now_ns: int, to_try: Callable[[bytes], set[str]]) -> None:
         """Connect to each member without an outgoing connection; to the contact if none leads.
 
+        The contact is dialled at least once, to find out whether it is of another cluster.
         to_try: returns the addresses at which a member may be.
         """
         state = self._state
@@ -69,13 +75,18 @@ class Mesh:
         for member in sorted(places.keys() - connected):
             for address in sorted(places[member]):
                 self.meet(address, now_ns)
+        for peer in [each for each in self.peers if each.node_id and each.node_id not in members]:
+            for member in sorted(places):
+                if peer.address in places[member] and not self.has(member):
+                    peer.send_if_known(Expected(member))
         password = state.replication.node.settings.replication.password
         for peer in [each for each in self.peers if each.address and each.password != password]:
             if peer.node_id in state.roster.members.all_nodes:
                 self.meet(peer.address, now_ns, is_probe=True)
         # A leader can die before an admission commits, and a joining node has no election timer.
         is_silent = now_ns - state.leader_heard_ns > SILENT_NS
-        if not self._contact or (state.leader and not (state.is_joining and is_silent)):
+        is_led = state.leader and not (state.is_joining and is_silent)
+        if not self._contact or (is_led and self._contact in self._dialled_ns):
             return
         for peer in [each for each in self.peers if each.node_id and each.address]:
             if state.is_joining and now_ns - self._dialled_ns[peer.address] > _ASK_AGAIN_NS:
@@ -116,6 +127,7 @@ class Mesh:
     def met(self, peer: Peer) -> None:
         """A connection that this node opened has completed its handshake."""
         self.failures.pop(peer.address, None)
+        self.shards_met[peer.address] = peer.shard_id
         others = [each for each in self.peers if each.address == peer.address and each is not peer]
         if others:  # it was a probe
             others[0].password = peer.password

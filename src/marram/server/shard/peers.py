@@ -20,6 +20,7 @@ from marram.cluster.replication.encoding import Decoder, decode_hello, encode_he
 from marram.cluster.replication.member_messages import (
     MEMBERS_VERSION,
     NO_SHARD,
+    SINCE_VERSION,
     Introduction,
     Reception,
 )
@@ -37,16 +38,32 @@ from marram.foundation.protocol.frames import (
     encode_ok,
     encode_request,
 )
+from marram.server.replication.address import read_addresses
 from marram.server.replication.admission import own_secret
 from marram.server.replication.hooks import LinkTransport, Mismatch
-from marram.server.shard.member import MemberState
+from marram.server.replication.role import ServerRole
 
 MEET_S: Final = 10.0
 _OTHER_PASSWORD: Final = "does not have the same password as this node"
 
 
+class Identity(Protocol):
+    """This end of a connection, as it introduces itself (member.py, outsider.py)."""
+
+    replication: ServerRole
+    node_id: bytes
+
+    @property
+    def shard_id(self) -> bytes:
+        """Its shard, or NO_SHARD."""
+
+    @property
+    def is_joining(self) -> bool:
+        """Whether it asks to become a member."""
+
+
 class PeerEvents(Protocol):
-    """Handles what happens on the connections of a node (membership.py)."""
+    """Handles what happens on the connections of a node (membership.py, outsider.py)."""
 
     def introduced(self, peer: Peer, message: Introduction) -> tuple[bool, str]:
         """The other node has connected. Return whether it was removed, and where to ask next."""
@@ -74,7 +91,7 @@ class Peer:
 
     def __init__(
         self,
-        member: MemberState,
+        member: Identity,
         events: PeerEvents,
         address: str = "",
         host: str = "",
@@ -86,6 +103,8 @@ class Peer:
         self.host: str = address.rpartition(":")[0] or host
         self.node_id: bytes = b""
         """The other node's id, once it is authenticated."""
+        self.run_id: bytes = b""
+        """The id of its process, which is new with each start."""
         self.shard_id: bytes = NO_SHARD
         """Its shard, as of the handshake."""
         self.announced: str = ""
@@ -93,6 +112,8 @@ class Peer:
         self.version: int = VERSION
         """The newest version of the protocol that both ends speak."""
         self.is_open: bool = True
+        self.heard_ns: int = 0
+        """When any bytes last arrived."""
         self.receiving_ns: int = 0
         """When a part of a long message last arrived."""
         self.password: bytes = member.replication.node.settings.replication.password
@@ -111,6 +132,11 @@ class Peer:
         self._is_introduced = False  # this node has connected, and sent its proof
         member.replication.node.loop.call_later(MEET_S, self._give_up)
 
+    @property
+    def place(self) -> str:
+        """The other node's frame port, as it was dialled or announced."""
+        return self.address or read_addresses(self.announced, self.host).get("frame", self.host)
+
     # -- the connection ----------------------------------------------------------------------------
 
     def connected(self, transport: LinkTransport) -> None:
@@ -125,7 +151,7 @@ class Peer:
     def accepted(self, transport: LinkTransport, value: bytes) -> None:
         """The other node has connected; value: of its request. Raises ProtocolError."""
         hello = decode_hello(value)
-        self._transport = transport
+        self._transport, self.run_id = transport, hello.run_id
         nonce, secret = self._env.random_bytes(16), own_secret(self._replication.node.settings)
         self.version = min(max(hello.newest, VERSION), MEMBERS_VERSION)
         challenge = self._handshake.challenge(hello, nonce, secret, self.version)
@@ -147,6 +173,11 @@ class Peer:
         """Send a message."""
         self.write(encode_message(message))
 
+    def send_if_known(self, message: object) -> None:
+        """Send a message that version 1 lacks, unless the other node's version does too."""
+        if self.version >= SINCE_VERSION[type(message)]:
+            self.send(message)
+
     def write(self, data: bytes) -> None:
         """Send a message that is encoded already."""
         if self._transport is not None and self.is_open:
@@ -161,8 +192,9 @@ class Peer:
         if self._parser is not None:
             data = self._answer(self._parser, data)
         messages = self._decoder.feed(data)
+        self.heard_ns = self._env.monotonic_ns()
         if not messages:
-            self.receiving_ns = self._env.monotonic_ns()
+            self.receiving_ns = self.heard_ns
         for message in messages:
             if not self.is_open:
                 return
@@ -206,7 +238,7 @@ class Peer:
                 self._events.take(self, message)
 
     def _challenged(self, challenge: Challenge) -> None:
-        self.version = min(challenge.version, MEMBERS_VERSION)
+        self.version, self.run_id = min(challenge.version, MEMBERS_VERSION), challenge.run_id
         self._handshake.challenged(challenge)
         if challenge.run_id == self._replication.run_id:
             self.close(f"{self.address} is this node's own address")

@@ -16,8 +16,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from marram.cluster.replication.member_messages import NO_SHARD
 from marram.cluster.replication.quorum import reached
-from marram.server.node.reports.problems import Problem
+from marram.server.node.reports.problems import Note, Problem
 from marram.server.replication.hooks import Mismatch
 from marram.server.replication.problems import CHECK_LINKS, of_replica, of_server
 from marram.server.replication.record import HOW_TO_REJOIN, removal
@@ -25,6 +26,7 @@ from marram.server.shard.health import NO_MAJORITY
 from marram.server.shard.membership import Membership
 
 _FIX_VOTERS: Final = "Fix the other voters: `marram cluster status` says what is wrong with each"
+_AFTER_CLONING: Final = "To add a cloned machine to the shard, start it with an empty directory"
 _MISMATCHES: Final = {
     Mismatch.PASSWORD: (
         "wrong_password",
@@ -45,14 +47,21 @@ def find_problems(membership: Membership, own: Iterable[Problem]) -> Iterator[Pr
         yield Problem("removed", removal(membership.removed_from), HOW_TO_REJOIN, node_id)
     elif membership.trouble:
         return  # it has withdrawn, so what it knows of the other nodes is stale
+    elif first := membership.duplicates.first:
+        text = (
+            f"this server is refused: the one at {first} already runs as node {node_id.hex()[:8]}"
+        )
+        yield Problem("not_joined", text, f"Stop this server. {_AFTER_CLONING}", node_id)
     elif node_id not in membership.roster.members.all_nodes:
         yield _not_joined(membership)
     else:
+        yield from _of_disks(membership)
         yield from _of_nodes(membership)
         yield from _of_leadership(membership)
         yield from _of_changes(membership)
         yield from _of_shard(membership)
         yield from _of_strangers(membership)
+        yield from _of_contact(membership)
 
 
 def _not_joined(membership: Membership) -> Problem:
@@ -67,8 +76,46 @@ def _not_joined(membership: Membership) -> Problem:
         why, advice = f"{membership.contact} {failure.why}", _MISMATCHES[failure.mismatch][1]
     elif failure is not None:
         why = failure.why
+    if link is None and not (failure and failure.mismatch) and membership.roster.members.all_nodes:
+        advice += ". If most of its nodes were moved, see `marram cluster recover --help`"
     text = f"this server has not joined its shard yet: {why}"
     return Problem("not_joined", text, advice, membership.node_id)
+
+
+def _of_disks(membership: Membership) -> Iterator[Problem]:
+    """The members whose disks were cloned, or put back from a snapshot."""
+    members, leadership = membership.roster.members, membership.leadership
+    for node in sorted(members.all_nodes):
+        if second := membership.duplicates.second_of(node):
+            text = f"{membership.name_of(node)} runs a second time, at {second}, which is refused"
+            advice = f"Stop the server at {second}. {_AFTER_CLONING}"
+            yield Problem("duplicate_node", text, advice, node)
+        if leadership and node in leadership.forgetful and node in members.voting:
+            yield Problem(
+                "writes_missing",
+                f"{membership.name_of(node)} has returned without {leadership.forgetful[node]} "
+                "batches that it had acknowledged, as after its disk was put back or cloned",
+                "It gets them again, but may also have forgotten a vote. Start it with an empty "
+                f"directory, then run `marram cluster remove {node.hex()[:8]}`",
+                node,
+            )
+
+
+def _of_contact(membership: Membership) -> Iterator[Problem]:
+    """A --cluster that leads to another cluster. A member ignores it."""
+    shard, roster = membership.shard, membership.roster
+    contact = shard.connections.contact or membership.contact
+    met = membership.mesh.shards_met.get(contact, NO_SHARD)
+    known = {NO_SHARD, roster.shard_id, *roster.replaced, *shard.slot_map.ids}
+    if met not in known and not shard.slot_map.is_blank:
+        yield Note(
+            "other_cluster",
+            f"{membership.name_of(membership.node_id)} ignores its --cluster {contact}, which "
+            f"leads to shard {met.hex()[:8]} of another cluster",
+            "Correct the option. To join that cluster instead, export this one's keys with "
+            "`marram dump`, and start the node with an empty directory",
+            membership.node_id,
+        )
 
 
 def _of_nodes(membership: Membership) -> Iterator[Problem]:
@@ -85,12 +132,8 @@ def _of_nodes(membership: Membership) -> Iterator[Problem]:
             yield Problem(reason, f"{membership.name_of(node)} {text}", advice, node)
         elif not membership.is_connected(node, now_ns):
             why = "" if failure is None else f": {failure.why}"
-            advice = (
-                "Start it again. If it is lost, start a new node with --cluster, then run "
-                f"`marram cluster replace {node.hex()[:8]} NEW`"
-            )
             text = f"{membership.name_of(node)} does not answer{why}"
-            yield Problem("node_down", text, advice, node)
+            yield Problem("node_down", text, _advice_for_absent(membership, node), node)
         elif why := membership.why_not_dialled(node):
             text = f"{membership.name_of(node)} runs, but could not lead: {why}"
             advice = "Open its frame port to all other nodes, and check its --announce"
@@ -99,6 +142,21 @@ def _of_nodes(membership: Membership) -> Iterator[Problem]:
             text = f"{membership.name_of(node)} votes, but does not follow the leader"
             advice = "If that lasts, `marram doctor` on that node says why"
             yield Problem("node_not_following", text, advice, node)
+
+
+def _advice_for_absent(membership: Membership, node: bytes) -> str:
+    name, at = node.hex()[:8], membership.address_of(node).get("frame")
+    for other in sorted(membership.roster.members.all_nodes - {node}):
+        is_running = other == membership.node_id or membership.mesh.has(other)
+        if at and is_running and membership.address_of(other).get("frame") == at:
+            return (
+                f"Node {other.hex()[:8]} has its address now. If that is the same machine with a "
+                f"wiped or moved directory, run `marram cluster remove {name}`"
+            )
+    return (
+        "Start it again. If it is lost, start a new node with --cluster, then run "
+        f"`marram cluster replace {name} NEW`"
+    )
 
 
 def _of_leadership(membership: Membership) -> Iterator[Problem]:

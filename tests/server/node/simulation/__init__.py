@@ -5,7 +5,8 @@ threads, clock and disk are simulated.
 
     agenda.py       the queue of all that is due
     network.py      connections, with delays, cuts and lost heartbeats
-    hosts.py        a machine and its server: slow syncs, pauses, kills and power cuts
+    hosts.py        a machine and its server: slow syncs, pauses, kills, power cuts, and an
+                    operator's wipes, moves, clones and snapshots
     clients.py      steady writers and readers, which check what they are told
     rules.py        Raft's safety rules, checked after each step of a node and for each message
     deadlines.py    keys that expire; nodes at one position and one time have equal data

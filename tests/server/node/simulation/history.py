@@ -16,6 +16,8 @@ from tests.server.node.simulation.events import WEIGHTS, a_while, timeout_ms
 from tests.server.node.simulation.shard import Shard
 
 EVENTS = 16
+CONTRADICTIONS = ("duplicate_node", "member_expected", "writes_missing", "other_cluster")
+"""The findings that need an operator's mistake. No crash, pause or partition may cause them."""
 _CALM_MS = 60_000
 
 
@@ -30,6 +32,7 @@ def check_history(seed: int) -> Counter[str]:
                 shard.note(happen.__name__)
                 happen(shard)
                 shard.time.advance(a_while(shard) + shard.rng.choice((0, timeout_ms(shard))))
+                _check_no_false_alarm(shard)
             calm(shard)
             _check_data(shard)
             return _counts(shard)
@@ -55,6 +58,14 @@ def _begin(shard: Shard) -> None:
     shard.add_expiring_keys(pause_ms=election_ms)
     for host in shard.hosts.values():
         shard.add_readers(host, pause_ms=election_ms // 2)
+
+
+def _check_no_false_alarm(shard: Shard) -> None:
+    for server in [host.server for host in shard.hosts.values() if host.server]:
+        problems = server.replication.problems
+        for each in (*problems.present(), *problems.notes()):
+            assert each.reason not in CONTRADICTIONS, f"false alarm at {server}: {each}"
+        assert not server.membership.duplicates.first, f"false alarm: {server} is refused"
 
 
 def calm(shard: Shard) -> None:

@@ -19,6 +19,7 @@ from marram.server.config import ServerConfig
 from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.listeners.links import EventLoopHooks
 from marram.server.listeners.resp import RespConnection
+from marram.server.node.access.passwords import RANDOM_BYTES, Password
 from marram.server.node.settings import ReplicationSettings, Settings
 from tests.server.node.harness import World
 from tests.server.node.replicas import TICK_MS, accept_link
@@ -37,12 +38,18 @@ class Host:
 
     cluster: its --cluster: "new", the name of a host, or "". options: of its store.
     replication: its ReplicationSettings. server: None while none runs.
+    beside: with `--shard new`, the host that its --cluster names; `cluster` is then "new".
     """
 
     def __init__(self, shard: Shard, name: str, cluster: str) -> None:
         self.shard = shard
         self.name = name
         self.cluster = cluster
+        self.beside = ""
+        self.is_clone = False
+        """Whether it has the node id of another host, and so is not among the shard's members."""
+        self.is_apart = False
+        """Whether it serves outside the shard, so that the shard's rules don't apply to it."""
         self.options: dict[str, Any] = dict(shard.options)
         self.replication: dict[str, Any] = dict(shard.replication)
         self.machine = MemoryEnv(seed=shard.rng.getrandbits(32))
@@ -65,7 +72,9 @@ class Host:
 
     def stop(self) -> None:
         """SIGTERM: a leader first hands over. Then the store is closed."""
-        if server := self.server:
+        if (server := self.server) and not server.takes_part:
+            self.kill()
+        elif server:
             server.run(lambda: server.membership.resign(server.stop))
 
     def kill(self) -> None:
@@ -81,6 +90,50 @@ class Host:
         """power_off(), before the server's so-manieth call from now on that changes its disk."""
         machine, last = self.machine, self.machine.total_calls + calls
         machine.on_call = lambda *_: machine.total_calls == last and self.power_off()
+
+    def vanish(self) -> None:
+        """power_off(), for a reboot so quick that the other hosts keep its connections open."""
+        if self.server is not None:
+            self.shard.network.abandon(self.server)
+        self._end(survival=0.0)
+
+    # -- what an operator does to its disk. Those that change the disk kill the server first. ------
+
+    def snapshot(self) -> MemoryEnv:
+        """The disk as it is now. Its files keep their identities, as on a virtual machine."""
+        self.advance_clocks()
+        return self.machine.crash_clone(1.0, self.shard.rng.getrandbits(32))
+
+    def put_back(self, disk: MemoryEnv) -> None:
+        """Replace the disk by a snapshot, of this host or another. The clocks stay."""
+        self.kill()
+        self.advance_clocks()
+        before, self.machine = self.machine, disk.crash_clone(1.0, self.shard.rng.getrandbits(32))
+        self.machine.advance(max(0, before.monotonic_ns() - disk.monotonic_ns()) // 10**6)
+        self.machine.set_wall_ms(before.wall_ms())
+        self.shard.rules.forget(self)
+
+    def wipe(self) -> None:
+        """Replace the disk by an empty one."""
+        self.put_back(MemoryEnv())
+
+    def move(self) -> None:
+        """Copy the directory to another disk, which gives its files new identities."""
+        self.kill()
+        disk = MemoryEnv()
+        for name in self.machine.list_dir("/data"):
+            disk.put_file(f"/data/{name}", self.machine.contents(f"/data/{name}"))
+        self.put_back(disk)
+
+    def clone(self) -> Host:
+        """A new host with a snapshot of this one, and its options. It is not started yet."""
+        clone = self.shard.add_host()
+        clone.cluster, clone.beside, clone.is_clone = self.cluster, self.beside, True
+        clone.options, clone.replication = dict(self.options), dict(self.replication)
+        clone.put_back(self.snapshot())
+        return clone
+
+    # -- its clocks --------------------------------------------------------------------------------
 
     def advance_clocks(self) -> None:
         if passed_ms := self.shard.time.now_ms - self._clock_ms:
@@ -110,9 +163,19 @@ class Server:
         self._after_pause: list[Callable[[], object]] | None = None
         self._wakes_ms: set[int] = set()  # when the loop is going to be run
         self._tasks: set[object] = set()  # the background tasks that have their time
-        contact = host.cluster if host.cluster in ("", "new") else f"{host.cluster}:{FRAME_PORT}"
+        contact, beside = (
+            at if at in ("", "new") else f"{at}:{FRAME_PORT}" for at in (host.cluster, host.beside)
+        )
         settings = Settings(replication=ReplicationSettings(**host.replication))
-        self.world = World(settings=settings, machine=host.machine, cluster=contact, **host.options)
+        if password := settings.replication.password:
+            settings.password = Password(password, host.machine.random_bytes(RANDOM_BYTES))
+        self.world = World(
+            settings=settings,
+            machine=host.machine,
+            cluster=contact,
+            other_shard=beside,
+            **host.options,
+        )
         self.node, self.store = self.world.node, self.world.store
         self.replication: Any = self.node.replication
         self.membership: Any = self.node.member and self.node.member.membership
@@ -144,9 +207,23 @@ class Server:
         replication.hooks = _Hooks(self, committer, self._clients, self._loop)
         replication.address = f"resp={self.name}:7379 frame={self.name}:{FRAME_PORT}"
         committer.audience = replication
-        replication.open("")
+        if hold_s := replication.hold_start(""):
+            self._later(int(hold_s * 1000), self._take_role)
+        else:
+            self._take_role()
+
+    @property
+    def takes_part(self) -> bool:
+        """Whether it is a node of the shard, or tries to become one."""
+        expected = self.replication.expected
+        return bool(self.membership) and not (
+            self.host.is_apart or expected.is_holding or expected.stop
+        )
+
+    def _take_role(self) -> None:
+        self.replication.open("")
         if self.membership:
-            committer.request_heartbeat = self.membership.ask
+            self._committer.request_heartbeat = self.membership.ask
         self._later(self._shard.rng.randrange(TICK_MS), self._tick)
 
     def stop(self) -> None:

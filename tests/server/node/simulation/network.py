@@ -164,6 +164,12 @@ class Network:
         self.off.add(name)
         self.time.later(SILENCE_MS, self._end_silent_links)
 
+    def abandon(self, process: Process) -> None:
+        """Its connections end without a word. The other ends notice within SILENCE_MS."""
+        for wire in self.wires_of(process):
+            wire.is_open = False
+            self.time.later(self.rng.randrange(SILENCE_MS), wire.peer.reset)
+
     def power_on(self, name: str) -> None:
         self.off.discard(name)
         self._retransmit()

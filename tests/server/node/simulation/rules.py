@@ -105,7 +105,7 @@ class Rules:
     # -- after each step of a node -----------------------------------------------------------------
 
     def check(self, server: Server) -> None:
-        if not server.membership:
+        if not server.takes_part:
             return
         self._check_gate(server)
         self._check_removal(server)
@@ -276,6 +276,8 @@ class Rules:
         wire.on_message = partial(self._follower_sends, wire.process, wire.peer.process, [])
 
     def _member_sends(self, server: Any, other: Any, message: Any) -> None:
+        if not server.takes_part:
+            return
         if isinstance(message, LeaderHeartbeat):
             self._note_leader(server, message.epoch)
         elif isinstance(message, HeartbeatReply) and self.leaders.get(message.epoch) is other:
@@ -306,7 +308,7 @@ class Rules:
 
     def _follower_sends(self, server: Any, leader: Any, epochs: list[int], message: Any) -> None:
         """epochs: that of the link, from its first Ack on."""
-        if not isinstance(message, Ack) or not server.membership:
+        if not isinstance(message, Ack) or not server.takes_part:
             return
         seen, store = self._seen[server.host], server.store
         if not epochs:

@@ -76,7 +76,7 @@ class Shard:
     def node_id(self, host: Host) -> bytes:
         """The id of the node that runs on a host, or last ran there."""
         server = host.server or [each for each in self.ended if each.host is host][-1]
-        return server.membership.node_id
+        return server.replication.node_id
 
     @property
     def leader(self) -> Host | None:
@@ -96,7 +96,7 @@ class Shard:
         ids = self.roster.all_nodes
         started = {server.host for server in self.ended}
         hosts = [host for host in self.hosts.values() if host.server or host in started]
-        return [host for host in hosts if self.node_id(host) in ids]
+        return [host for host in hosts if self.node_id(host) in ids and not host.is_clone]
 
     @property
     def _newest_leader(self) -> Server | None:
@@ -107,7 +107,8 @@ class Shard:
         leader, roster = self.leader, self.roster
         if leader is None or leader.server is None or roster.old or roster.leaving:
             return False
-        others = [host.server for host in self.hosts.values() if host.server and host is not leader]
+        servers = [host.server for host in self.hosts.values() if host is not leader]
+        others = [server for server in servers if server and server.takes_part]
         is_followed_by = leader.server.membership.is_followed_by
         return len(roster.learners) < 2 and all(
             each.membership.is_removed

@@ -71,6 +71,8 @@ REASONS: Final = {
     "shard_ended": ALL,
     "catching_up": "",
     "unknown_shard": "",
+    "duplicate_node": "",
+    "member_expected": "",
 }
 """The kinds of problem, each with the requests that fail at the server which has it. The names are
 public: they are the labels of the metric marram_problem."""
