@@ -256,6 +256,14 @@ def test_with_leases_a_follower_keeps_its_leader_and_does_not_vote_at_once() -> 
     assert election.lost(B, LATE) == []
 
 
+def test_with_leases_the_only_voter_waits_until_a_leaving_leader_has_none() -> None:
+    election = member(lease_ns=SECOND // 2)
+    election.receive(B, LeaderHeartbeat(3, 1), TIP, LATE)
+    election.set_members(Members(frozenset([A]), learners=frozenset([B])))
+    assert election.tick(TIP, LATE + SECOND // 4) == []
+    assert PersistVote(4, A, ()) in election.tick(TIP, LATE + SECOND)
+
+
 def test_followers_campaign_in_turn_when_the_leaders_connection_breaks() -> None:
     due = []
     for me in (A, C):

@@ -262,7 +262,10 @@ class Election:
             is_silent = now_ns - max(self._confirmed_ns, self._grace_from_ns) > timeout_ns
             return self._become_follower(now_ns) if is_silent else effects  # rule check-quorum
         due_ns = self.deadline_ns
-        if due_ns is None or (now_ns < due_ns and not self._is_alone) or tip == _NO_HISTORY:
+        # The only voter needs no timeout, unless a leader that no longer votes may have a lease.
+        is_leased = self._options.lease_ns and self._others and now_ns - self._heard_ns < timeout_ns
+        is_urgent = self._is_alone and not is_leased
+        if due_ns is None or (now_ns < due_ns and not is_urgent) or tip == _NO_HISTORY:
             return []
         return self._become_pre_candidate(tip, now_ns)
 
