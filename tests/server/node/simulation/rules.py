@@ -136,7 +136,9 @@ class Rules:
         shown = _EMPTY if do_reads_wait else self.logs.at(tip, positions.committed)
         assert self.logs.has(committed, shown), f"read-committed: {server} would show {shown}"
         is_removed = server.membership.is_removed
-        assert not is_removed or seen.node_id in self._left_out, f"{server} was not removed"
+        if is_removed and seen.node_id not in self._left_out:  # its admission may have been undone
+            members = self.leaders[max(self.leaders)].membership.roster.members
+            assert seen.node_id not in members.all_nodes, f"{server} was not removed"
         seen.was_removed = is_removed
 
     def _check_gate(self, server: Server) -> None:
