@@ -201,7 +201,8 @@ class Rules:
         other = self.leaders.setdefault(epoch, server)
         assert other is server, f"two leaders: {other} and {server} lead in epoch {epoch}"
         for earlier, former in self.leaders.items():
-            if earlier < epoch and former.is_running and former is not server:
+            is_past = former.membership.epoch > epoch  # it may have won again, with a new lease
+            if earlier < epoch and former.is_running and former is not server and not is_past:
                 former.host.advance_clocks()
                 leased_until_ns = former.replication.hooks.gate.leased_until_ns
                 assert leased_until_ns <= former.store.env.monotonic_ns(), (
