@@ -46,6 +46,7 @@ class RealStore:
         self.store = open_store(DIRECTORY, env, options)
         self.store.writer.may_block = False  # the simulation has no thread that could wait
         self.store.writer.expiry.is_active = False  # the shell knows of every batch
+        self.store.writer.expiry.may_write = lambda: False  # so it logs no time either
         self.history = self.store.history
 
     # -- reading -----------------------------------------------------------------------------------
