@@ -341,6 +341,8 @@ def test_http_on_a_replica_waits_for_a_position_and_names_the_primary(servers: S
         assert answer.headers["x-marram-primary"] == at
         assert answer.body["error"]["primary"] == at
         assert two.ask("GET", "/readyz").status == 200
+        for path in "/readyz?leader=true", "/readyz?leader=true&reads=true":
+            assert (one.ask("GET", path).status, two.ask("GET", path).status) == (200, 503)
         metrics = one.ask("GET", "/metrics").raw.decode()
         assert 'marram_replica_lag_positions{replica="' in metrics
         assert "marram_acknowledging_replicas 1.0" in metrics

@@ -12,7 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from marram.server.listeners.http.api import Api
-from marram.server.listeners.http.query import read_after, read_for_reads
+from marram.server.listeners.http.query import read_after, read_readiness
 from marram.server.listeners.http.replies import PROMETHEUS, SAFE_HEADERS, json_response
 from marram.server.listeners.http.route import (
     DONE,
@@ -59,11 +59,18 @@ async def _get_health(api: Api, request: Request) -> Response:
     name="readyz",
     summary="Checks that the server accepts requests.",
     is_public=True,
-    parameters=[query_parameter("reads", "Ignore problems that only stop writes.", type="boolean")],
+    parameters=[
+        query_parameter("reads", "Ignore problems that only stop writes.", type="boolean"),
+        query_parameter("leader", "Require a leader, a primary or a lone server.", type="boolean"),
+    ],
     responses={200: ("It does.", OK), 503: ("It does not; the message says what to do.", ERROR)},
 )
 async def _get_ready(api: Api, request: Request) -> Response:
-    why_not = api.ready(read_for_reads(request))
+    for_reads, must_lead = read_readiness(request)
+    why_not = api.ready(for_reads)
+    leads = api.replication.is_leading and not api.replication.replaced
+    if why_not is None and must_lead and not leads:
+        why_not = "this server is not the leader or primary: ask another"
     if why_not is not None:
         raise Refused(503, "not_ready", why_not)
     return json_response({"ok": True})

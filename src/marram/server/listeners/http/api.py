@@ -55,6 +55,7 @@ class Api:
     ) -> None:
         self.store = store
         self.member = node.member
+        self.replication = node.replication
         self.calls: Calls = Calls("http", node, committer)
         self.limits: Limits = Limits(config.max_key_bytes, config.max_value_bytes)
         self.figures = figures

@@ -137,9 +137,10 @@ def read_encoding(request: Request) -> str:
     return _encoding(read_query(request))
 
 
-def read_for_reads(request: Request) -> bool:
-    """Return the switch `reads` of GET /readyz. Raises Refused."""
-    return _switch(read_query(request), "reads")
+def read_readiness(request: Request) -> tuple[bool, bool]:
+    """Return the switches `reads` and `leader` of GET /readyz. Raises Refused."""
+    given = read_query(request)
+    return _switch(given, "reads"), _switch(given, "leader")
 
 
 def read_after(request: Request) -> int:
