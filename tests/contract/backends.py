@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import pytest
 
-from marram import CrossSlot, Error, InvalidArgument, ServerError, Unsupported
+from marram import CrossSlot, Error, InvalidArgument, Unsupported
 
 DIRECTORY, SHARED, SERVER = "directory", "shared directory", "server"
 ONE_SHARD, SHARDS, ETCD, POSTGRES = "one shard", "several shards", "etcd", "PostgreSQL"
@@ -41,7 +41,7 @@ LACKS = {
     "any keys": Lack("a batch, snapshot or transaction with any keys", {SHARDS: CrossSlot}),
     "exclusive": Lack("`transaction(exclusive=True)`", {SHARDS: Unsupported, **_FOREIGN}),
     "collections": Lack("`hash()`, `list()`, `set()`, `sorted_set()`", _FOREIGN),
-    "keyspaces": Lack("`keyspace()`", {ONE_SHARD: ServerError, SHARDS: Unsupported, **_FOREIGN}),
+    "keyspaces": Lack("`keyspace()`", {SHARDS: Unsupported, **_FOREIGN}),
     "acks": Lack("`acks`", {DIRECTORY: InvalidArgument, **_FOREIGN}),
     "upkeep": Lack("`checkpoint()`, `compact()`", _FOREIGN),
     "files": Lack("`backup()`, `verify()`", {SHARDS: CrossSlot, **_FOREIGN}),

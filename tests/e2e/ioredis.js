@@ -9,7 +9,6 @@ async function main(port) {
     set: () => client.set("a", 1),
     incr: () => client.incr("a"),
     mset: () => client.mset("{t}1", 1, "{t}2", 2),
-    "mset over slots": () => client.mset("x", 1, "y", 2),
     pipeline: () => client.pipeline().set("{t}1", 5).incr("{t}1").exec(),
     transaction: () => client.multi().set("{t}1", 7).incr("{t}1").exec(),
     nodes: () => [client.nodes("master").length, client.nodes("slave").length],

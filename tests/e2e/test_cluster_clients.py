@@ -1,5 +1,5 @@
 """Clients of Redis Cluster and Sentinel against an elected group, and against Redis's own: the same
-script sees the same.
+script sees the same. It leaves out what only one shard allows: any keys together, and keyspaces.
 """
 
 from __future__ import annotations
@@ -149,20 +149,17 @@ def cluster_script(port: int) -> list[str]:
                 {
                     words: lambda words=words, one=one: one.execute_command(*words.split())
                     for words in (
-                        "MGET a b",
+                        "MGET a {a}b",
                         "GET a",
                         "GET b",
-                        "SELECT 1",
-                        "MOVE a 1",
-                        "SWAPDB 0 1",
                         "MULTI",
                         "GET a",
                         "EXEC",
                         "MULTI",
                         "GET a ",
-                        "GET b",
+                        "GET {a}b",
                         "EXEC",
-                        "WATCH a b",
+                        "WATCH a {a}b",
                         "READONLY",
                         "GET a  ",
                         "READWRITE",
@@ -247,7 +244,7 @@ def redis_cli(port: int) -> list[str]:
     """The lines of redis-cli -c, and of its own check of a cluster, which names nodes in any
     order.
     """
-    words = "set k 1\nget k\nget other\ncluster keyslot k\nmget k other\n"
+    words = "set k 1\nget k\nget other\ncluster keyslot k\nmget k {k}other\n"
     outputs = [
         subprocess.run([*command, *more], input=words, capture_output=True, text=True, check=False)
         for command, more in (

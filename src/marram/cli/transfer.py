@@ -15,7 +15,7 @@ import os
 import sys
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
-from typing import TYPE_CHECKING, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
@@ -29,7 +29,7 @@ from marram.cli.options import (
     store_options,
 )
 from marram.cli.progress import Callback
-from marram.errors import ConnectionLost
+from marram.errors import ConnectionLost, ServerError
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.live import TYPE_NUMBERS
 from marram.foundation.env import posix_env
@@ -122,13 +122,27 @@ def _by_wall_clock(row: Row, ahead_ms: int) -> Row:
     return keyspace, key, by_clock(type_, value, -ahead_ms), wall_time(deadline_ms, ahead_ms), type_
 
 
+def _has_keyspaces(server: RemoteDB, stats: list[dict[str, Any]]) -> bool:
+    """Whether a server may have keys outside keyspace 0. stats: the keyspaces of each shard."""
+    from marram.api.client import calls
+
+    if len(stats) > 1:
+        return False
+    if stats[0].keys() - {"0"} or not any(server._send_everywhere(calls.is_clustered())):
+        return True
+    try:
+        len(server.keyspace(1))
+    except ServerError:  # a node of release 0.7, or a user who may not SELECT
+        return False
+    return True
+
+
 def _server_rows(server: RemoteDB, only: int | None, on_progress: Callback | None) -> Rows:
     from marram.api.client import calls
 
     # The figures are estimates, which are good for the progress bar only.
     stats = [each["keyspaces"] for each in server._send_everywhere(calls.stats())]
-    has_keyspaces = not any(server._send_everywhere(calls.is_clustered()))
-    numbers = range(KEYSPACES if has_keyspaces else 1) if only is None else (only,)
+    numbers = range(KEYSPACES if _has_keyspaces(server, stats) else 1) if only is None else (only,)
     total = sum(each.get(str(number), {}).get("keys", 0) for each in stats for number in numbers)
     done = 0
     for number in numbers:

@@ -193,7 +193,7 @@ def flushall(reader: KeyspaceReader, args: Args) -> Batch:
 
 
 def _one_keyspace(reader: KeyspaceReader, args: Args) -> Reply:
-    """MOVE and SWAPDB in a cluster."""
+    """MOVE and SWAPDB in one of several shards."""
     name = args[0].decode().upper()
     raise CommandError(f"ERR {name} is not allowed in cluster mode")
 

@@ -195,7 +195,7 @@ class Command:
 
     # How the node runs it.
     control: bool = False  # the handler takes a Context, not a KeyspaceReader
-    # The handler that replaces `run` on the nodes of a cluster.
+    # The handler that replaces `run` in a shard that does not have all slots.
     run_in_cluster: Handler | None = field(default=None)
     subcommands: tuple[Command, ...] = ()
     may_replicate: bool = False  # CLIENT PAUSE WRITE holds it, although it lacks the flag write

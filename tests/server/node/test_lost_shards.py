@@ -212,14 +212,6 @@ def test_a_founding_that_was_interrupted_is_repeated(net: Net) -> None:
     assert list(shard(net, "a").slot_map.present) == [shard(net, "b").shard_id]
 
 
-def test_no_cluster_is_founded_with_keys_that_it_would_hide(net: Net) -> None:
-    client = net.world("a").client()
-    client("SELECT", 1)
-    client("SET", "k", "v")
-    with pytest.raises(InvalidArgument, match="outside keyspace 0"):
-        net.restart("a", cluster="new")
-
-
 def test_a_replica_of_one_shard_refuses_the_keys_of_others(net: Net) -> None:
     halves(net)
     replica = net.world("r", of="b").client()

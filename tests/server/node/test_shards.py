@@ -120,6 +120,7 @@ def test_a_node_that_listens_on_a_wildcard_is_named_by_an_address_that_reaches_i
     net.advance(5000)
     assert clients["b"].error("GET", "k") == f"MOVED {slot_of(b'k')} a:7379"
     for name, client in clients.items():
+        client("CLIENT", "SETINFO", "LIB-NAME", "marram")  # which is told of all nodes
         hosts = [[node[0] for node in run[2:]] for run in client("CLUSTER", "SLOTS")]
         assert hosts == [[b"b", b"d"], [b"c"], [b"a"]], f"as {name} describes the cluster"
 
@@ -480,13 +481,6 @@ def test_sort_refuses_patterns_whose_keys_may_be_in_another_shard(net: Net) -> N
     ]
 
 
-def test_nothing_is_copied_to_a_database_that_nobody_can_select(net: Net) -> None:
-    client = begin(net, "a")["a"]
-    client("SET", "k", "v")
-    assert "Copying to another database" in client.error("COPY", "k", "k", "DB", 1)
-    assert client("COPY", "k", "{k}2") == 1
-
-
 def test_publish_reaches_all_shards_and_spublish_the_one_with_the_slot(net: Net) -> None:
     clients = begin(net, "ab")
     net.world("c", cluster="b")
@@ -829,7 +823,7 @@ def keeps_what_it_gives(monkeypatch: pytest.MonkeyPatch) -> None:
 def takes_without_the_tail(monkeypatch: pytest.MonkeyPatch) -> None:
     """A lost tail: what changed between the last answer and the hand-over never comes."""
 
-    def take_at_once(arriving: Any, arrival: Any, reply: Any) -> None:
+    def take_at_once(arriving: Any, arrival: Any, unasked: int, reply: Any) -> None:
         if isinstance(reply, list):
             arriving._take(arrival, reply[0].decode(), decode(reply[1]))
         else:

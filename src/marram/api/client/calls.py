@@ -311,7 +311,7 @@ def sync() -> Call[None]:
 
 
 def is_clustered() -> Call[bool]:
-    """INFO cluster: whether the server is a node of a cluster, which has only keyspace 0."""
+    """INFO cluster: whether the server is a node of a cluster."""
 
     def read(replies: list[Reply]) -> bool:
         reply = replies[0]

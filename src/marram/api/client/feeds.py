@@ -434,7 +434,7 @@ class Feeds:
         statuses = self._statuses
         for name in statuses.keys() - self._routes.keys():  # it still answers, but was removed
             del statuses[name]
-        if self._keyspace and len(statuses) > 1:
+        if self._keyspace and sum(bool(status.slots) for status in statuses.values()) > 1:
             raise Unsupported("a cluster of several shards has only keyspace 0")
         if self._after is None and self._copies:
             self._copied = {}

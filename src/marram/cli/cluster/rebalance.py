@@ -32,6 +32,10 @@ from marram.foundation.env import posix_env
 
 _PATIENCE_S: Final = 10.0  # how long to wait for a stalled migration to resume
 _POLL_S: Final = 0.1
+_LOSSES: Final = (
+    "With several shards, programs have only keyspace 0, and need a client for Redis Cluster or\n"
+    "marram's own. The keys of one command, script or transaction need a common {tag}."
+)
 _FORCE: Final = "With --force the slots move all the same"
 
 
@@ -65,8 +69,17 @@ def status_at_rest(server: Target, found: Json, on_progress: Callback | None) ->
     return ask_status(server, compares=False)
 
 
+def warnings_for(found: Json, moves: list[Move]) -> Iterator[str]:
+    """What to know before the first move: what programs lose, and which keys are in its way."""
+    if moves and sum(bool(shard["slots"]) for shard in found["groups"]) == 1:
+        yield _LOSSES
+    yield from _keyspaces_in_use(found, moves)
+
+
 def check_movable(found: Json, moves: list[Move]) -> None:
-    """Raise InvalidArgument unless each move is between two shards whose leaders answer."""
+    """Raise InvalidArgument unless the shards of each move answer, and use only keyspace 0."""
+    if in_use := next(_keyspaces_in_use(found, moves), ""):
+        raise InvalidArgument(f"no slots were moved. {in_use}")
     ids = {each.hex() for move in moves for each in (move.source, move.target)}
     troubles = [_no_leader(s) for s in found["groups"] if s["id"] in ids and not is_led(s)]
     if unserved := sum(not move.source for move in moves):
@@ -174,6 +187,17 @@ def _abandoned(shards: list[Json], targets: dict[str, Slots]) -> Iterator[str]:
             yield (
                 f"shard {target[:8]} lacks {len(missing)} of them, and their move was cancelled "
                 "or undone"
+            )
+
+
+def _keyspaces_in_use(found: Json, moves: list[Move]) -> Iterator[str]:
+    sources = {move.source.hex() for move in moves}
+    for shard in found["groups"]:
+        if shard["id"] in sources and "keyspaces" in shard:
+            yield (
+                f"Shard {shard['id'][:8]} has keys outside keyspace 0, in "
+                f"{', '.join(map(str, shard['keyspaces']))}: first MOVE them to keyspace 0, or "
+                "delete them with FLUSHDB"
             )
 
 

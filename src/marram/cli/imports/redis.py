@@ -44,7 +44,7 @@ from marram.cli.options import (
 )
 from marram.cli.progress import Callback
 from marram.cli.sink import Sink, sink_for
-from marram.errors import Error, InvalidArgument
+from marram.errors import Error, InvalidArgument, ServerError
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.env.paths import expand_home
 from marram.foundation.knobs import knob
@@ -255,10 +255,18 @@ def _databases(
             )
     # Redis's counts are exact. marram's are estimates, so all its keyspaces are scanned.
     if "marram_version" in info:
-        found = (
-            dict.fromkeys(range(1 if info.get("cluster_enabled") == "1" else KEYSPACES), 0) | found
-        )
+        found = dict.fromkeys(range(_count_keyspaces(source, info)), 0) | found
     return [(each, each, size) for each, size in sorted(found.items())]
+
+
+def _count_keyspaces(source: RedisSource, info: dict[str, str]) -> int:
+    """How many keyspaces a marram server has. A cluster of several shards, or of 0.7, has one."""
+    if info.get("cluster_enabled") == "1":
+        try:
+            source.select(1)
+        except ServerError:
+            return 1
+    return KEYSPACES
 
 
 def _keys(value: str) -> int:

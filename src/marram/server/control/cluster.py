@@ -22,6 +22,7 @@ from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import OK, Reply, wire_to_text
 from marram.server.control.context import Context
 from marram.server.node.deferred import Answer
+from marram.server.node.key_slots import OWN_CLIENT
 
 if TYPE_CHECKING:  # a server outside a cluster has these commands too, and does not import shard/
     from marram.server.shard.descriptions import GroupMember, ShardMembers
@@ -95,11 +96,15 @@ def _is_led(shard: ShardMembers) -> bool:
 
 
 def _slots(context: Context, args: Args) -> Reply:
+    """CLUSTER SLOTS. Redis's clients may read from any node in it, so those must have data."""
+    lists_all = context.session.lib_name == OWN_CLIENT  # it only looks for the next leader
     found: list[tuple[int, int, list[Reply]]] = []
     for shard in _figures(context).shards():
         if _is_led(shard):
             nodes: list[Reply] = [
-                [each.host.encode(), each.port, _id(each), []] for each in shard.members
+                [each.host.encode(), each.port, _id(each), []]
+                for each in shard.members
+                if lists_all or each.has_data
             ]
             found += [(first, last, nodes) for first, last in shard.slots.runs]
     return [[first, last, *nodes] for first, last, nodes in sorted(found, key=itemgetter(0))]
@@ -118,7 +123,7 @@ def _shard(shard: ShardMembers) -> Reply:
             b"endpoint": each.host.encode(),
             b"role": b"master" if each.role == "leader" else b"replica",
             b"replication-offset": each.position,
-            b"health": b"online" if each.is_heard else b"fail",
+            b"health": (b"online" if each.has_data else b"loading") if each.is_heard else b"fail",
         }
         for each in shard.members
     ]

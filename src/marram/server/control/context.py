@@ -55,12 +55,17 @@ class Context:
     # -- sessions ----------------------------------------------------------------------------------
 
     def select(self, keyspace: int) -> None:
-        """Change the session's keyspace. Raises CommandError: no such one, or in a cluster."""
+        """Change the session's keyspace. Raises like check_keyspace()."""
+        self.check_keyspace(keyspace)
+        self.node.select(self.session, keyspace)
+
+    def check_keyspace(self, keyspace: int) -> None:
+        """Raise CommandError if there is no such keyspace: several shards have only 0."""
+        member = self.node.member
         if not 0 <= keyspace < DATABASES:
             raise CommandError("ERR DB index is out of range")
-        if keyspace and self.node.is_member:
+        if keyspace and member is not None and member.membership.shard.is_divided:
             raise CommandError("ERR SELECT is not allowed in cluster mode")
-        self.node.select(self.session, keyspace)
 
     def reset(self) -> None:
         """RESET: return the session to the state of a new connection."""

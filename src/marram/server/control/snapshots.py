@@ -300,6 +300,7 @@ def commitat(context: Context, args: Args) -> Reply:
     deadline that the key has in the snapshot. Raises CommandError (CONFLICT).
     """
     snapshot = _find(context, args[1])
+    context.check_keyspace(snapshot.keyspace)  # the session may have selected another since
     read, writes = _commit_parts(args)
     changes = [_change(snapshot, write, context.reader) for write in writes]
     if context.node.is_member and context.node.replication.has_replicas:

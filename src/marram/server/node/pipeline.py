@@ -181,7 +181,7 @@ class Pipeline(Runner):
         if row.many_keys:
             return not self.is_member and self.check_keys(row, args) is None
         return 0 < len(args[1]) <= self._max_key_bytes and (
-            self._served is None or self._served[slot_of(args[1])] > 0
+            self._served is None or (session.keyspace == 0 and self._served[slot_of(args[1])] > 0)
         )
 
     # -- the steps ---------------------------------------------------------------------------------

@@ -195,10 +195,10 @@ class Rows:
                 self.spellings[name] = row
         return row
 
-    def use_cluster_handlers(self) -> None:
-        """Switch to the handlers for a node of a cluster, where a command has one."""
+    def keep_within_keyspace(self, is_kept: bool) -> None:
+        """Switch to the handlers that refuse to take keys into another keyspace, or back."""
         for row in self._all:
-            row.run = row.command.run_in_cluster or row.run
+            row.run = (row.command.run_in_cluster if is_kept else None) or row.command.run
 
     def guard_writes(self, needs_checks: bool) -> None:
         """Send all commands that write down the slow path, or stop doing so."""

@@ -37,6 +37,11 @@ class GroupMember(NamedTuple):
     position: int = 0
     is_following: bool | None = None
 
+    @property
+    def has_data(self) -> bool:
+        """Whether it is known to have the shard's data. A learner may still be copying it."""
+        return self.role != "learner" or self.is_own or bool(self.is_following)
+
 
 class ShardMembers(NamedTuple):
     """A shard with its slots and nodes. group: its id. members: the leader first."""

@@ -1,8 +1,10 @@
 """Decides whether this node may run a command, and builds the redirect if it may not.
 
-The errors are those of Redis Cluster (MOVED, CROSSSLOT, ...), so its clients follow them. As those
-clients expect, all keys of a command must be in one slot. marram's own client may combine any keys
-that one shard owns.
+The errors are those of Redis Cluster (MOVED, CROSSSLOT, ...), so its clients follow them.
+
+While one shard has all slots, it takes any keys together, in any keyspace. Once the slots are
+divided, there is only keyspace 0, and all keys of a command must be in one slot, as in Redis
+Cluster. marram's own client may still combine any keys that one shard owns.
 
 Not here: which node is the leader (membership.py), and which slots this shard owns (own_slots.py).
 Threading: pure functions.
@@ -24,6 +26,7 @@ CROSSSLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
 READ_ONLY: Final = "READONLY You can't write against a read only replica."
 NOT_SERVED: Final = "CLUSTERDOWN Hash slot not served"
 IDLE: Final = "CLUSTERDOWN this shard serves nothing: `marram cluster status` says why"
+ONE_KEYSPACE: Final = "ERR the cluster now has several shards, and so only keyspace 0"
 _TAGGED: Final = re.compile(rb"[^{]*\{[^}]+\}")
 SLOT_IN_TRANSIT: Final = "TRYAGAIN the slot is being moved to another shard"
 
@@ -34,10 +37,13 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
     if channels is not None and channels.is_sharded and channels.is_checked:
         return _refused_channel(membership, channels.named_in(args))
     slots, writes = slots_of_command(session, row, args)
+    if membership.shard.is_divided:
+        if _leaves_keyspace_0(session, row, uses_data=slots is not None):
+            return ONE_KEYSPACE
+        if slots is not None and len(slots) > 1 and session.lib_name != OWN_CLIENT:
+            return CROSSSLOT
     if slots is None:
         return ""
-    if len(slots) > 1 and session.lib_name != OWN_CLIENT:
-        return CROSSSLOT
     served = membership.shard.served
     if served is not None:
         if writes and not slots and membership.shard.is_idle:
@@ -48,7 +54,9 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
         option = _cross_slot_option(row, args)
         if option:
             return f"ERR {option} option of SORT denied in Cluster mode."
-    if membership.leads or membership.is_seeking or (session.is_readonly and not writes):
+    if membership.leads or membership.is_seeking:
+        return ""
+    if session.is_readonly and not writes and not membership.is_joining:  # it has no data yet
         return ""
     address = membership.address_of(membership.leader).get("resp")
     if membership.leader == membership.node_id:
@@ -68,6 +76,17 @@ def uses_foreign_key(membership: Membership, row: Row, args: list[bytes]) -> boo
     return not all(served[slot_of(key)] for key in keys_of(row, args)) or bool(
         _cross_slot_option(row, args)
     )
+
+
+def _leaves_keyspace_0(session: Session, row: Row, *, uses_data: bool) -> bool:
+    """Whether a command would work in another keyspace, selected before the slots were divided.
+
+    A queued SELECT counts too: if it alone failed, the commands after it would use keyspace 0.
+    """
+    if row.name != "exec":
+        return uses_data and session.keyspace != 0
+    selects = (words[1] for queued, words in session.queue or () if queued.name == "select")
+    return session.keyspace != 0 or any(number != b"0" for number in selects)
 
 
 def _moved(membership: Membership, slot: int) -> str:
@@ -106,7 +125,7 @@ def _cross_slot_option(row: Row, args: list[bytes]) -> str:
 def _refused_channel(membership: Membership, names: Sequence[bytes]) -> str:
     """refusal() for sharded channels. Any node of the shard that owns their slot may serve them."""
     slots = {slot_of(name) for name in names}
-    if len(slots) > 1:
+    if len(slots) > 1 and membership.shard.is_divided:
         return CROSSSLOT
     slot = slots.pop()
     return "" if slot in membership.shard.own else _moved(membership, slot)

@@ -33,7 +33,7 @@ from marram.cluster.sharding import slot_map
 from marram.cluster.sharding.slot_map import REMOVED_SHARD, ShardInfo, SlotMap
 from marram.commands.spec import CommandError
 from marram.errors import Error
-from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, put
+from marram.foundation.coding.batch import OWN_KEYSPACE, put
 from marram.foundation.coding.event import GIVEN_KEY
 from marram.foundation.coding.slots import NO_SLOTS, Slots
 from marram.foundation.protocol.replies import OK, Reply
@@ -277,7 +277,7 @@ class ShardLeader:
         if shard_id not in shard.slot_map.present:
             raise CommandError("ERR that shard is not known here yet, or was removed")
         if slots & shard.own:
-            self._check_databases()
+            shard.check_keyspaces_empty()  # rule keyspaces-need-all-slots
             leaving = shard.moves.leaving.get(shard_id, NO_SLOTS) | (slots & shard.own)
             shard.given_ns, self._leadership.untouched_at = shard.now_ns(), -1
             shard.write(
@@ -296,14 +296,9 @@ class ShardLeader:
         if node.session.user is not node.users.member:
             raise CommandError("ERR only shards ask that of each other: see `marram cluster`")
 
-    def _check_databases(self) -> None:
-        if any(len(space) for space in self._shard.store.engine.spaces[1:DATABASES]):
-            raise CommandError("ERR other databases than 0 hold keys, and only 0 can be spread")
-
     def take(self, slots: Slots) -> Reply:
         """Import slots from their owners, in the background. Raises CommandError."""
         shard = self._shard
-        self._check_databases()
         if shard.is_idle:
             raise CommandError("ERR this shard serves nothing: see `marram cluster status`")
         arriving = NO_SLOTS if shard.moves.arrival is None else shard.moves.arrival.slots

@@ -46,6 +46,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from marram.cluster.replication.flow import Throttle
@@ -58,6 +59,7 @@ from marram.foundation.coding.slots import NO_SLOTS, Slots, slot_of
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.shard.own_slots import OwnSlots
+from marram.server.shard.shard import KEYSPACES_IN_USE
 from marram.server.shard.shard_connections import ShardConnections
 from marram.storage.store.clock import APART_MS
 from marram.storage.store.read.feed import ANSWER_BYTES
@@ -283,14 +285,16 @@ class SlotImporter:
         """Ask the source to give the slots away."""
         if arrival is not self._arrival:
             return
-        shard, self._unasked = self._shard, 0
+        shard, unasked, self._unasked = self._shard, self._unasked, 0
         slots = str(arrival.slots).encode()
         args = [b"CLUSTER", b"GIVE", slots, shard.shard_id.hex().encode()]
-        self._connections.ask(arrival.source, args, lambda reply: self._was_given(arrival, reply))
+        self._connections.ask(arrival.source, args, partial(self._was_given, arrival, unasked))
 
-    def _was_given(self, arrival: Arrival, reply: Reply) -> None:
+    def _was_given(self, arrival: Arrival, unasked: int, reply: Reply) -> None:
         if arrival is not self._arrival:
             return
+        if isinstance(reply, ErrorReply) and reply.text == KEYSPACES_IN_USE:
+            self._unasked = unasked  # this request gave nothing away, so it prevents no cancelling
         try:
             position, text = _list_of(reply)
             self._given = str(read_feed_position(position.decode())), slot_map.decode(text)

@@ -190,10 +190,11 @@ class BlockedCommands:
     def end_moved(self, remaining: Slots) -> None:
         """Rerun the commands whose keys moved to another shard, so that they are redirected.
 
+        Those in other keyspaces than 0 are rerun too, and refused: no key can arrive there.
         remaining: the slots that this shard still has.
         """
         for waiter in list(self._by_session.values()):
-            if not all(slot_of(key) in remaining for _, key in waiter.key_ids):
+            if any(keyspace or slot_of(key) not in remaining for keyspace, key in waiter.key_ids):
                 self._forget(waiter)
                 self._resume(waiter.session, waiter.command[1], waiter.deferred)
 
