@@ -13,7 +13,7 @@ from marram.foundation.protocol.replies import ErrorReply
 from marram.server.control.table import TABLE
 from tests.depth import SEED, deep
 from tests.differential.redis_oracle import MISSING, Connection, connect, redis_server
-from tests.server.serving import serving
+from tests.differential.servers import serving
 
 pytestmark = [
     pytest.mark.redis,

@@ -16,9 +16,10 @@ from marram.foundation.protocol.replies import ErrorReply, Simple
 from tests.cli.redis_process import redis_process
 from tests.cli.running import Cli
 from tests.differential.redis_oracle import MISSING, Connection, connect, redis_server
+from tests.differential.servers import serving
 from tests.e2e.cluster import until
 from tests.ports import free_port
-from tests.server.serving import Running, serving
+from tests.server.serving import Running
 
 pytestmark = [
     pytest.mark.redis,

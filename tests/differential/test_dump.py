@@ -8,8 +8,8 @@ import pytest
 
 from marram.foundation.protocol.replies import ErrorReply
 from tests.differential.redis_oracle import MISSING, Connection, connect, redis_server
+from tests.differential.servers import serving
 from tests.differential.test_elements import contents
-from tests.server.serving import serving
 
 pytestmark = [
     pytest.mark.redis,

@@ -10,7 +10,7 @@ import pytest
 from tests.depth import SEED, deep, drawn
 from tests.differential.elements import GROUPS, Command, Generator
 from tests.differential.redis_oracle import MISSING, Connection, connect, redis_server
-from tests.server.serving import serving
+from tests.differential.servers import serving
 
 pytestmark = [
     pytest.mark.redis,

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from tests.differential.redis_oracle import MISSING, connect, redis_server
+from tests.differential.servers import serving
 from tests.differential.test_scripts import lines_of
-from tests.server.serving import serving
 
 pytest.importorskip("lupa", reason="lupa is not installed: there are no scripts")
 pytestmark = [

@@ -12,7 +12,7 @@ from marram.foundation.protocol.replies import ErrorReply
 from marram.foundation.protocol.resp_client import ReplyParser
 from tests.depth import SEED, deep
 from tests.differential.redis_oracle import MISSING, connect, redis_server
-from tests.server.serving import serving
+from tests.differential.servers import serving
 
 pytestmark = [
     pytest.mark.redis,

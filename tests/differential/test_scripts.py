@@ -8,7 +8,7 @@ import pytest
 
 from marram.foundation.protocol.replies import ErrorReply
 from tests.differential.redis_oracle import MISSING, connect, redis_server
-from tests.server.serving import serving
+from tests.differential.servers import serving
 
 pytest.importorskip("lupa", reason="lupa is not installed: there are no scripts")
 pytestmark = [

@@ -18,6 +18,7 @@ from tests.depth import SEED, deep, drawn
 from tests.differential.comparison import alike
 from tests.differential.generator import KEYS, KEYSPACES, Command, Generator
 from tests.differential.redis_oracle import MISSING, Connection, connect, redis_server
+from tests.differential.servers import is_leader
 from tests.differential.sessions import SessionGenerator
 from tests.e2e.process import ServerProcess
 
@@ -58,9 +59,10 @@ def ports(engine: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tup
     """Redis's port and marram's."""
     directory = tmp_path_factory.mktemp("differential")
     (directory / "redis").mkdir()
+    role = ("--cluster", "new") if is_leader() else ("--durability", "none")
     with (
         redis_server(directory / "redis") as redis,
-        ServerProcess(directory / "db", "--durability", "none", *ENGINES[engine][0]) as marram,
+        ServerProcess(directory / "db", *role, *ENGINES[engine][0]) as marram,
     ):
         (_, port) = redis.ask(b"CONFIG", b"GET", b"port")
         yield int(port), marram.ports["resp"]

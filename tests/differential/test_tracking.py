@@ -10,7 +10,7 @@ import pytest
 from marram.foundation.protocol.replies import Push
 from marram.foundation.protocol.resp_client import ReplyParser
 from tests.differential.redis_oracle import MISSING, Connection, connect, redis_server
-from tests.server.serving import serving
+from tests.differential.servers import serving
 
 pytestmark = [
     pytest.mark.redis,

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.differential.redis_oracle import MISSING, connect, redis_server
-from tests.server.serving import serving
+from tests.differential.servers import serving
 
 pytestmark = [
     pytest.mark.redis,
