@@ -158,3 +158,25 @@ def test_a_table_that_cannot_be_read_for_the_count_does_not_latch_the_store() ->
     assert db.get(b"a") == b"3"
     db.compact()
     assert db.stats()["lsm"]["level0_depth"] == 0
+
+
+def test_expired_tables_are_freed_once_a_flush_has_room_again() -> None:
+    machine = MemoryEnv()
+    env = FaultyEnv(machine)
+
+    def wait_a_minute() -> None:
+        for _ in range(60):
+            machine.advance(1000)
+            machine.run_background()
+
+    with open_lsm(env, memtable_bytes=1024 * KIB) as db:
+        db.put(b"expires", b"v", ttl=10)
+        db.checkpoint()
+        db.put(b"stays", b"v")
+        full = env.add(Fault("write", "*/tables/*", error=errno.ENOSPC, times=None))
+        wait_a_minute()
+        assert 0 < full.fired < 10
+        env.clear()
+        wait_a_minute()
+        assert not db.stats()["checkpoint"]["last_error"]
+        assert db.store.engine.spaces[0].get(b"expires") is None
