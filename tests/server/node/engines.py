@@ -33,6 +33,7 @@ MEMORY_ALONE = {
     "test_a_primary_without_elections_sends_nothing_before_its_sync",
     "test_a_leader_that_lost_what_it_sent_does_not_lead_in_that_epoch_again",
     "test_a_follower_that_reconnects_keeps_what_the_leader_has_not_synced_yet",
+    "test_a_new_leader_does_not_send_the_time_of_its_start",
     # Look at the files of the memory engine; test_compact.py looks at those of lsm.
     "test_verify_reports_what_it_read",
     "test_verify_finds_damage_under_a_running_store",

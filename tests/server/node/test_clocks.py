@@ -16,6 +16,7 @@ from marram.storage.tools.restore import RestorePoint, restore
 from marram.storage.tools.series import BackupSeries, choose
 from tests.server.node.harness import Client, World
 from tests.server.node.replicas import Net, port_of, state, told
+from tests.server.node.test_health import begin
 from tests.simulated.disk import MemoryEnv
 
 NOW_S = 1_800_000_000
@@ -237,6 +238,22 @@ def test_a_heartbeat_alone_takes_a_replicas_clock_back() -> None:
     replica = net.world("b", machine=replica.machine)
     net.advance(2000)
     assert 3590 < replica.client()("TTL", "session") < 3600
+
+
+@pytest.mark.parametrize("ahead_ms", [0, AHEAD_MS])
+def test_a_new_leader_does_not_send_the_time_of_its_start(ahead_ms: int) -> None:
+    net = Net()
+    begin(net, "abc")
+    net.stop("b")
+    machine = net.worlds["b"].machine
+    shift_clock(machine, ahead_ms)
+    old, new = net.worlds["a"], net.world("b", machine=machine)
+    net.advance(10_000)
+    net.unsynced.add(new)  # so that it has no newer time to send
+    old.client()("CLUSTER", "HANDOVER", new.node.replication.node_id.hex())
+    net.advance(200)
+    assert not new.store.read_only and new.store.positions.durable < new.store.last
+    assert abs(new.node.replication.upstream_status().time_ms - new.store.now_ms()) < 1000
 
 
 @pytest.mark.parametrize("name", ["a", "b"])

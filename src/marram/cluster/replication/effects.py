@@ -204,7 +204,7 @@ class Committed:
 
 @dataclass(frozen=True, slots=True)
 class FollowTime:
-    """Advance the store's clock to the upstream's, `time_ms` since 1970, if no batch is missing.
+    """Set the store's clock to the upstream's, `time_ms` since 1970 (Store.hear_clock()).
 
     ahead_ms: how far the primary's store clock is ahead of its wall clock.
     """
