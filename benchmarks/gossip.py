@@ -95,7 +95,8 @@ def resting_ms(known: SlotMap) -> float:
     )
     slots: Any = SimpleNamespace(slot_map=replace(known, groups=groups))
     addresses: Any = SimpleNamespace(heard_of=lambda members: [])
-    connections = ShardConnections(slots, mesh, addresses, "")
+    state: Any = None  # only requests need it
+    connections = ShardConnections(state, slots, mesh, addresses, "")
     connections.tick(0)  # chooses whom to connect to
     for group in others:
         peer = SimpleNamespace(

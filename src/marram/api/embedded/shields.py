@@ -32,7 +32,7 @@ from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from marram.api.embedded.key_methods import KeyMethods
-from marram.api.handles.bypasses import OPEN, OfStore, note_write
+from marram.api.handles.bypasses import OPEN, note_write
 from marram.foundation.coding.position import Position
 from marram.foundation.env import uninterrupted
 from marram.foundation.env.api import Env
@@ -49,7 +49,7 @@ T = TypeVar("T")
 P = ParamSpec("P")
 
 
-class _OfStore(OfStore, Protocol):
+class _OfStore(Protocol):
     _store: Store
 
     @property
@@ -84,15 +84,15 @@ def shielded_write(method: Callable[Concatenate[S, P], T]) -> Callable[Concatena
 
 
 def _deferring(
-    method: Callable[Concatenate[S, P], T], *, writes: bool, notes: bool = False
+    method: Callable[Concatenate[S, P], T], *, writes: bool, note: Callable[[S], None] | None = None
 ) -> Callable[Concatenate[S, P], T]:
-    """notes: keep rule note-each-write, which the method cannot on the helper's thread."""
+    """note: keeps rule note-each-write, which the method cannot on the helper's thread."""
     from marram.foundation.env import deferred_signals
 
     @wraps(method)
     def call(self: S, *args: P.args, **kwargs: P.kwargs) -> T:
-        if OPEN and notes:
-            note_write(self)
+        if OPEN and note is not None:
+            note(self)
         store, work = self._store, partial(method, self, *args, **kwargs)
         run, group_commit = store.env.uninterrupted, store.group_commit
         if run is not uninterrupted.run or (writes and group_commit.sync_each):
@@ -111,8 +111,8 @@ else:
 
         __slots__ = ()
 
-        put = _deferring(KeyMethods.put, writes=True, notes=True)
-        delete = _deferring(KeyMethods.delete, writes=True, notes=True)
+        put = _deferring(KeyMethods.put, writes=True, note=note_write)
+        delete = _deferring(KeyMethods.delete, writes=True, note=note_write)
         _shielded_get = _deferring(KeyMethods._get, writes=False)
 
         @wraps(KeyMethods.get)

@@ -181,7 +181,7 @@ class Server:
         self.membership: Any = self.node.member and self.node.member.membership
         self._loop: Any = self.world.loop
         self._committer = self._make_committer()
-        self._clients = ConnectionRegistry(self.node, self._committer, _CONFIG, self._loop)
+        self.clients = ConnectionRegistry(self.node, self._committer, _CONFIG, self._loop)
 
     def __repr__(self) -> str:
         return self.name
@@ -204,7 +204,7 @@ class Server:
 
     def open(self) -> None:
         replication, committer = self.replication, self._committer
-        replication.hooks = _Hooks(self, committer, self._clients, self._loop)
+        replication.hooks = _Hooks(self, committer, self.clients, self._loop)
         replication.address = f"resp={self.name}:7379 frame={self.name}:{FRAME_PORT}"
         committer.audience = replication
         if hold_s := replication.hold_start(""):
@@ -305,7 +305,7 @@ class Server:
     def accept_client(self, client: Process) -> Wire:
         """Return the client's end of a new connection for RESP."""
         near, far = self._shard.network.connect(client, self)
-        connection = RespConnection(self._clients, RespLimits())
+        connection = RespConnection(self.clients, RespLimits())
 
         def first(data: bytes) -> None:
             connection.connection_made(far)

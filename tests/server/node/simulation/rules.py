@@ -148,7 +148,8 @@ class Rules:
             f"leader-lease: {server} has a longer one than its followers keep to"
         )
         if membership.leadership is None:
-            assert all(each.waits_for_heartbeat <= gate.confirmed for each in gate._waiting), (
+            held = [each for each in server.clients.connections if each.unsent_bytes()]
+            assert all(each.waits_for_heartbeat <= gate.confirmed for each in held), (
                 f"leadership-ends-whole: {server} keeps a reply that a later epoch would confirm"
             )
         elif gate.next_heartbeat and not membership.is_seeking:
