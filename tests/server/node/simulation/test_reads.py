@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import closing
+from itertools import islice
 
 import pytest
 
@@ -22,8 +23,9 @@ def test_a_read_by_http_or_grpc_waits_for_a_majority(is_cut_off: bool) -> None:
         if is_cut_off:
             isolate(shard, [shard.leader])
         waiting = server.replication.hooks.gate.wait(0)
-        server.run(lambda: next(waiting.__await__(), None))
-        assert waiting.cr_suspended, "confirm-reads-by-heartbeat: it is answered at once"
+        awaited = []
+        server.run(lambda: awaited.extend(islice(waiting.__await__(), 1)))
+        assert awaited, "confirm-reads-by-heartbeat: it is answered at once"
         shard.time.advance(1000)
         with pytest.raises(OutcomeUnknown if is_cut_off else StopIteration):
             waiting.send(None)
