@@ -78,8 +78,8 @@ BUGS = {
         "cluster",
         "the leader answers reads without a heartbeat",
         "server/shard/membership.py",
-        "else election.last_heartbeat + 1",
-        "else 0",
+        "election.last_heartbeat + 1 if needs_others else 0",
+        "0",
     ),
     "lease by the wall clock": Bug(
         "cluster --lease",

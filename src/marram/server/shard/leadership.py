@@ -12,11 +12,38 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-if TYPE_CHECKING:
-    from marram.server.shard.shard_leader import ShardLeader
-    from marram.server.shard.transfer import Transfer
+from marram.server.shard.transfer import Transfer
+
+
+class _Vetting(Protocol):
+    @property
+    def is_asking(self) -> bool: ...
+
+    @property
+    def strangers(self) -> list[bytes]: ...
+
+
+class _Importer(Protocol):
+    rows: int
+
+    def restart(self) -> None: ...
+
+
+class SlotLeader(Protocol):
+    """ShardLeader (shard_leader.py), as far as the modules that it imports use it."""
+
+    @property
+    def vetting(self) -> _Vetting:
+        """Whether this shard, and each other one, has a place."""
+
+    @property
+    def importer(self) -> _Importer:
+        """The import of slots."""
+
+    def tick(self, now_ns: int) -> None:
+        """Called every 100 ms."""
 
 
 @dataclass(slots=True, eq=False)
@@ -39,7 +66,7 @@ class Leadership:
     """Each member's position when its link ended."""
     forgetful: dict[bytes, int] = field(default_factory=dict)
     """The members that have returned without batches that they had acknowledged, and how many."""
-    shard_leader: ShardLeader | None = None
+    shard_leader: SlotLeader | None = None
     """Its work among other shards. None until its first batch is committed, and it serves."""
     transfer: Transfer | None = None
     """The transfer of leadership that is running."""

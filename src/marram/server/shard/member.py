@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeVarTuple
+from typing import Final, TypeVarTuple
 
 from marram.cluster.replication.acks import AckRules
 from marram.cluster.replication.election import (
@@ -32,10 +32,7 @@ from marram.foundation.coding.batch import Batch, Change
 from marram.server.replication.record import Ballot
 from marram.server.replication.replica_connection import ReplicaConnection
 from marram.server.replication.role import ServerRole
-from marram.server.shard.leadership import Leadership
-
-if TYPE_CHECKING:
-    from marram.server.shard.shard_leader import ShardLeader
+from marram.server.shard.leadership import Leadership, SlotLeader
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -121,7 +118,7 @@ class MemberState:
         return self.leadership is not None and self.leadership.shard_leader is not None
 
     @property
-    def shard_leader(self) -> ShardLeader | None:
+    def shard_leader(self) -> SlotLeader | None:
         """This node's work among other shards; None unless it leads."""
         return None if self.leadership is None else self.leadership.shard_leader
 

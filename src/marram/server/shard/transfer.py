@@ -19,9 +19,9 @@ import math
 from collections.abc import Callable
 from typing import Final
 
+from marram.cluster.replication.election import Election, Role
 from marram.cluster.replication.primary import ReplicaFeed
-from marram.server.shard.leadership import Leadership
-from marram.server.shard.member import MemberState
+from marram.server.node.state import NodeState
 
 _POLL_S: Final = 0.002
 _PAUSE_LIMITS: Final = 4  # after a failure, the leader serves for so many times the limit
@@ -32,8 +32,8 @@ class Transfer:
 
     def __init__(
         self,
-        state: MemberState,
-        leadership: Leadership,
+        node: NodeState,
+        election: Election,
         to: bytes,
         choose: Callable[[bytes], ReplicaFeed | None],
         ask: Callable[[bytes], None],
@@ -44,18 +44,23 @@ class Transfer:
         """
         self.to = to
         self.callers: list[Callable[[], None]] = []
-        self._state = state
-        self._leadership = leadership
+        self._node = node
+        self._election = election
+        self._epoch = election.epoch
         self._choose = choose
         self._ask = ask
-        self._node = state.replication.node
-        self._limit_ns = state.election_timeout_ns + state.election.slack_ns
+        self._limit_ns = node.settings.replication.election_timeout_ms * 10**6 + election.slack_ns
         self._until_ns = self._node.env.monotonic_ns() + self._limit_ns
-        self.heartbeat: int = state.election.last_heartbeat + 1
+        self.heartbeat: int = election.last_heartbeat + 1
         """The last that any reply waits for. No read begins after it, because reads are held."""
         self._latest_ns = math.inf
         self._has_asked = False
         self._node.loop.call_later(0, self._advance)
+
+    @property
+    def pause_ns(self) -> int:
+        """For how long the leader should serve before it tries again, if this one fails."""
+        return _PAUSE_LIMITS * self._limit_ns
 
     def end_within(self, limit_s: float) -> None:
         """Give up after so long at the latest, however long the election timeout is."""
@@ -64,14 +69,14 @@ class Transfer:
     def _advance(self) -> None:
         now_ns = self._node.env.monotonic_ns()
         is_late = now_ns >= min(self._until_ns, self._latest_ns)
-        if self._state.leadership is not self._leadership or is_late:
-            self._end(now_ns)
+        if is_late or (self._election.role, self._election.epoch) != (Role.LEADER, self._epoch):
+            self._end()
             return
         # A successor that was asked closes its link before its request for votes arrives here.
         if not self._has_asked:
             successor = self._choose(self.to)
             if successor is None:
-                self._end(now_ns)
+                self._end()
                 return
             if self._is_quiet and successor.durable >= self._node.store.last:
                 self._has_asked, self._until_ns = True, now_ns + self._limit_ns
@@ -82,11 +87,8 @@ class Transfer:
     def _is_quiet(self) -> bool:
         """Whether all commands that have run can be answered."""
         store = self._node.store
-        return store.committed == store.last and self._state.election.confirmed >= self.heartbeat
+        return store.committed == store.last and self._election.confirmed >= self.heartbeat
 
-    def _end(self, now_ns: int) -> None:
-        self._leadership.transfer = None
-        self._leadership.next_transfer_ns = now_ns + _PAUSE_LIMITS * self._limit_ns
-        self._state.update_hold()
+    def _end(self) -> None:
         for then in self.callers:
             then()
