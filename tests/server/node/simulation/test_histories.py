@@ -45,7 +45,9 @@ def test_a_node_is_elected_before_it_has_synced_a_committed_batch() -> None:
         shard.time.advance(5)
         slow.sync_ms = shard.sync_ms
         assert slow.server.store.positions.durable < slow.server.store.last
-        leader.server.run(lambda: leader.server.membership._ask_to_lead(shard.node_id(slow)))
+        membership = leader.server.membership
+        timeout_now = membership.election.transfer_leadership(shard.node_id(slow))
+        leader.server.run(lambda: membership._step(timeout_now))
         assert shard.time.until(lambda: shard.leader is slow, 1000)
 
 
