@@ -1,4 +1,4 @@
-"""The bucket's commands in docs/backups.md, run in a shell. And what a first try gets wrong.
+"""The commands in docs/buckets.md, run in a shell. And what a first try gets wrong.
 
 The servers get free ports from the environment, and the page's URL another path for each test.
 """
@@ -31,7 +31,7 @@ from tests.simulated.disk import MemoryEnv
 
 pytestmark = pytest.mark.timeout(600)
 
-PAGE = (ROOT / "docs" / "backups.md").read_text()
+PAGE = (ROOT / "docs" / "buckets.md").read_text()
 _STEP = re.compile(r"^    \w*\$ (.*)$", re.MULTILINE)
 _MARRAM = f'marram() {{ exec "{sys.executable}" -m marram.cli.main "$@"; }}\n'
 

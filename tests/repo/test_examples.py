@@ -92,7 +92,6 @@ def test_ctrl_c_ends_the_demo_quietly_and_leaves_nothing(step: str, tmp_path: pa
 SERVER = "$ marram serve --durability none &\nmarram ready ..."
 SECRET = "$ echo 'a long secret' > secret"
 BEFORE = {  # what a page takes for granted
-    "docs/details/backups.md": "$ marram put greeting hello --dir restored\nOK",
     "docs/console.md": SERVER,
     "docs/diskcache.md": """$ python -c 'from diskcache import Cache; c = Cache("old-cache"); \
 c["text"] = "a"; c["set"] = {1}'""",
@@ -204,7 +203,7 @@ def test_no_example_of_the_manual_escapes_the_tests() -> None:
                 escaping.append(f"{page}: {block.text}")
         prose = re.sub(r"(?ms)^```.*?^```$", "", (ROOT / page).read_text())
         if page not in (
-            "docs/backups.md",
+            "docs/buckets.md",
             "docs/runbooks.md",
         ):  # other tests read their indented steps
             escaping += [f"{page}: {line}" for line in re.findall(r"\n\n {4}(.*)", prose)]

@@ -319,7 +319,7 @@ class Copies:
         self._check(replica.data)
 
     def _restart_at_gap(self) -> None:
-        """Do what docs/details/backups.md says, if the replica reports a full disk's gap."""
+        """Do what docs/buckets.md says, if the replica reports a full disk's gap."""
         system, (servers, replica) = self._system, self._bucket_replica
         problems = replica.ask("INFO", "problems") or b""
         if "full" not in self._plan.events or b"bucket_gap" not in problems:
