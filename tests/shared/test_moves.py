@@ -295,7 +295,7 @@ def test_threads_are_held_back_by_the_engine_also_beside_an_event_loop(data, mon
     asyncio.run(main())
 
 
-# -- the failure table of docs/details/processes.md ------------------------------------------------
+# -- the failure table of docs/processes.md --------------------------------------------------------
 
 DIES_AT = {
     "launch": "from marram.shared import local_host as at; at.launch_owner = die",
