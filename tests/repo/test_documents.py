@@ -44,7 +44,6 @@ ABOUT_ALL_PARTS = (  # so these pages have no status of their own
     "install.md",
     "limits.md",
     "memory-and-disk.md",
-    "notebooks.md",
     "server-tutorial.md",
     "symptoms.md",
     "tuning.md",
