@@ -24,8 +24,21 @@ INTRODUCTION = """# Metrics
 A server has these at `GET /metrics`, for Prometheus. If it has a password, send that as HTTP Basic
 ([users](access.md#users)). The names are stable. Metrics of the `lsm` engine, of clusters and of
 replicas appear only where these are in use. Job queues have
-[gauges of their own](watching-queues.md#gauges).
+[gauges of their own](#queues).
 """
+QUEUES = """
+## Queues
+
+Scrape `/metrics/queues` of a server, or of each node of a cluster. The user needs `+@read` for
+`marram-queues/*`. A scrape counts all jobs, a few at a time. Without a server,
+`marram queue list --prometheus` prints the same text. A queue without jobs and schedules has no
+gauges.
+
+* `marram_queue_jobs{queue,state}`: the number of jobs.
+* `marram_queue_oldest_ready_seconds{queue}`: the time since the oldest ready job was first due.
+* `marram_queue_longest_running_seconds{queue}`: the longest time that a running job has taken.
+* `marram_queue_schedule_last_timestamp_seconds{queue,schedule}`: when a schedule last fired or was
+  skipped; at first, when it was declared."""
 
 SERVERS: tuple[dict[str, Any], ...] = (
     {"engine": "lsm", "cluster": "new", "frame_port": 0},
@@ -52,7 +65,7 @@ def families(tmp_path_factory: pytest.TempPathFactory) -> dict[str, tuple[str, s
 def test_the_page_about_metrics_lists_every_one(families: dict[str, tuple[str, str]]) -> None:
     rows = ["| metric | kind | meaning |", "|---|---|---|"]
     rows += [f"| `{name}` | {kind} | {help} |" for name, (kind, help) in families.items()]
-    check_page("metrics.md", "\n".join([INTRODUCTION, *rows]))
+    check_page("metrics.md", "\n".join([INTRODUCTION, *rows, QUEUES]))
 
 
 def test_alerts_and_board_name_metrics_that_exist(families: dict[str, tuple[str, str]]) -> None:
