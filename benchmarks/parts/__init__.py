@@ -43,9 +43,7 @@ HEADLINES = (
     Headline("server: synced `SET`, 50 clients", server.PART, "set-50"),
     Headline("cluster: `SET`, 3 nodes, 50 clients", cluster.PART, "writes-50"),
     Headline("cluster: failover from a silent leader", network.PART, "silent"),
+    Headline("the same for an open Python handle", network.PART, "handle"),
     Headline("`db.get()`, 1 process", embedded.PART, "get"),
     Headline("`db.put()`, unsynced, 4 processes", processes.PART, "unsynced-4-writes"),
-    Headline("a hit of `memoize()`, 4 processes", everyday.PART, "a hit of `memoize()`-unsynced-4"),
-    Headline("a short program's first `Cache.set()`", cache.PART, "first set"),
-    Headline("`Worker.run()`: synced tasks, 4 workers", tasks.PART, "drain-4"),
 )

@@ -1,4 +1,4 @@
-"""The README's program, grown into a workload that can be checked afterwards.
+"""A program with a dict and tasks, as a workload that can be checked afterwards.
 
     python program.py URL work         # runs tasks and jobs until it is killed
     python program.py URL produce      # until its input ends; prints what it has found wrong

@@ -1,4 +1,4 @@
-"""The README's program (program.py) with workers on three hosts, under random faults.
+"""An application (program.py) with workers on three hosts, under random faults.
 
 TEST_DEPTH=90 makes it half an hour; give pytest `--timeout 0` then. TEST_SEED draws other faults.
 """

@@ -11,6 +11,8 @@ What a fenced block is for follows from its first line:
                                 for any text, and alone in a line for the rest of the output.
                                 Behind "host1$ " is a server, which runs in that machine's folder
     ```console no-run           commands that install or build software, or that measure
+    ```sh                       commands without prompts, which are pasted whole. Their output ends
+                                as the comments with "prints:" say. no-run works here, too
 
 Every command must succeed. Only addresses differ from the page: a machine 10.0.0.N is 127.0.0.N,
 and the ports are free ones.
@@ -122,6 +124,11 @@ class Reader:
             assert self._rest() == _PRINTED.findall(block.text), block.text
         elif block.language == "console" and not block.no_run:
             self.enter(block.text)
+        elif block.language == "sh" and not block.no_run:
+            self._type(f"{self._local(block.text)}echo; echo '{_END}'")
+            printed = "\n".join(self._rest()).rstrip()
+            assert "this has failed" not in printed, printed
+            assert printed.endswith("\n".join(_PRINTED.findall(block.text))), printed
 
     def enter(self, session: str) -> None:
         """Type the commands of a console block, and check what they print."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pathlib
+import posixpath
 import re
 from collections import defaultdict
 from typing import Any
@@ -248,18 +249,33 @@ def test_the_front_page_has_the_books_and_a_few_pages_of_each() -> None:
     assert len(LISTED.findall(front)) <= FRONT_PAGES_MAX
 
 
-def test_each_page_has_the_status_that_the_readme_gives_it() -> None:
+def labelled_pages() -> list[tuple[str, str]]:
     """A link to a whole page gives it the row's status; a link to a section does not."""
+    table = (DOCS / "tested.md").read_text()
+    rows = re.findall(r"^\| (stable|beta|experimental) \|([^|]+)", table, re.MULTILINE)
+    return [
+        (posixpath.normpath(f"docs/{page}"), status)
+        for status, parts in rows
+        for page in WHOLE_PAGE.findall(parts)
+    ]
+
+
+def test_the_readme_gives_each_feature_the_status_of_its_pages() -> None:
     readme = (ROOT / "README.md").read_text()
-    rows = re.findall(r"^\| (stable|beta|experimental) \|([^|]+)", readme, re.MULTILINE)
-    listed = [(page, status) for status, parts in rows for page in WHOLE_PAGE.findall(parts)]
+    rows = re.findall(r"^\|([^|]+)\| (stable|beta|experimental)\b", readme, re.MULTILINE)
+    shown = {(page, status) for parts, status in rows for page in WHOLE_PAGE.findall(parts)}
+    assert len(shown) > 10
+    assert shown - set(labelled_pages()) == set()
+
+
+def test_each_page_has_the_status_that_the_table_of_labels_gives_it() -> None:
     labels = {
         page.relative_to(ROOT).as_posix(): label[1]
         for folder in ("docs", "deploy")
         for page in (ROOT / folder).rglob("*.md")
         if (label := LABEL.match(page.read_text()))
     }
-    assert sorted(labels.items()) == sorted(listed)
+    assert sorted(labels.items()) == sorted(labelled_pages())
     unlabelled = {page.removeprefix("docs/") for page in manual() if page not in labels}
     unlabelled = {page for page in unlabelled if not page.startswith("details/")}  # see its guide
     assert unlabelled == set(ABOUT_ALL_PARTS), "put a label below the title, as in docs/locks.md"

@@ -131,7 +131,7 @@ NOT_RUN = (
 
 
 def has_examples(page: str) -> bool:
-    return any(block.language in ("python", "console") for block in blocks_of(page))
+    return any(block.language in ("python", "console", "sh") for block in blocks_of(page))
 
 
 def skip_without_redis(page: str) -> None:
@@ -197,8 +197,8 @@ def test_no_example_of_the_manual_escapes_the_tests() -> None:
     escaping = []
     for page in manual():
         for block in blocks_of(page):
-            typed = [line for line in block.text.splitlines() if line.startswith("$ ")]
-            is_excused = typed and all(line[2:].startswith(NOT_RUN) for line in typed)
+            typed = re.findall(r".+" if block.language == "sh" else r"(?m)^\$ (.*)", block.text)
+            is_excused = typed and all(line.startswith(NOT_RUN) for line in typed)
             if not block.language or (block.no_run and not is_excused):
                 escaping.append(f"{page}: {block.text}")
         prose = re.sub(r"(?ms)^```.*?^```$", "", (ROOT / page).read_text())
