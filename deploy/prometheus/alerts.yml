@@ -73,6 +73,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a disk was cloned, wiped or put back ({{ $labels.reason }})"
           description: Acknowledged writes are in danger. `marram doctor` says what to do.
+      - alert: MarramDamaged
+        expr: marram_problem{reason="damaged"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}, or another node of its shard, has a damaged file"
+          description: Do not restart that server. `marram doctor` names it, and says what to do.
       - alert: MarramChangeStuck
         expr: marram_problem{reason=~"changing_voters|one_voter|slots_stuck|catching_up|unknown_shard"} > 0
         for: 15m

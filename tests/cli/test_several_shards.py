@@ -92,16 +92,16 @@ def test_a_backup_of_all_shards_has_every_key_or_fails(
                 found |= dict(db)
         assert found == data
 
-        run, ask_status, weights = each_shard._run, each_shard.ask_status, iter([2, 1])
+        run, ask_status, weights = each_shard.run_at, each_shard.ask_status, iter([2, 1])
 
-        def move_first(leader, call):
+        def move_first(leader, call, leads):
             weight = f"{shard['target'][-8:]}={next(weights)}"
             assert (
                 cli("cluster", "rebalance", "--connect", at, "--weight", weight, "--yes").code == 0
             )
-            return run(leader, call)
+            return run(leader, call, leads=leads)
 
-        monkeypatch.setattr(each_shard, "_run", move_first)
+        monkeypatch.setattr(each_shard, "run_at", move_first)
         assert "slots have moved meanwhile" in cli("backup", "--connect", at, "moved").error
 
         def with_a_move(server, compares):

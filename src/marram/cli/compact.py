@@ -8,6 +8,9 @@ main thread polls its progress.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -29,11 +32,13 @@ from marram.cli.progress import Callback
 from marram.cli.render import size_text
 from marram.cli.sharing import needing_the_store
 from marram.cli.upkeep import print_by_shard, stats_by_shard
+from marram.errors import Error
 from marram.foundation.env.paths import absolute
 from marram.foundation.options import AUTO, COMPRESSIONS, ENGINES
 
 if TYPE_CHECKING:
-    from marram.api.client.remote import RemoteDB
+    from marram.cli.cluster.each_node import Shard
+    from marram.commands.call import Call
 
 _POLL_S = 0.2
 
@@ -62,20 +67,27 @@ def compact(
     """Compact the store: drop deleted and overwritten data.
 
     All data is flushed and merged down as far as possible. The memory engine has no tables, and
-    makes a checkpoint instead. With --connect the server compacts while it keeps serving.
+    makes a checkpoint instead. With --connect the server compacts while it keeps serving. In a
+    cluster every node does, one at a time.
     """
+    from marram.api.client import calls
     from marram.api.embedded.db import DB
+    from marram.cli.cluster.each_node import shards_at
 
     low = None if start is None else coding.read(start)
     high = None if stop is None else coding.read(stop)
     if only is not None and low is None:
         low = b""  # without any range, all keyspaces would be compacted
+    if shards := shards_at(location):
+        _compact_nodes(shards, only or 0, calls.compact(low, high), as_json)
+        return
     with progress.show("compact", size=True) as on_progress, location.open() as db:
         before = stats_by_shard(db)
         if isinstance(db, DB):
             db.keyspace(only or 0).compact(low, high, on_progress)
         else:
-            _compact_there(db.keyspace(only or 0), low, high, on_progress)
+            work = partial(db.keyspace(only or 0).compact, low, high)
+            _with_progress(work, db._send, on_progress)
         after = stats_by_shard(db)
     if as_json:
         print_by_shard(list(map(_compacted, before, after)))
@@ -84,29 +96,58 @@ def compact(
             click.echo(f"OK ({summary})")
 
 
-def _compact_there(
-    server: RemoteDB, start: bytes | None, stop: bytes | None, on_progress: Callback | None
+def _compact_nodes(shards: list[Shard], keyspace: int, call: Call[None], as_json: bool) -> None:
+    """Compact every node. Raises Error at the end, if any of them has failed."""
+    from marram.api.client import calls
+    from marram.cli.cluster.each_shard import run_at
+
+    results, failures = [], []
+    for shard in shards:
+        nodes = []
+        for name, node in shard.nodes.items():
+            try:
+                before = run_at(node, calls.stats())
+                with progress.show("compact", size=True) as on_progress:
+                    work = partial(run_at, replace(node, keyspace=keyspace), call)
+                    _with_progress(work, partial(run_at, node), on_progress)
+                after = run_at(node, calls.stats())
+            except Error as error:
+                failures.append(f"{name} was not compacted: {error}")
+                continue
+            nodes.append({"node": name, **_compacted(before, after)})
+            if not as_json:
+                click.echo(f"OK ({_summary(before, after)}) for {name}")
+        results += [first | {"nodes": nodes, "warnings": shard.unreached} for first in nodes[:1]]
+    if failures:
+        raise Error("; ".join(failures))
+    if as_json:
+        print_by_shard(results)
+
+
+def _with_progress(
+    compaction: Callable[[], None],
+    send: Callable[[Call[dict[str, Any]]], dict[str, Any]],
+    on_progress: Callback | None,
 ) -> None:
-    """Run a compaction on a server, and report its progress."""
+    """Run a compaction on a server, and report its progress. send: makes a call there."""
     if on_progress is None:
-        server.compact(start, stop)
+        compaction()
         return
     from marram.api.client import calls
-    from marram.errors import Error
     from marram.foundation.env import posix_env
 
     failures: list[Exception] = []
 
     def work() -> None:
         try:
-            server.compact(start, stop)
+            compaction()
         except Exception as error:  # raised again on the main thread
             failures.append(error)
 
     task = posix_env().start("marram-compact", work)
     while not task.join(_POLL_S):
         try:
-            status = server._send(calls.compaction_status())
+            status = send(calls.compaction_status())
         except Error:
             continue  # the compacting thread reports the error
         on_progress(status.get("requested_done_bytes", 0), status.get("requested_total_bytes", 0))

@@ -32,7 +32,7 @@ from marram.cli.backups import archive_at, key_option, verify_archive
 from marram.cli.options import Location, json_option, print_json, store_options
 from marram.cli.render import size_text
 from marram.cli.sharing import connect_to_owner, directly_or_shared
-from marram.errors import ConnectionLost
+from marram.errors import Error
 from marram.foundation.arguments import LOCK_WAIT_S
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
@@ -495,6 +495,7 @@ CHECKS: Final[tuple[Check, ...]] = (
 
 
 _NAMES: Final = {
+    "damaged": "damage",
     "store_failed": "failed store",
     "upstream_down": "replica alone",
 }
@@ -550,10 +551,12 @@ def doctor(location: Location, as_json: bool, key_file: str) -> int:
     """Check a server or a directory, and suggest fixes.
 
     The worst and oldest finding is first; the exit code is 1 if one needs attention. A server
-    (--connect) gets the most checks: disk, backups, replicas, memory; so does every other shard. In
-    a directory that is shared or not in use, every byte is verified; so it is if --dir is the URL
-    of backups. Nothing is changed.
+    (--connect) gets the most checks: disk, backups, replicas, memory; so does every other node of
+    its cluster. In a directory that is shared or not in use, every byte is verified; so it is if
+    --dir is the URL of backups. Nothing is changed.
     """
+    from marram.cli.cluster.status import fragile
+
     if location.directory is None:
         figures = _of_server(location.target())
     elif (archive := archive_at(location.directory, key_file)) is not None:
@@ -562,8 +565,9 @@ def doctor(location: Location, as_json: bool, key_file: str) -> int:
         directory = absolute(location.directory)
         figures = directly_or_shared(directory, lambda: _of_directory(directory), _of_owner)
     found = examine(figures)
-    for shard in figures.get("cluster", {}).get("groups", [])[1:] if location.address else []:
-        found += _examine_shard(location.target(), shard, found)
+    cluster = figures.get("cluster", {}) if location.address else {}
+    for shard in cluster.get("groups", []):
+        found += _examine_others(location.target(), shard, cluster.get("node"), found)
     found.sort(key=_urgency)
     if as_json:
         print_json([each._asdict() | {"level": each.level.name.lower()} for each in found])
@@ -573,6 +577,8 @@ def doctor(location: Location, as_json: bool, key_file: str) -> int:
             name = f"{each.name}, since {since:%b %d %H:%M:%S}" if each.since_ms else each.name
             click.echo(f"{each.level.name.lower():6}  {name}: {each.problem}.")
             click.echo(f"        {each.advice}")
+        for line in fragile(cluster.get("groups", [])):
+            click.echo(line)
         if not found:
             click.echo("All is well.")
     return int(any(each.level > Level.NOTE for each in found))
@@ -591,25 +597,34 @@ def _of_server(target: Target) -> Figures:
     return figures
 
 
-def _examine_shard(server: Target, shard: dict[str, Any], known: list[Finding]) -> list[Finding]:
-    """Return what is not `known` yet of another shard's leader, and of its nodes with backups."""
+def _examine_others(
+    server: Target, shard: dict[str, Any], asked: str | None, known: list[Finding]
+) -> list[Finding]:
+    """Return what the checks find at a shard's nodes. What several have alike is listed once.
+
+    asked: the id of the node whose findings are `known`, with the problems of the whole cluster.
+    """
     from marram.api.client.figures import info_sections
-    from marram.cli.cluster.status import addresses, ask, leaders, target_at
+    from marram.cli.cluster.status import addresses, ask, target_at
 
     nodes: dict[str, Figures] = {}
-    for address in addresses(node for node in shard["members"] if node["connected"]):
-        with suppress(ConnectionLost):  # the cluster's status reports nodes that are down
+    others = [node for node in shard["members"] if node["node"] != asked]
+    for address in addresses(node for node in others if node["connected"]):
+        with suppress(Error):  # the cluster's status names the nodes that cannot be asked
             nodes[address] = info_sections(ask(target_at(server, address), b"INFO", b"everything"))
-    backed_up = [at for at in nodes if nodes[at]["marram"].get("backup_interval")]
-    reported = {(each.name, each.since_ms) for each in known if each.since_ms}
-    reported |= {("no backup", 0)} if backed_up else set()
-    return [
-        each._replace(problem=f"at {at}, of shard {shard['id'][:8]}: {each.problem}")
-        for at, figures in nodes.items()
-        if at in backed_up + leaders(shard)
-        for each in examine(figures)
-        if (each.name, each.since_ms) not in reported
-    ]
+    is_own = others != shard["members"]
+    # The backups of one node are enough. In its own shard, the asked node says if it makes none.
+    needs_backup = not (is_own or any(f["marram"].get("backup_interval") for f in nodes.values()))
+    seen = {each.problem for each in known if is_own}
+    found = []
+    for at, figures in nodes.items():
+        for each in examine(figures):
+            is_new = not each.since_ms and each.problem not in seen
+            if is_new and (needs_backup or each.name != "no backup"):
+                seen.add(each.problem)
+                text = f"at {at}, of shard {shard['id'][:8]}: {each.problem}"
+                found.append(each._replace(problem=text))
+    return found
 
 
 def _of_owner(target: Target) -> Figures:

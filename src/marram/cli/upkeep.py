@@ -36,10 +36,15 @@ from marram.foundation.env.paths import absolute
 if TYPE_CHECKING:
     from marram.api.client.url import Target
     from marram.api.handle import Handle
+    from marram.cli.cluster.each_node import Shard
     from marram.storage.tools.restore import Reached
     from marram.storage.tools.verify import Report
 
 EXIT_DAMAGED = 1
+_IF_DIFFERENT = (
+    "Let a node of the majority lead, and then replace the others. Keep their directories, which "
+    "may have keys that the majority lacks"
+)
 
 
 @click.command()
@@ -114,16 +119,22 @@ def verify(location: Location, as_json: bool, key_file: str) -> int:
     --connect: the server then checks it while it keeps serving. Given a directory of backups, it
     checks each of them. Given a URL as --dir, it checks every object, and restores the newest state
     into a temporary directory (TMPDIR) to check that too. Of backups it prints how far they reach.
-    Of several shards, each leader checks its store.
+    In a cluster every node checks its store, one at a time, and the data of a shard's nodes is
+    compared if they are at one position. A node that cannot be reached is only a warning.
     """
+    from marram.cli.cluster.each_node import shards_at
+
+    if shards := shards_at(location):
+        found = [_verify_shard(shard, is_quiet=as_json) for shard in shards]
+        ok = all(each["ok"] for each in found)
+        if as_json:
+            print_json(found[0] if len(found) == 1 else {"ok": ok, "shards": found})
+        return 0 if ok else EXIT_DAMAGED
     directory, reached = location.directory, None
     with printed_warnings() as warnings:
         if directory is None:
-            try:
-                with location.connect() as server:
-                    report = server.verify()
-            except CrossSlot:
-                return _verify_shards(location, as_json)
+            with location.connect() as server:
+                report = server.verify()
         elif (archive := archive_at(directory, key_file)) is not None:
             from marram.storage.bucket.restore import reached_by
 
@@ -139,20 +150,32 @@ def verify(location: Location, as_json: bool, key_file: str) -> int:
     return 0 if report.ok else EXIT_DAMAGED
 
 
-def _verify_shards(location: Location, as_json: bool) -> int:
-    from marram.api.client import calls
-    from marram.cli.cluster.each_shard import at_each_shard
+def _verify_shard(shard: Shard, *, is_quiet: bool) -> dict[str, object]:
+    """Return the fields of --json: the leader's figures, with the problems of all nodes."""
+    from marram.cli.cluster.each_node import compare_data, verify_node
 
-    reports = at_each_shard(location.target(), calls.verify())
-    ok = all(report.ok for report in reports.values())
-    if as_json:
-        shards = [{"shard": shard, **_report_fields(each)} for shard, each in reports.items()]
-        print_json({"ok": ok, "shards": shards})
-    else:
-        for shard, report in reports.items():
-            click.echo(f"shard {shard}:")
+    reports = {name: verify_node(node) for name, node in shard.nodes.items()}
+    problems = [f"{name}: {each}" for name, report in reports.items() for each in report.problems]
+    alike, left_out = compare_data(shard.nodes) if len(reports) > 1 else ([], {})
+    groups = [", ".join(names) for names in alike]
+    if len(groups) > 1:
+        problems.append(f"the data of {' differs from that of '.join(groups)}. {_IF_DIFFERENT}")
+    if not is_quiet:
+        for name, report in reports.items():
+            click.echo(f"shard {shard.id}, {name}:")
             _print_report(report, None)
-    return 0 if ok else EXIT_DAMAGED
+        _echo_lines(f"equal data: {', '.join(names)}" for names in alike if len(names) > 1)
+        _echo_lines(f"not compared: {name}: {why}" for name, why in left_out.items())
+        if len(groups) > 1:
+            click.echo(f"Error: {problems[-1]}", err=True)
+    return _report_fields(next(iter(reports.values()))) | {
+        "ok": not problems,
+        "problems": problems,
+        "warnings": shard.unreached,
+        "shard": shard.id,
+        "nodes": [{"node": name, **_report_fields(each)} for name, each in reports.items()],
+        "not_compared": left_out,
+    }
 
 
 def _report_fields(report: Report) -> dict[str, object]:

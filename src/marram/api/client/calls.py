@@ -300,6 +300,12 @@ def verify() -> Call[Report]:
     return Call([(b"VERIFY",)], read, extra_s=inf)
 
 
+def digest(*point: bytes) -> Call[list[bytes]]:
+    """VERIFY DIGEST: the digest, a mark and a time. point: the last two, from another server."""
+    command = (b"VERIFY", b"DIGEST", *point)
+    return Call([command], lambda replies: list(map(_bytes, _fields(replies[0], 3))), extra_s=inf)
+
+
 def sync() -> Call[None]:
     """WAITAOF for the server's own disk."""
 

@@ -4,6 +4,7 @@ A shard is one Raft group. The JSON of CLUSTER STATUS calls it a group, and its 
 
     command.py         marram cluster: try, status, handover, replace, remove, rebalance, recover
     each_shard.py      sends a maintenance call to each shard, and backs up all of them
+    each_node.py       finds every node for verify and compact, and compares their data
     status.py          asks the nodes for the cluster's status
     notes.py           collects the nodes' notes, and compares the nodes
     rebalance.py       moves slots between shards

@@ -32,7 +32,7 @@ _AGAIN = "repeat it when `marram cluster status` shows no moves"
 
 def at_each_shard(server: Target, call: Call[T]) -> dict[str, T]:
     """Return each shard's answer, by its short id. Raises InvalidArgument, ConnectionLost."""
-    return {shard: _run(leader, call) for shard, leader in _leaders(server).items()}
+    return {shard: run_at(leader, call, leads=True) for shard, leader in _leaders(server).items()}
 
 
 def back_up_shards(server: Target, name: str) -> list[tuple[str, str, Position]]:
@@ -48,7 +48,11 @@ def back_up_shards(server: Target, name: str) -> list[tuple[str, str, Position]]
     if is_unsettled or any("arriving" in shard for shard in status["groups"]):
         raise InvalidArgument(f"no backup was made, because slots are moving: {_AGAIN}")
     made = [
-        (leader.address, f"{name}-{shard}", _run(leader, calls.backup(f"{name}-{shard}")))
+        (
+            leader.address,
+            f"{name}-{shard}",
+            run_at(leader, calls.backup(f"{name}-{shard}"), leads=True),
+        )
         for shard, leader in nodes.items()
     ]
     if before != [_own_claims(leader) for leader in nodes.values()]:
@@ -76,10 +80,11 @@ def _own_claims(leader: Target) -> tuple[list[list[int]], list[Claim]]:
     return shard["slots"], [claim for claim in known.claims if claim.group in ids]
 
 
-def _run(leader: Target, call: Call[T]) -> T:
-    with closing(Connection(leader, _REPLY_S)) as connection:
+def run_at(node: Target, call: Call[T], *, leads: bool = False) -> T:
+    """Make a call at one node. leads: fail unless that is a leader. Raises Error."""
+    with closing(Connection(node, _REPLY_S, leads=leads)) as connection:
         request = b"".join(map(encode_command, call.commands))
         replies = connection.exchange(request, len(call.commands), call.extra_s)
     if refusals := [reply.text for reply in replies if isinstance(reply, ErrorReply)]:
-        raise InvalidArgument(f"{leader.address}: {refusals[0].removeprefix('ERR ')}")
+        raise InvalidArgument(f"{node.address}: {refusals[0].removeprefix('ERR ')}")
     return call.read(replies)

@@ -23,8 +23,8 @@ from typing import Any, Final
 
 from marram.api.client.tls import Tls
 from marram.api.client.url import Target
+from marram.cli.cluster.notes import status_with_notes
 from marram.cli.cluster.rebalance import spread
-from marram.cli.cluster.status import ask_status
 from marram.errors import Error
 from marram.foundation.env import posix_env
 from marram.foundation.env.layout import VERSION
@@ -160,7 +160,7 @@ class LocalCluster:
             if ended:
                 return ended
             with suppress(Error):
-                found = ask_status(self.first)
+                found = status_with_notes(self.first)
                 if self._is_whole(found):
                     if is_spread:
                         return self._ended()  # the replies may be from an earlier run's servers
@@ -219,7 +219,9 @@ class LocalCluster:
     def _is_whole(self, found: dict[str, Any]) -> bool:
         """Whether every shard has a leader, all its nodes connected, and all its voters."""
         voting = self._nodes - (self._nodes + 1) % 2
-        is_changing = any("being changed" in each for each in found["problems"])
+        is_changing = any(
+            it["reason"] in ("changing_voters", "node_down") for it in found["details"]
+        )
         return (
             len(found["groups"]) == self._groups
             and not is_changing

@@ -25,17 +25,28 @@ from marram.cli.cluster.status import (
     ask,
     ask_status,
     differing,
+    name_of,
     problem,
+    reply_of,
     status_of,
     summary_of,
     target_at,
     users_of,
 )
-from marram.errors import Error
+from marram.errors import Error, ProtocolError
 from marram.foundation.env import posix_env
+from marram.foundation.protocol.replies import wire_to_text
 
-_OF_CERTIFICATE: Final = ("tls_refused", "certificate_expired")
-"""The problems that a follower may have with its own certificate, while its leader sees none."""
+_OWN: Final = ("tls_refused", "certificate_expired", "damaged", "thread_failed", "backup_fails")
+"""The problems that a follower may have itself, while its leader sees none."""
+_LIMITS: Final = (
+    b"maxmemory",
+    b"maxmemory-policy",
+    b"maxclients",
+    b"max-key-bytes",
+    b"max-value-bytes",
+    b"max-request-bytes",
+)
 _CORRECT_CERTIFICATE: Final = (
     "Correct its certificate, or this command's `ca`: a failover needs new connections"
 )
@@ -51,6 +62,7 @@ class Answers(NamedTuple):
     name: str
     info: dict[str, Json]
     users: dict[str, object]
+    limits: dict[str, str]
     asked_s: float
     answered_s: float
 
@@ -63,7 +75,7 @@ def status_with_notes(server: Target) -> Json:
         nodes = {}
         for member in shard["members"]:
             for address in addresses([member] if member["connected"] else []):
-                name, node = f"node {member['node'][:8]} at {address}", target_at(server, address)
+                name, node = name_of(member), target_at(server, address)
                 try:
                     report = status_of(node)
                 except Error as error:
@@ -75,13 +87,18 @@ def status_with_notes(server: Target) -> Json:
                     continue
                 nodes[name] = node
                 notes += report.get("notes", [])
-                problems += [
-                    each
-                    for each in report["details"]
-                    if each["reason"] in _OF_CERTIFICATE and each["node"] == member["node"]
-                ]
+                problems += _unseen_by_leader(member, report["details"], found["details"])
         notes += _compare(nodes)
     return found | summary_of(_distinct(problems)) | {"notes": _distinct(notes)}
+
+
+def _unseen_by_leader(member: Json, its: list[Json], known: list[Json]) -> Iterator[Json]:
+    """Those of a node's problems that would otherwise show only when the leader fails."""
+    for each in its:
+        if each["node"] == member["node"] and each["reason"] in _OWN:
+            yield each
+        elif not known and each["reason"] in ("node_down", "wrong_password", "tls_refused"):
+            yield each | {"text": f"for {name_of(member)}, {each['text']}"}
 
 
 def notes_of_replicas(primary: Target, replication: Json) -> list[Json]:
@@ -110,16 +127,24 @@ def _compare(servers: dict[str, Target]) -> list[Json]:
         try:
             asked_s = posix_env().monotonic_ns() / 1e9
             info, users = info_sections(ask(server, b"INFO")), users_of(server)
-            answers.append(Answers(name, info, users, asked_s, posix_env().monotonic_ns() / 1e9))
+            answered_s = posix_env().monotonic_ns() / 1e9
+            answers.append(Answers(name, info, users, _limits_of(server), asked_s, answered_s))
         except Error as error:
             unasked[str(error)].append(name)
     notes = [note for compare in _COMPARISONS if answers for note in compare(*answers)]
     return notes + [_not_compared(names, why) for why, names in unasked.items()]
 
 
+def _limits_of(server: Target) -> dict[str, str]:
+    values = reply_of(server, b"CONFIG", b"GET", *_LIMITS)
+    if not isinstance(values, dict):
+        raise ProtocolError(f"{server.address} does not list its limits")
+    return {wire_to_text(name): wire_to_text(value) for name, value in values.items()}
+
+
 def _not_compared(names: list[str], why: str) -> Json:
     text = f"{', '.join(names)} could not be compared with the others: {why}"
-    advice = "Check the network, and that this login may run INFO and ACL LIST on every server"
+    advice = "Check the network, and that this login may run INFO, ACL LIST and CONFIG GET on each"
     return problem("not_compared", text, advice)
 
 
@@ -140,6 +165,14 @@ def _of_users(first: Answers, *others: Answers) -> Iterator[Json]:
         yield problem("users_differ", text, advice)
 
 
+def _of_limits(*servers: Answers) -> Iterator[Json]:
+    """A failover would change which writes are refused, or which keys are evicted."""
+    for name in sorted({n for each in servers for n in differing(servers[0].limits, each.limits)}):
+        values = ", ".join(f"{each.limits.get(name)} on {each.name}" for each in servers)
+        advice = "Give all the same options: `CONFIG SET` changes only one server, until it stops"
+        yield problem("limits_differ", f"{name} is {values}", advice)
+
+
 def _of_clocks(first: Answers, *others: Answers) -> Iterator[Json]:
     """The servers were asked one after another, which may explain a part of the difference."""
     for other in others:
@@ -154,5 +187,5 @@ def _of_clocks(first: Answers, *others: Answers) -> Iterator[Json]:
             yield problem("clocks_differ", text, advice)
 
 
-_COMPARISONS: Final = (_of_users, _of_clocks)
+_COMPARISONS: Final = (_of_users, _of_limits, _of_clocks)
 """Each gets the answers of one shard's nodes, with the leader's first, and yields notes."""

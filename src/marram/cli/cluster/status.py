@@ -67,6 +67,18 @@ def addresses(nodes: Iterable[Json]) -> list[str]:
     return [at for node in nodes if (at := read_addresses(node["address"]).get("resp"))]
 
 
+def name_of(node: Json) -> str:
+    """A node in messages."""
+    return " at ".join([f"node {node['node'][:8]}", *addresses([node])])
+
+
+def fragile(shards: Iterable[Json]) -> Iterator[str]:
+    """A sentence for each shard that cannot lose a voter, whether or not all is well."""
+    for shard in shards:
+        if sum(node["role"] != "learner" for node in shard["members"]) in (1, 2):
+            yield f"Shard {shard['id'][:8]} has fewer than three voters: no node may fail."
+
+
 def leaders(shard: Json) -> list[str]:
     """The RESP address of a shard's leader, as a list; [] if it has no leader."""
     return addresses(node for node in shard["members"] if node["role"] == "leader")

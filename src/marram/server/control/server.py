@@ -107,8 +107,13 @@ def _backup(context: Context, args: Args) -> Answer:
 
 
 def _verify(context: Context, args: Args) -> Answer:
-    """VERIFY."""
-    return context.node.upkeep.verify(_report)
+    """VERIFY [DIGEST [mark time]]."""
+    if len(args) == 1:
+        return context.node.upkeep.verify(_report)
+    if args[1].upper() != b"DIGEST" or len(args) not in (2, 4):
+        raise CommandError(SYNTAX)
+    mark, time_ms = args[2:] or (b"", b"0")
+    return context.node.upkeep.digest(mark.decode("ascii", "replace"), max(0, integer(time_ms)))
 
 
 def _report(report: Report) -> Reply:
@@ -405,10 +410,11 @@ ROWS: Final[tuple[Command, ...]] = (
     _own(
         "verify",
         _verify,
-        1,
+        -1,
         "admin noscript no_multi",
-        "",
-        "Reads every byte of the store's files and says what is wrong with them.",
+        "[DIGEST] [point: mark time:integer]",
+        "Reads every byte of the store's files and says what is wrong with them. With DIGEST it "
+        "gives a digest of the data instead, and the mark and time to pass to another server.",
         complexity="O(N) for N bytes",
     ),
     *diagnostics.ROWS,

@@ -16,6 +16,7 @@ Threading: the node's thread.
 
 from __future__ import annotations
 
+import errno
 import logging
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -231,9 +232,12 @@ class NodeState:
             return f"LOGGONE {error}"
         if isinstance(error, Corruption):
             _logger.error("corrupt data was read: %s", error)
+            self.store.note_damage(error)
             return f"CORRUPTION {error}"
         if isinstance(error, OSError):
             _logger.error("a file could not be read: %s", error)
+            if error.errno == errno.EIO:  # as for a bad sector
+                self.store.damage = f"a read has failed: {error}"
             return f"IOERR {error.strerror or type(error).__name__}"
         if isinstance(error, Error):
             return f"ERR {error}"

@@ -7,7 +7,8 @@ over.
 
 A leader that has no room, or soon will have none, hands over only if a majority can accept writes
 without it, and to one of those members. They need far more free space than the leader's threshold,
-so that leadership does not bounce between members that are nearly full.
+so that leadership does not bounce between members that are nearly full. A leader with a damaged
+file hands over in the same way.
 
 Rule stalled-leader-gives-way: heartbeats need neither the disk nor the links for the log, so they
 do not show that a leader can commit. It steps down when batches wait, and for four election
@@ -123,6 +124,8 @@ class HealthReports:
         problem = problems.of_store()
         if problem is not None and problem.reason != "memory_limit":  # the others have that too
             return Health(False, str(problem)), problem.reason != "disk_hangs"
+        if (damage := problems.of_damage()) is not None:
+            return Health(False, str(damage)), True
         trouble = "" if problem is None else str(problem)
         for each in problems.lasting():
             if each.reason == "no_majority":

@@ -18,7 +18,7 @@ from typing import Final
 
 from marram.cluster.replication.member_messages import NO_SHARD
 from marram.cluster.replication.quorum import reached
-from marram.server.node.reports.problems import Note, Problem
+from marram.server.node.reports.problems import DAMAGED, Note, Problem
 from marram.server.replication.hooks import Mismatch
 from marram.server.replication.problems import CHECK_LINKS, of_replica, of_server
 from marram.server.replication.record import HOW_TO_REJOIN, removal
@@ -129,6 +129,7 @@ def _of_nodes(membership: Membership) -> Iterator[Problem]:
         elif trouble := membership.health.trouble_of(node):
             text, _, advice = trouble.rpartition(". ")
             reason = "leader_cannot_write" if node == membership.leader else "node_cannot_write"
+            reason = "damaged" if trouble.startswith(DAMAGED) else reason
             yield Problem(reason, f"{membership.name_of(node)} {text}", advice, node)
         elif not membership.is_connected(node, now_ns):
             why = "" if failure is None else f": {failure.why}"
@@ -154,8 +155,8 @@ def _advice_for_absent(membership: Membership, node: bytes) -> str:
                 f"wiped or moved directory, run `marram cluster remove {name}`"
             )
     return (
-        "Start it again. If it is lost, start a new node with --cluster, then run "
-        f"`marram cluster replace {name} NEW`"
+        "Start it again. If it runs, check the network between the nodes. If it is lost, start a "
+        f"new node with --cluster, then run `marram cluster replace {name} NEW`"
     )
 
 
@@ -174,13 +175,18 @@ def _of_leadership(membership: Membership) -> Iterator[Problem]:
         fit = {
             node: 1
             for node in membership.roster.members.voting
-            if membership.is_followed_by(node) and not membership.health.trouble_of(node)
+            if membership.is_followed_by(node) and _can_store(membership, node)
         }
         if not membership.leads or reached({**fit, me: 1}, *membership.roster.members.sets) != 1:
             yield Problem("no_majority", f"{membership.name_of(me)} {NO_MAJORITY}", _FIX_VOTERS, me)
         elif membership.replication.is_overdue:
             text = f"{membership.name_of(me)} {NO_MAJORITY} in time"
             yield Problem("no_majority", text, CHECK_LINKS, me)
+
+
+def _can_store(membership: Membership, node: bytes) -> bool:
+    trouble = membership.health.trouble_of(node)
+    return not trouble or trouble.startswith(DAMAGED)
 
 
 def _no_leader(membership: Membership) -> Problem:

@@ -322,6 +322,7 @@ class ContinuousBackup:
         try:
             work()
         except Exception as error:  # nothing above this thread would report it
+            self._store.note_damage(error)
             if self._store.closed is None and not self._is_given_up:
                 self._failed(kind, error)
             return False

@@ -1,6 +1,7 @@
 """Operations on a whole store: backup, restore, verification and conversion.
 
     verify.py    reads all files of a store, and reports what is damaged
+    digest.py    sums a store's data, so that two servers can be compared
     backup.py    makes a consistent copy of an open store, and appends later writes to it
     restore.py   turns a backup into a store, optionally as of an earlier point in time
     series.py    a directory of scheduled backups: listing, choosing and pruning them

@@ -63,7 +63,7 @@ class Report:
 
 
 def verify_store(store: Store, progress: Progress | None = None) -> Report:
-    """Check the files of an open store. Raises Closed or Moved if it ends meanwhile."""
+    """Check the files of an open store, and set its `damage`. Raises Closed or Moved if it ends."""
     check_not_closed = store.group_commit.check_not_closed
     pin = None
     try:
@@ -77,6 +77,7 @@ def verify_store(store: Store, progress: Progress | None = None) -> Report:
             verifier.run()
         verifier.tables()
         check_not_closed()  # or files that are out of reach would be reported as problems
+        store.damage = next(iter(verifier.report.problems), "")
     finally:
         if pin is not None:
             store.release(pin)

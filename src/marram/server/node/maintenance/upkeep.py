@@ -144,6 +144,7 @@ class Upkeep:
                     self._loop.call_later(2 * EXPIRY_SLICE_MS / 1000, self._expire)
                     break
         except (Error, OSError) as error:  # such as a full disk; the next tick tries again
+            self._store.note_damage(error)
             if not self._is_expiry_failing:
                 _logger.warning("expired keys cannot be deleted now: %s", error)
             self._is_expiry_failing = True
@@ -163,6 +164,7 @@ class Upkeep:
                     self._loop.call_later(2 * EXPIRY_SLICE_MS / 1000, self._evict)
                     break
         except (Error, OSError) as error:  # writes are refused meanwhile, and say why
+            self._store.note_damage(error)
             _logger.debug("nothing can be evicted now: %s", error)
 
     # -- checkpoints and syncs ---------------------------------------------------------------------
@@ -176,7 +178,7 @@ class Upkeep:
         deferred = Deferred()
 
         def answer(failure: Exception | None) -> None:
-            self._node.settle(deferred, reply if failure is None else _refusal(failure))
+            self._node.settle(deferred, reply if failure is None else self._refusal(failure))
 
         self._checkpoints.share(self._store.checkpoint, answer)
         return deferred
@@ -217,6 +219,26 @@ class Upkeep:
 
         return self._run("verify", lambda: answer(verify_store(self._store)))
 
+    def digest(self, at: str = "", time_ms: int = 0) -> Deferred:
+        """Sum the data; the reply is [the digest, the newest batch's mark, the time].
+
+        at, time_ms: from another server's reply. The request fails unless this one is at that mark.
+        """
+        from marram.storage.tools.digest import digest_of
+
+        def run() -> Reply:
+            pin, mark = self._store.marked_snapshot()
+            try:
+                if at not in ("", str(mark)):
+                    raise CommandError(f"ERR this server is at position {mark}, not at {at}")
+                as_of_ms = time_ms or self._store.now_ms()
+                digest = digest_of(self._store, pin, as_of_ms)
+                return [str(each).encode() for each in (digest, mark, as_of_ms)]
+            finally:
+                self._store.release(pin)
+
+        return self._run("verify", run)
+
     def compact(self, where: Range | None, answer: Callable[[str], Reply]) -> Deferred:
         """Compact the store; the reply is answer(a status line).
 
@@ -232,7 +254,7 @@ class Upkeep:
 
         def finish(found: tuple[int, int] | Exception) -> None:
             if isinstance(found, Exception):
-                self._node.settle(deferred, _refusal(found))
+                self._node.settle(deferred, self._refusal(found))
             else:
                 self._node.settle(deferred, *found)
 
@@ -252,7 +274,7 @@ class Upkeep:
         deferred = Deferred()
 
         def finish(outcome: Reply | Exception) -> None:
-            reply = _refusal(outcome) if isinstance(outcome, Exception) else outcome
+            reply = self._refusal(outcome) if isinstance(outcome, Exception) else outcome
             self._node.settle(deferred, reply)
 
         self._requested[name].do(job, finish)
@@ -290,7 +312,7 @@ class Upkeep:
                 deferred.on_cancel = None
                 self.settle_with(deferred, answer(True))
             elif store.failure is not None:
-                self._node.settle(deferred, _refusal(store.failure))
+                self._node.settle(deferred, self._refusal(store.failure))
             else:
                 later_s = min(2 * again_s, _POLL_MAX_S)
                 self._loop.call_later(again_s, lambda: look(later_s))
@@ -312,7 +334,7 @@ class Upkeep:
         deferred = self._waiting(timeout_ms, answer)
 
         def synced(failure: Exception | None) -> None:
-            self._node.settle(deferred, answer(True) if failure is None else _refusal(failure))
+            self._node.settle(deferred, answer(True) if failure is None else self._refusal(failure))
 
         self._syncs.share(self._store.sync, synced)
         return deferred
@@ -343,13 +365,13 @@ class Upkeep:
             deferred.on_done(lambda _: timer.cancel())
         return deferred
 
-
-def _refusal(failure: BaseException) -> ErrorReply:
-    if isinstance(failure, StoreFull | StoreFailed):
-        return ErrorReply(f"MISCONF {failure}")
-    if isinstance(failure, CommandError):
-        return ErrorReply(str(failure))
-    if isinstance(failure, Corruption):
-        return ErrorReply(f"CORRUPTION {failure}")
-    _logger.error("background work failed: %s", failure)
-    return ErrorReply(f"ERR {failure}")
+    def _refusal(self, failure: BaseException) -> ErrorReply:
+        if isinstance(failure, StoreFull | StoreFailed):
+            return ErrorReply(f"MISCONF {failure}")
+        if isinstance(failure, CommandError):
+            return ErrorReply(str(failure))
+        if isinstance(failure, Corruption):
+            self._store.note_damage(failure)
+            return ErrorReply(f"CORRUPTION {failure}")
+        _logger.error("background work failed: %s", failure)
+        return ErrorReply(f"ERR {failure}")

@@ -6,6 +6,7 @@ in REASONS and yield it from one of the functions that find problems.
 
 * Every lasting state in which clients get errors is a problem whose `refuses` is set. So are a lost
   thread, and a replica at a gap or without data: no request fails, but clients should go elsewhere.
+  Damage is the exception, so that a lone server keeps its clients for the keys that it can read.
 * Work that is overdue is a problem, like work that has failed.
 * A problem is logged once when two checks in a row have found it, and once when it is over. So an
   ordinary election, which takes milliseconds, logs none.
@@ -47,6 +48,7 @@ REASONS: Final = {
     "replaced": WRITES,
     "thread_failed": WRITES,
     "backup_fails": "",
+    "damaged": "",  # only the requests that need the damaged block fail
     # A primary and its replicas:
     "too_few_replicas": WRITES,
     "deposed": WRITES,
@@ -79,11 +81,18 @@ public: they are the labels of the metric marram_problem."""
 
 AMPLE_BYTES: Final = 32 << 20
 """With so much spare disk space, a server is in no danger of refusing a write soon."""
+DAMAGED: Final = "has a damaged file"
+"""How the text of that problem begins, also in a health report."""
 _CHECK_NS: Final = 10**9
 _HANG_S: Final = 3  # a sync that takes longer is a problem
 _WRITE_BYTES: Final = 64 << 10  # a batch for which there should be room
 _REJECTING_NS: Final = 5 * 10**9  # for so long a refused connection or write counts as a problem
 _MAKE_ROOM: Final = "Make room on the disk: writes then resume without a restart"
+_REPAIR: Final = (
+    "Check its disk, and do not restart it: run `marram compact`, then `marram verify`, and if the "
+    "damage remains, replace it by a copy of a sound node or replica, or else by a backup, which "
+    "lacks the writes since it was made"
+)
 
 
 class Problem(NamedTuple):
@@ -208,6 +217,8 @@ class Problems:
             refused_ns, why = node.disk_refusal
             if node.env.monotonic_ns() - refused_ns < _REJECTING_NS:
                 yield Problem("disk_full", f"has just refused a write: {why}", _MAKE_ROOM)
+        if (problem := self.of_damage()) is not None:
+            yield problem
         if failed := node.store.env.failed_threads:
             causes = "; ".join(f"{name}: {cause}" for name, cause in failed.items())
             advice = "Restart it, and report the traceback in its log"
@@ -227,6 +238,13 @@ class Problems:
             return self._no_room
         advice = "Check the disk, then restart it: all acknowledged writes are on disk"
         return Problem("store_failed", f"cannot write: the store failed: {failure}", advice)
+
+    def of_damage(self) -> Problem | None:
+        """The damage that a read, a copy, a compaction or a verification has met; as of_store()."""
+        store = self._node.store
+        compactor = None if store.closed else store.engine.compactor
+        damage = store.damage or (compactor and compactor.damage)
+        return Problem("damaged", f"{DAMAGED}: {damage}", _REPAIR) if damage else None
 
     def _check_room(self) -> Problem | None:
         store = self._node.store
@@ -248,7 +266,8 @@ class Problems:
             return Problem(
                 "memory_limit",
                 f"is at its memory limit of {store.room.max_bytes} bytes, and can evict no key",
-                "Delete keys, raise the limit (CONFIG SET maxmemory), or choose an eviction policy",
+                "Delete keys, or on every node raise the limit (CONFIG SET maxmemory) or choose an "
+                "eviction policy",
             )
         return None
 

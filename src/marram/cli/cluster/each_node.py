@@ -1,0 +1,92 @@
+"""Finds the nodes that `verify` and `compact` visit, and verifies and compares those of a shard.
+
+Each node has its own files, so each is asked, one at a time. A node that cannot be reached is a
+warning and no failure: `marram cluster status` reports those.
+
+Nothing holds writes back, so the nodes of a busy shard are seldom at one position. Their data is
+then not compared.
+
+Not here: the commands, and what they print (cli/upkeep.py, cli/compact.py).
+Threading: the main thread.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import click
+
+from marram.api.client import calls
+from marram.api.client.schemes import is_foreign
+from marram.api.client.url import Target
+from marram.cli.cluster.each_shard import run_at
+from marram.cli.cluster.status import Json, addresses, ask_status, name_of, status_of, target_at
+from marram.cli.options import Location
+from marram.errors import ConnectionLost, Error, InvalidArgument
+from marram.storage.tools.verify import Report
+
+
+class Shard(NamedTuple):
+    """nodes: those that answer, by name, the leader first. unreached: a sentence for each other."""
+
+    id: str
+    nodes: dict[str, Target]
+    unreached: list[str]
+
+
+def shards_at(location: Location) -> list[Shard]:
+    """Return the shards of the cluster there; [] if it is no cluster. Raises ConnectionLost."""
+    if location.address is None or is_foreign(location.address):
+        return []
+    try:
+        own, *others = ask_status(server := location.target(), compares=False)["groups"]
+    except InvalidArgument as error:
+        if str(error).startswith("NOPERM"):
+            click.echo(f"Warning: of a cluster, only leaders are visited: {error}", err=True)
+        return []
+    shards = [_reach(server, shard) for shard in (own, *others)]
+    if not shards[0].nodes:  # as behind a forwarded port
+        shards[0].nodes[f"the server at {server.address}"] = server
+    if lost := [shard.id for shard in shards if not shard.nodes]:
+        raise ConnectionLost(f"no node of shard {lost[0]} answers; see `marram cluster status`")
+    return sorted(shards, key=lambda shard: shard.id)
+
+
+def _reach(server: Target, shard: Json) -> Shard:
+    found = Shard(shard["id"][:8], {}, [])
+    for member in shard["members"]:
+        try:
+            node = target_at(server, *addresses([member]))
+            if status_of(node)["node"] != member["node"]:
+                raise ConnectionLost("another node has its address")
+            found.nodes[name_of(member)] = node
+        except Error as error:
+            found.unreached.append(f"{name_of(member)} could not be reached: {error}")
+            click.echo(f"Warning: {found.unreached[-1]}", err=True)
+    return found
+
+
+def verify_node(node: Target) -> Report:
+    """Have a node check its files. If it cannot, the report has the error as its problem."""
+    try:
+        return run_at(node, calls.verify())
+    except Error as error:
+        return Report(problems=[f"not verified: {error}"])
+
+
+def compare_data(nodes: dict[str, Target]) -> tuple[list[list[str]], dict[str, str]]:
+    """Return the names of the nodes, grouped by equal data; and why each other was not compared.
+
+    The first node that has a digest sets the position and the time for the others.
+    """
+    alike: dict[bytes, list[str]] = {}
+    left_out: dict[str, str] = {}
+    point: list[bytes] = []
+    for name, node in nodes.items():
+        try:
+            digest, *point = run_at(node, calls.digest(*point))
+            alike.setdefault(digest, []).append(name)
+        except Error as error:
+            is_old = "wrong number of arguments" in str(error)
+            left_out[name] = "its release has no digest" if is_old else str(error)
+    return list(alike.values()), left_out
