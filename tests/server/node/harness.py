@@ -61,7 +61,8 @@ class FakeLoop:
     def call_soon_threadsafe(self, callback: Callable[[], None]) -> None:
         self._soon.append(callback)
 
-    call_soon = call_soon_threadsafe
+    def call_soon(self, callback: Callable[..., None], *arguments: object) -> None:
+        self._soon.append(lambda: callback(*arguments))
 
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:
         timer = Timer(callback)

@@ -13,8 +13,12 @@ threads, clock and disk are simulated.
     shard.py        all of these together, for a test that tells its own story
     events.py       what may happen to the shard; add an event here
     history.py      one history: a shard, events from a seed, and a calm end
+    terminal.py     the real command line, connected to the simulated nodes
+    mistakes.py     what an operator or a disk may do to one node; add a mistake here
+    operations.py   one history of such mistakes, which checks the advice and "All is well"
     planted.py      mistakes in the server's code, which the histories must find
 
     python -m tests.server.node.simulation 7          # one history, with its events and logs
     python -m tests.server.node.simulation 1-2000     # many
+    python -m tests.server.node.simulation operations 1-1000
 """

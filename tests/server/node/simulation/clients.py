@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from tests.server.node.simulation.shard import Shard
 
 KEYS = ("{k}1", "{k}2")
-_REFUSALS = ("MOVED", "CLUSTERDOWN", "MASTERDOWN", "NOREPLICAS", "READONLY", "TRYAGAIN")
+_REFUSALS = ("MOVED", "CLUSTERDOWN", "MASTERDOWN", "NOREPLICAS", "READONLY", "TRYAGAIN", "NOAUTH")
 Words = tuple[str, ...]
 Then = Callable[[Any], None]
 
@@ -78,6 +78,8 @@ class Connection:
         if host.server is not None:
             self._wire = host.server.accept_client(self)
             self._wire.received, self._wire.lost = self._received, self.close
+            if password := host.shard.replication.get("password"):
+                self.send((("AUTH", password.decode()), lambda reply: None))
 
     @property
     def is_open(self) -> bool:

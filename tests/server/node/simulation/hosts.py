@@ -13,6 +13,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
+from marram.errors import Corruption, InvalidArgument
 from marram.foundation.protocol.resp import RespLimits
 from marram.server.commit import Committer
 from marram.server.config import ServerConfig
@@ -50,6 +51,9 @@ class Host:
         """Whether it has the node id of another host, and so is not among the shard's members."""
         self.is_apart = False
         """Whether it serves outside the shard, so that the shard's rules don't apply to it."""
+        self.is_retired = False
+        self.users = shard.users
+        """The text of its --users-file; "" if it has none."""
         self.options: dict[str, Any] = dict(shard.options)
         self.replication: dict[str, Any] = dict(shard.replication)
         self.machine = MemoryEnv(seed=shard.rng.getrandbits(32))
@@ -69,6 +73,25 @@ class Host:
             self.advance_clocks()
             self.server = Server(self)
             self.server.run(self.server.open)
+
+    def try_start(self, wait_ms: int) -> str:
+        """start(), and let time pass. Returns the error with which the server exits, or ""."""
+        try:
+            self.start()
+            self.shard.time.advance(wait_ms)
+        except (InvalidArgument, Corruption) as error:
+            if self.server is not None and self.server.has_role:
+                raise
+            self.shard.note(f"{self} exits: {error}")
+            self.kill()
+            self.shard.time.advance(wait_ms)
+            return f"{error}\n"
+        return ""
+
+    def retire(self) -> None:
+        """kill(), for good."""
+        self.kill()
+        self.is_retired = True
 
     def stop(self) -> None:
         """SIGTERM: a leader first hands over. Then the store is closed."""
@@ -121,9 +144,24 @@ class Host:
         """Copy the directory to another disk, which gives its files new identities."""
         self.kill()
         disk = MemoryEnv()
-        for name in self.machine.list_dir("/data"):
-            disk.put_file(f"/data/{name}", self.machine.contents(f"/data/{name}"))
+        for path in self.files(""):
+            disk.put_file(path, self.machine.contents(path))
         self.put_back(disk)
+
+    def files(self, *prefixes: str) -> list[str]:
+        """The paths of the store's files whose names begin with one of these."""
+        names = self.machine.list_dir("/data")
+        if "tables" in names:
+            names.remove("tables")
+            names += [f"tables/{name}" for name in self.machine.list_dir("/data/tables")]
+        return [f"/data/{name}" for name in sorted(names) if name.startswith(prefixes)]
+
+    def damage(self, path: str, share: float = 0.5) -> None:
+        """Invert the byte that is this far into what a file has. The server keeps running."""
+        if data := self.machine.contents(path).rstrip(b"\0"):
+            offset = int(share * len(data))
+            self.shard.note(f"{path} of {self} is damaged at {offset} of {len(data)}")
+            self.machine.mutate(path, offset, bytes([data[offset] ^ 0xFF]))
 
     def clone(self) -> Host:
         """A new host with a snapshot of this one, and its options. It is not started yet."""
@@ -159,6 +197,7 @@ class Server:
         self.host = host
         self.name = host.name
         self.is_running = True
+        self.has_role = False
         self._shard = host.shard
         self._after_pause: list[Callable[[], object]] | None = None
         self._wakes_ms: set[int] = set()  # when the loop is going to be run
@@ -169,6 +208,9 @@ class Server:
         settings = Settings(replication=ReplicationSettings(**host.replication))
         if password := settings.replication.password:
             settings.password = Password(password, host.machine.random_bytes(RANDOM_BYTES))
+        if host.users:
+            settings.users_file = "/users"
+            host.machine.put_file(settings.users_file, host.users.encode())
         self.world = World(
             settings=settings,
             machine=host.machine,
@@ -222,6 +264,7 @@ class Server:
 
     def _take_role(self) -> None:
         self.replication.open("")
+        self.has_role = True
         if self.membership:
             self._committer.request_heartbeat = self.membership.ask
         self._later(self._shard.rng.randrange(TICK_MS), self._tick)

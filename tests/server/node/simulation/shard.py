@@ -27,7 +27,7 @@ _logger = logging.getLogger("marram.simulation")
 
 
 class Shard:
-    """options, replication, sync_ms: what each new Host begins with."""
+    """options, replication, users, sync_ms: what each new Host begins with."""
 
     def __init__(self, seed: int, **replication: Any) -> None:
         self.rng = Random(seed)
@@ -37,6 +37,7 @@ class Shard:
         self.counters = Counters()
         self.options: dict[str, Any] = {"replica_log_bytes": 1 << 30}
         self.replication = replication
+        self.users = ""
         self.sync_ms: Callable[[], int] = lambda: 1
         self.hosts: dict[str, Host] = {}
         self.ended: list[Server] = []
