@@ -6,15 +6,16 @@ BIN    := $(VENV)/bin
 # The pip of $(PYTHON) fills .venv: one in there would cost more than all that a server needs.
 # Only if $(PYTHON) has none, .venv gets its own. `pip` is there either way, for whoever activates it.
 OUTER := $(PYTHON) -m pip --python $(BIN)/python
-PIP    = $(if $(shell $(PYTHON) -m pip --version 2>/dev/null),$(OUTER),$(BIN)/python -m pip) \
-	 install --quiet --disable-pip-version-check --no-compile --constraint $(LOCK)
+UNLOCKED_PIP = $(if $(shell $(PYTHON) -m pip --version 2>/dev/null),$(OUTER),$(BIN)/python -m pip) \
+	 install --quiet --disable-pip-version-check --no-compile
+PIP = $(UNLOCKED_PIP) --constraint $(LOCK)
 
 # The version of each package that may come into .venv, for every Python.
 LOCK := tests/constraints.txt
 
 SUITES := test test-slow test-adapters test-benchmarks test-bucket test-console test-hosts \
 	test-interpreted test-macos test-network test-sanitized test-upgrade test-wear test-windows \
-	stress coverage
+	test-oldest stress coverage
 .PHONY: $(SUITES) demo serve lint lock install tools windows build check-c bench peers wheels pages pictures docs clean
 .DEFAULT_GOAL := install
 
@@ -103,7 +104,18 @@ SEEDS ?= ci
 stress: install
 	$(BIN)/python -m tests.stress $(SEEDS) $(ARGS)
 
-# The console in Chromium.
+# HTTP and gRPC with the oldest versions that pyproject.toml allows, from a folder of their own.
+$(VENV)/oldest/.made: pyproject.toml | $(VENV)/.made
+	rm -rf $(@D) && mkdir $(@D)
+	grep -E '^(server|grpc) = ' $< | tr '"' '\n' | sed -n 's/>=/==/p' >$(@D)/pins.txt
+	$(UNLOCKED_PIP) --target $(@D) --requirement $(@D)/pins.txt
+	@touch $@
+
+test-oldest: $(VENV)/.has-test $(VENV)/oldest/.made
+	PYTHONPATH=$(abspath $(VENV))/oldest $(BIN)/python $(PYTEST) -n 2 \
+	    $(or $(ARGS),-m 'not slow' $(patsubst %,tests/server/test_%.py,http http_command grpc))
+
+# The console in Chromium, also behind nginx.
 test-console: install $(VENV)/.has-page-tests
 	$(BIN)/python $(PYTEST) -n 2 -rfEs $(or $(ARGS),tests/console)
 
@@ -230,7 +242,8 @@ test-windows: windows
 tools: $(VENV)/.has-dev,test-hosts,page-tests,peers
 	@touch $(addprefix $(VENV)/.has-,test dev test-hosts page-tests peers)
 	@$(MAKE) --no-print-directory $(BIN)/valkey-server >/dev/null 2>&1 || true
-	@$(MAKE) --no-print-directory $(VENV)/gcc/bin/gcc $(VENV)/seaweedfs/bin/weed $(ADAPTERS)/.made windows
+	@$(MAKE) --no-print-directory $(VENV)/gcc/bin/gcc $(VENV)/seaweedfs/bin/weed $(ADAPTERS)/.made windows \
+	    $(VENV)/oldest/.made
 
 # Brings the lock in step with pyproject.toml. ARGS=--upgrade takes the newest version of everything.
 LOCKED := all dev docs page-tests peers test-hosts wheels

@@ -92,7 +92,8 @@ def _no_thread_imports(thread_imports: Path) -> Iterator[None]:
 
 
 _REQUIRED = re.compile(
-    r"(?i)\b(redis-(server|tools)|etcd|postgresql|chromium|playwright|test hosts)\b"
+    r"(?i)\b(nginx|openapi-python-client)\b|"
+    r"\b(redis-(server|tools)|etcd|postgresql|chromium|playwright|test hosts)\b"
 )
 
 

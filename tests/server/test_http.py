@@ -9,6 +9,7 @@ import random
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -278,6 +279,8 @@ NO_OPS = b'{"ops": []}'
         ("POST", BATCH, NO_OPS, {"Origin": "null"}, 403, "cross_site"),
         ("POST", BATCH, NO_OPS, {"Sec-Fetch-Site": "cross-site"}, 403, "cross_site"),
         ("DELETE", "/v1/kv/k", None, {"Sec-Fetch-Site": "same-site"}, 403, "cross_site"),
+        ("POST", BATCH, NO_OPS, {"If-Match": "*"}, 412, "check_failed"),
+        ("POST", "/v1/command", b'{"command": ["PING"]}', {"If-None-Match": "*"}, 412, None),
         ("POST", BATCH, b"", {"Content-Length": "99999999999"}, 413, "body_too_large"),
         ("GET", "/v1/health", None, {"X-Long": "x" * 40_000}, 431, "headers_too_large"),
         ("GET", "/v1/kv/" + "k" * 300_000, None, {}, 414, "url_too_long"),
@@ -720,6 +723,41 @@ def test_a_write_is_answered_once_it_is_on_disk_and_so_is_who_reads_it(tmp_path:
         for client in clients:
             assert client.read(15) == b"HTTP/1.1 200 OK"
             client.socket.close()
+
+
+# -- preconditions ---------------------------------------------------------------------------------
+
+
+def test_a_write_happens_only_if_its_preconditions_hold(quick: Web) -> None:
+    match, none_match = {"If-Match": "*"}, {"If-None-Match": "*"}
+    passes_if_it_exists = [
+        (match, [True]),
+        (none_match, [False]),
+        (match | none_match, []),
+        ({"If-Match": '"tag"', "If-None-Match": '"*"'}, [True, False]),
+    ]
+    writes = [("PUT", {"value": "", "ttl": 100}, "string"), ("DELETE", None, "none")]
+    with quick.running.connect() as resp:
+        for (headers, passes), (method, body, after), before in product(
+            passes_if_it_exists, writes, ["set", "none"]
+        ):
+            resp.ask(b"DEL", b"k")
+            if before == "set":
+                resp.ask(b"SADD", b"k", b"member")
+            status = quick.ask(method, "/v1/kv/k", body, headers).status
+            expected = (200, after) if (before == "set") in passes else (412, before)
+            assert (status, resp.ask(b"TYPE", b"k").text) == expected, (method, headers)
+            assert (resp.ask(b"TTL", b"k") > 0) == (expected[1] == "string")
+
+
+def test_of_two_clients_that_create_a_key_at_once_one_succeeds(quick: Web) -> None:
+    request = (
+        b"PUT /v1/kv/k HTTP/1.0\r\nIf-None-Match: *\r\nContent-Type: application/json\r\n"
+        b'Content-Length: 13\r\n\r\n{"value": ""}'
+    )
+    with quick.running.connect("http") as one, quick.running.connect("http") as other:
+        quick.running.in_one_turn([(one, request), (other, request)])
+        assert {one.rest().split()[1], other.rest().split()[1]} == {b"200", b"412"}
 
 
 # -- who is let in ---------------------------------------------------------------------------------

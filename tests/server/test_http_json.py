@@ -97,6 +97,7 @@ def test_put_takes_a_ttl_in_seconds() -> None:
         ({"value": "d29y bGQ="}, "'value' is not base64"),
         ({"value": "d29ybGQ=\n"}, "'value' is not base64"),
         ({"value": "wörld"}, "'value' is not base64"),
+        ({"value": "hi!"}, "'value' is not base64 (padded, with + and /, on one line); for text"),
         ({"value": "-_8="}, "'value' is not base64"),
         ({"value": "x", "encoding": "hex"}, "'encoding' must be base64 or utf-8"),
         ({"value": "x", "encoding": []}, "'encoding' must be base64 or utf-8"),
@@ -291,7 +292,7 @@ def test_a_large_value_is_decoded_in_pieces_and_as_strictly() -> None:
     assert read_put(body, b"k", roomy).value == value
     assert len(list(bodies.read_put(document(body), b"k", roomy))) > 2 * len(body) // PIECE
     padded = {"value": "A" * (PIECE - 1) + "=AAAA"}
-    assert refusal(put, padded) == (400, "'value' is not base64")
+    assert refusal(put, padded) == refusal(put, {"value": "text!"})
     text = "=ä🌾" * PIECE
     body = json.dumps({"value": text, "encoding": "utf-8"}, ensure_ascii=False).encode()
     assert read_put(body, b"k", roomy).value == text.encode()

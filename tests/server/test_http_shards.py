@@ -60,6 +60,7 @@ def test_a_single_server_has_no_shards_and_relays_nothing(tmp_path: Path) -> Non
         assert send(running, "/v1/shards") == (200, {"shards": []})
         at = running.server.addresses["http"]
         assert send(running, f"/v1/shards/{at}/command", "PING")[0] == 404
+        assert send(running, f"/v1/nodes/{at}/stats")[0] == 404
 
 
 @pytest.mark.slow
@@ -79,6 +80,9 @@ def test_a_shard_runs_relayed_commands_with_its_own_permissions(tmp_path: Path) 
         assert send(first, path, get, EVE) == (200, {"reply": "v"})
         assert send(first, path, put) == (200, {"reply": "OK"})
         assert other.ask(b"GET", key.encode()) == b"new"
+        stats = f"/v1/nodes/{json.loads(other.ask(b'CLUSTER', b'STATUS'))['node']}/stats"
+        assert send(first, stats)[1]["server"]["announced"]["http"] == there
+        assert send(first, stats, headers=EVE)[0] == 403
         other.ask(b"ACL", b"SETUSER", b"eve", b"off")
         status, refused = send(first, path, get, EVE)
         assert status == 403

@@ -97,7 +97,7 @@ def test_the_parameters_of_a_scan_are_those_that_are_read(tmp_path: Path) -> Non
 def test_reads_and_writes_name_the_headers_about_replicas() -> None:
     def headers(method: str) -> list[str]:
         operation = DOCUMENT["paths"]["/v1/kv/{key}"][method]
-        return [p["name"] for p in operation["parameters"] if p["in"] == "header"]
+        return [p["name"] for p in operation["parameters"] if p["name"].startswith("X-")]
 
     assert headers("get") == [MIN_POSITION, WAIT_MS, CONSISTENCY]
     assert headers("put") == headers("delete") == [MIN_POSITION, WAIT_MS, ACKS, ACK_LEVEL]

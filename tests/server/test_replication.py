@@ -340,6 +340,7 @@ def test_http_on_a_replica_waits_for_a_position_and_names_the_primary(servers: S
         assert (answer.status, answer.code) == (421, "read_only")
         assert answer.headers["x-marram-primary"] == at
         assert answer.body["error"]["primary"] == at
+        assert answer.body["error"]["message"].endswith(f"the primary at {at}")
         assert two.ask("GET", "/readyz").status == 200
         for path in "/readyz?leader=true", "/readyz?leader=true&reads=true":
             assert (one.ask("GET", path).status, two.ask("GET", path).status) == (200, 503)

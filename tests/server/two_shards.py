@@ -10,6 +10,7 @@ from typing import Any
 from marram.api.client.url import Target
 from marram.cli.cluster.rebalance import spread
 from marram.cli.cluster.status import ask_status
+from marram.server.app import Server
 from tests.e2e.cluster import until
 from tests.server.serving import Running, serving
 
@@ -33,6 +34,20 @@ def two_shards(
             until(have_leaders, "the shards to know each other")
             spread(target, ask_status(target), {})
             yield first, second
+
+
+@contextmanager
+def follower_of(leader: Running, directory: Path, **options: Any) -> Iterator[Running]:
+    """One more node of the leader's shard, once it has the data."""
+    options |= {"http_port": 0, "frame_port": 0, "cluster": leader.server.addresses["frame"]}
+    written = leader.server.store.committed
+    with serving(directory, **options) as node:
+
+        def follows(server: Server) -> bool:
+            return server.store.committed >= written and server.why_not_ready() is None
+
+        until(lambda: node.call(follows), "the node to follow")
+        yield node
 
 
 def name_on(node: Running) -> str:

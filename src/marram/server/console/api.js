@@ -35,18 +35,17 @@ export function isLoggedIn() {
   return login !== null;
 }
 
-/** The JSON answer to a request. Throws Refused. */
-export async function request(method, path, body) {
-  const headers = { "X-Marram-Consistency": "local" };
+/** The JSON answer to a request, which `signal` may abort. Throws Refused. */
+export async function request(method, path, body, signal) {
+  // X-Requested-With: a 401 shall not make the browser ask for a password in a window of its own.
+  const headers = { "X-Marram-Consistency": "local", "X-Requested-With": "XMLHttpRequest" };
   if (login !== null) headers.Authorization = `Basic ${login}`;
   if (body !== undefined) headers["Content-Type"] = "application/json";
   const sentAs = login;
   let response, answer;
   try {
-    // credentials: the browser shall not ask for a password in a window of its own.
-    response = await fetch(path, {
-      method, headers, credentials: "omit", cache: "no-store", body: JSON.stringify(body),
-    });
+    // A proxy may serve the console below a path, so all URLs are relative.
+    response = await fetch(`.${path}`, { method, headers, signal, cache: "no-store", body: JSON.stringify(body) });
     answer = JSON.parse(await response.text(), path.endsWith("/command") ? exactly : undefined);
   } catch {
     throw new Refused(0, { code: "silent", message: "The server does not answer." });

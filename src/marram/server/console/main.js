@@ -10,7 +10,7 @@ import { Console, forgetCommands } from "./console.js";
 import { many } from "./format.js";
 import { problemsOf } from "./health.js";
 import { Keys, search } from "./keys.js";
-import { Nodes } from "./nodes.js";
+import { Nodes, Whose } from "./nodes.js";
 import { Overview } from "./overview.js";
 import { Dialog, Field, Notice, Problem, useLive } from "./parts.js";
 import { Queues } from "./queues.js";
@@ -58,14 +58,15 @@ function App() {
     <${Side} view=${view} stats=${stats} login=${login} onHelp=${() => setHelping(true)}
       onLogOut=${() => changeUser(true)} />
     <main id="main" class=${view}><h1>${title}</h1>
+      ${["overview", "activity", "storage"].includes(view) && html`<${Whose} stats=${stats.data} />`}
       ${stats.error?.status === 0 && html`<${Notice}>The server does not answer. Retrying.<//>`}
       <${View} key=${`${view} ${login}`} stats=${stats} params=${place.params} /></main>
     ${isHelping && html`<${Dialog} title="Keyboard" onClose=${() => setHelping(false)}>
       <dl class="keyboard">${KEYS.map(([key, what]) => html`<div key=${key}>
         <dt>${key.split(" ").map((each) => (each === "…" ? " … " : html`<kbd>${each}</kbd> `))}</dt>
         <dd>${what}</dd></div>`)}</dl>
-      <p class="note">All of this is an API: <a href="/openapi.json">/openapi.json</a>,${" "}
-        <a href="/v1/stats">/v1/stats</a>, <a href="/metrics">/metrics</a>.</p><//>`}`;
+      <p class="note">All of this is an API: <a href="./openapi.json">/openapi.json</a>,${" "}
+        <a href="./v1/stats">/v1/stats</a>, <a href="./metrics">/metrics</a>.</p><//>`}`;
 }
 
 function Side({ view, stats, login, onHelp, onLogOut }) {
@@ -82,7 +83,7 @@ function Side({ view, stats, login, onHelp, onLogOut }) {
     : stats.data?.server.notes.length ? ["warning", many(stats.data.server.notes.length, "note")]
     : stats.data ? ["good", "all is well"] : ["", ""];
   return html`<aside>
-    <a class="brand" href=${linkTo("overview")}><img src="/page/icon.svg" alt="" width="26" height="26" />marram</a>
+    <a class="brand" href=${linkTo("overview")}><img src="./page/icon.svg" alt="" width="26" height="26" />marram</a>
     <p class="server" title=${stats.data?.directory}>${location.host}
       ${words && html`<span class=${`state ${state}`}>${words}</span>`}</p>
     <nav aria-label="Views">${VIEWS.map(([name, title], at) => html`<a key=${name} href=${linkTo(name)}
@@ -114,7 +115,7 @@ function Login({ onDone }) {
     onDone();
   }
   return html`<main class="login"><form onSubmit=${submit}>
-    <h1><img src="/page/icon.svg" alt="" width="32" height="32" />marram</h1>
+    <h1><img src="./page/icon.svg" alt="" width="32" height="32" />marram</h1>
     <p class="note">${location.host} wants to know who you are.</p>
     <${Field} name="name" label="User" placeholder="default" autocomplete="username" autofocus />
     <${Field} name="password" label="Password" type="password" autocomplete="current-password" />

@@ -1,12 +1,13 @@
 // Leaders and lag: the shards of a cluster, or a primary's replicas.
 
 import { html, useRef } from "./preact-htm-3.1.1.js";
-import { askAll } from "./api.js";
+import { askAll, request } from "./api.js";
 import { count, moment, size, span } from "./format.js";
 import { noted, ranked } from "./health.js";
 import { Facts, Notice, Panel, Problem, Table, useLive } from "./parts.js";
 
 const SLOTS = 16384;
+const PATIENCE_MS = 3000;  // a frozen node must not hold up the figures of the others
 const COLORS = ["green", "sand", "blue", "red", "plum", "teal"];
 
 export function Nodes({ stats }) {
@@ -21,11 +22,11 @@ export function Nodes({ stats }) {
   }, 2000);
   if (!data) return error ? html`<${Problem} error=${error} />` : null;
   return html`<div class="view"><${Problem} error=${error} />
-    ${data.group ? html`<${Cluster} found=${data.group} />`
+    ${data.group ? html`<${Cluster} found=${data.group} stats=${stats.data} />`
       : stats.data && html`<${Replicas} replication=${stats.data.replication} />`}</div>`;
 }
 
-function Cluster({ found }) {
+function Cluster({ found, stats }) {
   const { groups } = found, problems = [...ranked(found.details), ...noted(found.notes)];
   const elections = groups[0].elections ?? [];
   const names = Object.fromEntries(groups.flatMap((group) =>
@@ -35,21 +36,57 @@ function Cluster({ found }) {
     ${!problems.length && html`<${Notice} kind="good">All nodes are there, and one leads.<//>`}
     ${groups.length > 1 && html`<${Panel} title="Slots" note=${`${count(SLOTS)}, shared by ${groups.length} shards`}>
       <${SlotMap} groups=${groups} /><//>`}
-    ${groups.map((group, at) => html`<${Panel} key=${group.id} title=${`Shard ${group.id.slice(0, 8)}`}
-      note=${`${count(slotsOf(group))} slots${group.epoch ? `, epoch ${group.epoch}` : ""}`}>
-      <${Table} label=${`Nodes of shard ${at + 1}`}
-        columns=${[["Node"], ["Role"], ["Missing batches", "number"], ["State"], ["Console"]]}
-        rows=${group.members.map((member) => [
-          html`<b>${addressOf(member, "resp")}</b> <small class="faint">${member.node.slice(0, 8)}</small>`,
-          html`<span class=${`badge ${member.role}`}>${member.role}</span>`,
-          member.lag === null ? html`<span class="faint">ask the leader</span>`
-            : `${count(member.lag)} batches`,
-          member.connected ? "connected" : html`<span class="wrong">silent</span>`,
-          html`<${PageLink} address=${addressOf(member, "http")} />`])} /><//>`)}
+    ${groups.map((group, at) => html`<${Shard} key=${group.id} group=${group} number=${at + 1}
+      ownId=${found.node} ownStats=${stats} />`)}
     <${Panel} title="Elections" note="the leaders that this node has known since its start">
       <${Table} label="Elections" columns=${[["When"], ["Epoch", "number"], ["Leader"]]}
         rows=${[...elections].reverse().map((each) =>
           [moment(each.time_ms), count(each.epoch), names[each.leader] ?? each.leader.slice(0, 8)])} /><//></div>`;
+}
+
+/** A shard's nodes. Each has its own version and size; only the leader knows the lags. */
+function Shard({ group, number, ownId, ownStats }) {
+  const others = group.members.filter((each) => each.connected && each.node !== ownId).map((each) => each.node);
+  const { data } = useLive(() => Promise.all(others.map(statsOfNode)), 4000, [others.join()]);
+  const stats = { ...Object.fromEntries(data ?? []), [ownId]: ownStats };
+  const links = stats[group.leader]?.replication?.replicas ?? [];
+  function row(member) {
+    const { server, num_keys, data_bytes, refused } = stats[member.node] ?? {};
+    const lag = member.role === "leader" ? 0
+      : member.lag ?? links.find((link) => link.node_id === member.node)?.lag_positions;
+    return [
+      html`<b>${addressOf(member, "resp")}</b> <small class="faint">${member.node.slice(0, 8)}</small>`,
+      html`<span class=${`badge ${member.role}`}>${member.role}</span>`,
+      server?.version ?? "–", count(lag), count(num_keys), size(data_bytes),
+      !member.connected ? html`<span class="wrong">silent</span>`
+        : refused ? html`<span class="faint" title=${refused.message}>gives no figures</span>` : "connected",
+      member.node === ownId ? html`<span class="faint">this one</span>`
+        : html`<${PageLink} address=${addressOf(member, "http")} />`];
+  }
+  return html`<${Panel} title=${`Shard ${group.id.slice(0, 8)}`}
+    note=${`${count(slotsOf(group))} slots${group.epoch ? `, epoch ${group.epoch}` : ""}`}>
+    <${Table} label=${`Nodes of shard ${number}`} rows=${group.members.map(row)}
+      columns=${[["Node"], ["Role"], ["Version"], ["Missing batches", "number"], ["Keys", "number"],
+        ["Data", "number"], ["State"], ["Console"]]} /><//>`;
+}
+
+/** [id, that node's GET /v1/stats], or [id, {refused}]. */
+async function statsOfNode(id) {
+  const asked = request("GET", `/v1/nodes/${id}/stats`, undefined, AbortSignal.timeout(PATIENCE_MS));
+  return [id, await asked.catch((refused) => ({ refused }))];
+}
+
+/** Says which server the figures of a view are about. */
+export function Whose({ stats }) {
+  const { data } = useLive(() => request("GET", "/v1/shards"), 30_000);
+  if (!stats || !data) return html`<p class="note whose">${"\u00a0"}</p>`;  // keeps the view in its place
+  const { announced } = stats.server, { role, replicas } = stats.replication;
+  const own = data.shards.find((shard) => shard.is_own);
+  const shard = own ? `shard ${own.id.slice(0, 8)}` : "a shard without slots";
+  const what = data.shards.length ? `${role === "primary" ? "the leader of" : "a follower in"} ${shard}`
+    : role === "replica" || replicas.length ? `a ${role}` : "a single server";
+  return html`<p class="note whose">Figures of <b>${announced.resp ?? announced.http}</b>, ${what}.
+    ${data.shards.some((each) => !each.is_own) && html` Other shards have more keys: see <a href="#/nodes">Nodes</a>.`}</p>`;
 }
 
 function SlotMap({ groups }) {
@@ -85,9 +122,7 @@ function Replicas({ replication }) {
 }
 
 function PageLink({ address }) {
-  return address && address !== location.host
-    ? html`<a href=${`${location.protocol}//${address}/#/nodes`}>open</a>`
-    : address ? html`<span class="faint">this one</span>` : null;
+  return address ? html`<a href=${`${location.protocol}//${address}/#/nodes`}>open</a>` : null;
 }
 
 /** Where a member's listener is: "resp=H:P http=H:P ...". */

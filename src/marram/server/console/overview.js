@@ -45,7 +45,7 @@ export function Overview({ stats }) {
       <${Chart} title="Space" times=${times} write=${size} lines=${[
         { name: "memory", values: recent.resident_bytes, color: "green" },
         { name: "disk", values: recent.disk_bytes, color: "sand" }]} />
-      <${Chart} title="Network" times=${times} write=${sizePerSecond} lines=${[
+      <${Chart} title="Network, without HTTP and gRPC" times=${times} write=${sizePerSecond} lines=${[
         { name: "in", values: recent.received_bytes_per_s, color: "green" },
         { name: "out", values: recent.sent_bytes_per_s, color: "sand" }]} />
     </div>` : html`<p class="empty">The charts begin in a few seconds.</p>`}</div>`;

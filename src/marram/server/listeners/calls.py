@@ -36,10 +36,12 @@ from marram.server.node.features.logins import WRONG
 from marram.server.node.features.users import no_permission
 from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.session import AckRequest, Session
+from marram.server.shard.routing import SLOT_IN_TRANSIT, redirect, refusal_of_slot
 
 # HTTP's status and our error code, by an error reply's first word. Any other word is a bad request.
 _STATUS: Final = {
     "NOAUTH": (401, "unauthorized"),
+    "WRONGPASS": (401, "unauthorized"),
     "NOPERM": (403, "forbidden"),
     "WRONGTYPE": (409, "wrong_type"),
     "READONLY": (503, "read_only"),  # 421 if the primary's address is known
@@ -47,6 +49,8 @@ _STATUS: Final = {
     "MASTERDOWN": (503, "not_ready"),
     "MOVED": (421, "not_leader"),
     "CLUSTERDOWN": (503, "no_leader"),
+    "TRYAGAIN": (503, "no_leader"),
+    "UNBLOCKED": (503, "ended"),
     "NOPOSITION": (409, "position_lost"),
     "LOGGONE": (410, "log_gone"),
     "OUTCOMEUNKNOWN": (500, "outcome_unknown"),
@@ -251,6 +255,23 @@ class Calls:
             )
             raise Refused(504, "behind", message)
 
+    def route_range(self, slot: int | None) -> list[str] | None:
+        """Find where a range's keys are. slot: that of all of them, if they share a {tag}.
+
+        Returns None if all are here; else the address of each other shard's leader, or "" for an
+        unknown one. Raises Refused if another shard has all of them.
+        Call this before and after reading the range: slots may move while a command waits.
+        """
+        member = self._node.member
+        if member is None or (shard := member.membership.shard).served is None:
+            return None
+        if slot is None:
+            shares = filter(None, map(shard.slots_of, shard.slot_map.present))
+            return [shard.address_of(slots.runs[0][0], self._protocol) for slots in shares]
+        if slot not in shard.own:
+            self.raise_for(ErrorReply(refusal_of_slot(member.membership, slot) or SLOT_IN_TRANSIT))
+        return None
+
     def raise_for(self, reply: Reply) -> None:
         """Raise Refused if `reply` is an error."""
         if isinstance(reply, ErrorReply):
@@ -267,6 +288,7 @@ class Calls:
         message = reply.text.partition(" ")[2] if known else reply.text
         if reply.code in ("READONLY", "MOVED") and primary:
             status, fields, headers = 421, {"primary": primary}, {PRIMARY: primary}
+            message = message.replace(self._node.replication.primary.get("resp", primary), primary)
         if reply.code == "MOVED":
             other = primary or f"no {self._protocol} address is known of the server that"
             message = f"this server does not answer for the key; {other} does"
@@ -288,7 +310,8 @@ class Calls:
         member = self._node.member
         if reply.code == "MOVED" and member is not None:
             shard, slot = member.membership.shard, int(reply.text.split(" ")[1])
-            if slot not in shard.own:
+            # For a command without keys, a follower names slot 0, but its own shard's leader.
+            if reply.text == redirect(slot, shard.address_of(slot, "resp")):
                 return shard.address_of(slot, self._protocol)
         return self._node.replication.primary.get(self._protocol)
 

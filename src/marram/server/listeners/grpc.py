@@ -6,7 +6,8 @@ It also serves gRPC's standard health and reflection services.
   have `x-marram-error`, the same code as in HTTP, and `x-marram-primary` if the client should ask
   another server.
 * A request's metadata are HTTP's headers (ack_headers.py), and `authorization`.
-* Scan reads from a consistent snapshot, and only as fast as the client receives.
+* Scan reads from a consistent snapshot, and only as fast as the client receives. Its initial
+  metadata say if other shards may have keys of the range.
 * Watch sends its initial metadata, with the position, once the feed has begun. Every write from
   then on will be delivered.
 
@@ -38,6 +39,7 @@ from grpc_reflection.v1alpha import reflection
 from marram.foundation.arguments import check_key, check_value
 from marram.foundation.coding.event import Event, read_feed_position
 from marram.foundation.coding.prefix import prefix_range
+from marram.foundation.coding.slots import slot_of_range
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.grpc import marram_pb2 as messages
@@ -132,8 +134,13 @@ class KeyValues(KVServicer):
         """Stream the keys and values of a range, from a consistent snapshot."""
         start, stop = prefix_range(request.prefix, request.start or None, request.stop or None)
         async with self._call(context) as call:
+            slot = slot_of_range(request.prefix, start, stop)
+            others = self._calls.route_range(slot)
             (opened,) = await call.execute([b"SNAPSHOT", b"OPEN"])
+            others = self._calls.route_range(slot) or others
             await self._calls.wait_committed(call, opened)
+            if others is not None:
+                await context.send_initial_metadata((("x-marram-other-shards", ",".join(others)),))
             left = request.limit or sys.maxsize
             while left and (stop is None or start < stop):
                 args = [b"SNAPSHOT", b"SCAN", b"%d" % opened[0], start, stop or b""]

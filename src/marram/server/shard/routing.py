@@ -50,7 +50,11 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
             return IDLE
         elsewhere = [slot for slot in sorted(slots) if not served[slot]]
         if elsewhere:
-            return CROSSSLOT if len(elsewhere) < len(slots) else _moved(membership, elsewhere[0])
+            return (
+                CROSSSLOT
+                if len(elsewhere) < len(slots)
+                else refusal_of_slot(membership, elsewhere[0])
+            )
         option = _cross_slot_option(row, args)
         if option:
             return f"ERR {option} option of SORT denied in Cluster mode."
@@ -89,7 +93,8 @@ def _leaves_keyspace_0(session: Session, row: Row, *, uses_data: bool) -> bool:
     return session.keyspace != 0 or any(number != b"0" for number in selects)
 
 
-def _moved(membership: Membership, slot: int) -> str:
+def refusal_of_slot(membership: Membership, slot: int) -> str:
+    """The error for a slot that is not served here; "" while its commands have to wait."""
     shard = membership.shard
     if shard.is_idle and slot in shard.claimed | shard.moves.unconfirmed:
         return IDLE
@@ -128,4 +133,4 @@ def _refused_channel(membership: Membership, names: Sequence[bytes]) -> str:
     if len(slots) > 1 and membership.shard.is_divided:
         return CROSSSLOT
     slot = slots.pop()
-    return "" if slot in membership.shard.own else _moved(membership, slot)
+    return "" if slot in membership.shard.own else refusal_of_slot(membership, slot)

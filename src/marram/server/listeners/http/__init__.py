@@ -9,7 +9,7 @@ The routes, each declared above its handler:
 
     keys.py         /v1/kv and /v1/batch
     command.py      /v1/command: any Redis command
-    shards.py       /v1/shards: a cluster's shards, and requests relayed to one of them
+    shards.py       /v1/shards and /v1/nodes: a cluster's shards, and requests relayed to them
     watch.py        /v1/watch: the change feed as server-sent events
     queues.py       /v1/queues: the figures and jobs of job queues, and their gauges
     admin.py        health checks, statistics, checkpoint, compaction

@@ -3,7 +3,9 @@
 * DNS rebinding: a foreign page can make the browser connect to this server, but the browser still
   sends that page's host name. So a request is refused unless its Host is an IP address, a name of
   this machine, or an allowed name.
-* Cross-site requests: a write is refused if the browser says that another site caused it.
+* Cross-site requests: a write is refused if the browser says that another site caused it. Its
+  Sec-Fetch-Site decides, which stays right if a proxy changes Host. Browsers send that only over
+  HTTPS and to loopback; without it, Origin has to match Host.
 
 Not here: passwords (calls.py).
 Threading: the event loop's thread.
@@ -54,8 +56,9 @@ class Access:
         origin = request.headers.get("origin")
         site = request.headers.get("sec-fetch-site", "none")
         foreign = origin is not None and origin.partition("://")[2] != request.headers.get("host")
-        if foreign or site not in ("none", "same-origin"):
-            raise Refused(403, "cross_site", "writes from other sites' pages are refused")
+        if site != "same-origin" and (foreign or site != "none"):
+            message = "writes from other sites' pages are refused; a proxy must not change Host"
+            raise Refused(403, "cross_site", message)
 
 
 def _is_address(name: str) -> bool:

@@ -141,3 +141,9 @@ def ends_of(request: Request) -> tuple[str, str]:
     ends = request.client, request.scope["server"]
     peer, local = (f"{end[0]}:{end[1]}" if end else "?:0" for end in ends)
     return peer, local
+
+
+def preconditions_of(request: Request) -> list[bool]:
+    """For each precondition, whether the key has to exist. Keys have no ETags, so only * counts."""
+    names = ("if-match", True), ("if-none-match", False)
+    return [exists for name, exists in names if request.headers.get(name, "").strip() == "*"]

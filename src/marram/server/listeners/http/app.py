@@ -1,8 +1,8 @@
 """The HTTP API: a starlette application over the same node that RESP uses.
 
-A request passes the checks in _handle(), in this order: Host, login, permission, Origin, query, and
-the headers about replicas. Then its route's handler runs. A check or a handler refuses a request by
-raising Refused, which becomes a JSON error response.
+A request passes the checks in _handle(), in this order: Host, login, permission, Origin,
+preconditions, query, and the headers about replicas. Then its route's handler runs. A check or a
+handler refuses a request by raising Refused, which becomes a JSON error response.
 
 A refused request has changed nothing, unless its error is outcome_unknown. GET and HEAD never
 change anything.
@@ -29,11 +29,11 @@ from marram.server.config import ServerConfig
 from marram.server.listeners.ack_headers import read_ack_headers
 from marram.server.listeners.http import admin, command, console, keys, queues, shards, watch
 from marram.server.listeners.http.access import Access
-from marram.server.listeners.http.api import Api, ends_of
+from marram.server.listeners.http.api import Api, ends_of, preconditions_of
 from marram.server.listeners.http.openapi import document
 from marram.server.listeners.http.query import read_query
 from marram.server.listeners.http.replies import error_response, json_response
-from marram.server.listeners.http.route import Route, Routes
+from marram.server.listeners.http.route import PRECONDITIONS, Route, Routes
 from marram.server.listeners.refused import Refused
 
 _description: Final = Routes()
@@ -98,6 +98,9 @@ def _endpoint(
             response = await _handle(api, access, route, request)
         except Refused as error:
             response = error_response(error)
+            if error.status == 401 and "x-requested-with" in request.headers:
+                # The console asks for the password itself. For Basic, the browser would ask, too.
+                response.headers["WWW-Authenticate"] = 'Bearer realm="marram"'
         except ClientDisconnect:
             response = Response(status_code=400)  # no client is there to read it
         key = (route.name, response.status_code)
@@ -117,6 +120,9 @@ async def _handle(api: Api, access: Access, route: Route, request: Request) -> R
             api.calls.check_permission(state.user, route.permission, ends)
     if route.writes:
         access.check_origin(request)
+        if preconditions_of(request) and PRECONDITIONS[0] not in route.parameters:
+            message = "If-Match and If-None-Match are for one key; put checks in the body instead"
+            raise Refused(412, "check_failed", message)
     state.query_names = route.query_names
     if not state.query_names:
         read_query(request)  # refuses any parameter; other routes' handlers call it themselves

@@ -31,6 +31,7 @@ from marram.server.logs import shown
 
 ENCODINGS: Final = ("base64", "utf-8")
 
+_NOT_BASE64: Final = "is not base64 (padded, with + and /, on one line)"
 _ARGUMENTS_MAX: Final = 1 << 20  # of one command, in the form {"base64": ...}
 
 
@@ -130,7 +131,7 @@ def decode_base64(text: str, what: str) -> bytes:
     try:
         return base64.b64decode(text.encode("ascii"), validate=True)
     except (binascii.Error, UnicodeEncodeError):
-        raise bad_request(f"{what} is not base64") from None
+        raise bad_request(f"{what} {_NOT_BASE64}") from None
 
 
 # -- keys and values in responses ------------------------------------------------------------------
@@ -267,7 +268,10 @@ def _value(fields: dict[str, object], limits: Limits, where: str) -> Sliced[byte
     if encoding == "utf-8":
         value = yield from _in_pieces(_utf8, text, f"{where}'value'")
     elif encoding == "base64":
-        value = yield from _in_pieces(decode_base64, text, f"{where}'value'")
+        try:
+            value = yield from _in_pieces(decode_base64, text, f"{where}'value'")
+        except Refused as error:
+            raise bad_request(f'{error}; for text, add "encoding": "utf-8"') from None
     else:
         raise bad_request(f"{where}'encoding' must be base64 or utf-8")
     try:
@@ -306,7 +310,7 @@ def _in_pieces(
     for nth, piece in enumerate(text.pieces, 1):
         pieces.append(convert(piece, what))
         if convert is decode_base64 and nth < len(text.pieces) and piece[-1] == "=":
-            raise bad_request(f"{what} is not base64")  # padding belongs at the end
+            raise bad_request(f"{what} {_NOT_BASE64}")  # padding belongs at the end
         yield
     # join() would not give way. bytes(n) maps no page yet, and BytesIO does not copy it.
     joined = BytesIO(bytes(sum(map(len, pieces))))

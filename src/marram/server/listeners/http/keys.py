@@ -13,7 +13,7 @@ from typing import Any, Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from marram.server.listeners.http.api import Api
+from marram.server.listeners.http.api import Api, preconditions_of
 from marram.server.listeners.http.bodies import (
     ENCODINGS,
     key_members,
@@ -37,13 +37,14 @@ from marram.server.listeners.http.route import (
     CHECK_FAILED,
     DONE,
     ERROR,
+    PRECONDITIONS,
     Body,
     NamedSchema,
     Routes,
     closed_object,
     query_parameter,
 )
-from marram.server.listeners.operations import OPS_MAX, Check, commitif
+from marram.server.listeners.operations import OPS_MAX, Check, Delete, Put, commitif
 from marram.server.listeners.refused import Refused
 
 routes: Final = Routes()
@@ -98,16 +99,15 @@ def _items(flat: list[bytes], encoding: str) -> Sliced[list[dict[str, Any]]]:
     name="put",
     summary="Stores a value.",
     writes=True,
-    parameters=[KEY_PARAMETER],
+    parameters=[KEY_PARAMETER, *PRECONDITIONS],
     body=Body(NamedSchema("Put", closed_object({**_VALUE, "ttl": _TTL}, "value"))),
-    responses={200: DONE},
+    responses={200: DONE, 412: CHECK_FAILED},
 )
 async def _put_key(api: Api, request: Request) -> Response:
     key = read_key(request, api.limits)
     put = await api.read_body(request, lambda body: read_put(body, key, api.limits))
     ttl = () if put.ttl_ms is None else (b"PX", b"%d" % put.ttl_ms)
-    _, position = await api.run(request, b"SET", key, put.value, *ttl)
-    return json_response({"ok": True}, headers=api.position_header(position))
+    return await _write(api, request, put, [b"SET", key, put.value, *ttl])
 
 
 @routes.add(
@@ -116,14 +116,23 @@ async def _put_key(api: Api, request: Request) -> Response:
     name="delete",
     summary="Deletes a key, if it exists.",
     writes=True,
-    parameters=[KEY_PARAMETER],
-    responses={200: DONE},
+    parameters=[KEY_PARAMETER, *PRECONDITIONS],
+    responses={200: DONE, 412: CHECK_FAILED},
 )
 async def _delete_key(api: Api, request: Request) -> Response:
     key = read_key(request, api.limits)
     await api.read_no_body(request)
-    _, position = await api.run(request, b"DEL", key)
-    # If the key did not exist, nothing was written: name the newest committed position.
+    return await _write(api, request, Delete(key), [b"DEL", key])
+
+
+async def _write(api: Api, request: Request, op: Put | Delete, command: list[bytes]) -> Response:
+    """Run `command`; or, if the request has preconditions, a batch of them and `op`."""
+    checks = [Check(op.key, None, exists) for exists in preconditions_of(request)]
+    reply, position = await api.run(request, *(commitif([*checks, op]) if checks else command))
+    if checks and not reply:
+        message = "If-Match needs the key to exist, and If-None-Match needs it to be missing"
+        raise Refused(412, "check_failed", f"{message}; nothing was changed")
+    # DEL of a missing key writes nothing: name the newest committed position.
     return json_response({"ok": True}, headers=api.position_header(position or api.store.committed))
 
 
@@ -133,6 +142,11 @@ _PAGE: Final = closed_object(
     {
         "items": {"type": "array", "items": _ITEM, "maxItems": MAX_LIMIT},
         "cursor": {"type": ["string", "null"], "description": "null on the last page."},
+        "other_shards": {
+            "type": "array",
+            "items": {"type": "string"},
+            "description": "Present if the pages cover one shard only: where to ask the others.",
+        },
     },
     "items",
     "cursor",
@@ -171,15 +185,18 @@ async def _get_range(api: Api, request: Request) -> Response:
         return json_response({"items": [], "cursor": None})
     cursor = None
     with api.open(request) as call:
+        others = api.calls.route_range(page.slot)
         (flat,) = await call.execute(_scanrange(page, page.limit))
         if isinstance(flat, list) and flat:
             # A short page need not be the last one, so look for one more key right away.
             rest = page.after(flat[-2])
             more = [] if rest.empty else await call.execute(_scanrange(rest, 1))
             cursor = rest.cursor() if more and more[0] else None
+        others = api.calls.route_range(page.slot) or others
     await api.calls.wait_committed(call, flat)
     items = await in_turns(_items(flat, page.encoding))
-    return json_response({"items": items, "cursor": cursor})
+    elsewhere = {} if others is None else {"other_shards": others}
+    return json_response({"items": items, "cursor": cursor, **elsewhere})
 
 
 def _scanrange(page: Range, limit: int) -> list[bytes]:

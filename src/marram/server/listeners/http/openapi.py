@@ -56,9 +56,9 @@ _WRITE_HEADERS: Final = [
     ),
     header_parameter(
         ACK_LEVEL,
-        "Whether those replicas must have applied the write, or have it on disk.",
+        # No `default`: generated clients always send that, and without ACKS it is refused.
+        "Whether those replicas must have applied the write, or have it on disk, the default.",
         enum=["received", "disk"],
-        default="disk",
     ),
 ]
 

@@ -25,6 +25,7 @@ from starlette.requests import Request
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import check_key
 from marram.foundation.coding.prefix import prefix_range
+from marram.foundation.coding.slots import slot_of_range
 from marram.server.listeners.http.bodies import ENCODINGS, Limits, decode_base64
 from marram.server.listeners.http.route import query_parameter
 from marram.server.listeners.refused import bad_request
@@ -55,13 +56,17 @@ _BACKWARD: Final = b"b"
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """A page of GET /v1/kv: at most `limit` keys of [start, stop). stop: None for no bound."""
+    """A page of GET /v1/kv: at most `limit` keys of [start, stop). stop: None for no bound.
+
+    slot: that of all keys of all pages, if they share a {tag}.
+    """
 
     start: bytes
     stop: bytes | None
     limit: int
     reverse: bool
     encoding: str
+    slot: int | None
 
     @property
     def empty(self) -> bool:
@@ -157,7 +162,8 @@ def read_range(request: Request) -> Range:
     reverse = _switch(given, "reverse")
     prefix = _bytes(given, "prefix") or b""
     start, stop = prefix_range(prefix, _bytes(given, "start"), _bytes(given, "end") or None)
-    page = Range(start, stop, _limit(given), reverse, _encoding(given))
+    slot = slot_of_range(prefix, start, stop)
+    page = Range(start, stop, _limit(given), reverse, _encoding(given), slot)
     cursor = given.get("cursor")
     if not cursor:
         return page

@@ -169,6 +169,12 @@ def closed_object(properties: Mapping[str, Any], *required: str) -> dict[str, An
     }
 
 
+PRECONDITIONS: Final = (
+    header_parameter("If-Match", "*: write only if the key exists."),
+    header_parameter("If-None-Match", "*: write only if the key does not exist."),
+)
+"""A write that does not declare these is refused if one of them is *."""
+
 OK: Final = NamedSchema("Ok", closed_object({"ok": {"const": True}}, "ok"))
 
 _ERROR_FIELDS: Final = {

@@ -1,10 +1,10 @@
-"""Lists a cluster's shards, and relays requests to one of them.
+"""Lists a cluster's shards, and relays requests to one of them or to one node.
 
 The web console may connect only to the server that it came from, so it reaches the keys of other
-shards through these routes.
+shards, and the figures of other nodes, through these routes.
 
 * A request is relayed only to a node of the slot map, never to an address that the client names,
-  and only to its POST /v1/command or GET /v1/queues, which relay nothing.
+  and only to its POST /v1/command, GET /v1/queues or GET /v1/stats, which relay nothing.
 * It carries the client's own credentials: the other shard decides what that user may do.
 * It is sent once. The next node is tried only if no connection could be made.
 
@@ -110,6 +110,24 @@ async def _post_command(api: Api, request: Request) -> Response:
 async def _get_queues(api: Api, request: Request) -> Response:
     line = f"GET /v1/queues?{urlencode(read_query(request))}"
     return await _relay_for(request, _named_shard(api, request), line, b"")
+
+
+@routes.add(
+    "GET",
+    "/v1/nodes/{node}/stats",
+    name="node_stats",
+    summary="Relays GET /v1/stats to a node of the cluster.",
+    relays=True,
+    permission=b"info",
+    lists_ack_headers=False,
+    parameters=[{**_SHARD_PARAMETER, "name": "node"}],
+    responses={200: ("Statistics.", {"type": "object"}), 404: ("There is no such node.", ERROR)},
+)
+async def _get_node_stats(api: Api, request: Request) -> Response:
+    for shard in _shards(api):
+        if named := [each for each in shard.members if each.node == request.path_params["node"]]:
+            return await _relay_for(request, shard._replace(members=named), "GET /v1/stats", b"")
+    raise Refused(404, "not_found", "there is no such node; CLUSTER STATUS lists their ids")
 
 
 def _named_shard(api: Api, request: Request) -> ShardMembers:
