@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import http.client
 import json
+import logging
 import random
 import threading
 from collections.abc import Iterator
@@ -723,6 +724,17 @@ def test_a_write_is_answered_once_it_is_on_disk_and_so_is_who_reads_it(tmp_path:
         for client in clients:
             assert client.read(15) == b"HTTP/1.1 200 OK"
             client.socket.close()
+
+
+def test_a_handlers_bug_is_a_500_and_is_logged(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("marram.server.listeners.http.keys.read_key", lambda *given: 1 / 0)
+    monkeypatch.setattr(logging.getLogger("uvicorn.error"), "handlers", [caplog.handler])
+    with serving(tmp_path, http_port=0) as running, Web(running) as web:
+        answer = web.ask("GET", "/v1/kv/k")
+    assert (answer.status, answer.code) == (500, "internal")
+    assert "ZeroDivisionError" in caplog.text
 
 
 # -- preconditions ---------------------------------------------------------------------------------

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from starlette.requests import Request
 from starlette.responses import Response
 
 from marram.server.listeners.ack_headers import ACK_LEVEL, ACKS, CONSISTENCY, MIN_POSITION, WAIT_MS
@@ -19,7 +18,8 @@ from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.app import ROUTES
 from marram.server.listeners.http.openapi import document
 from marram.server.listeners.http.query import read_query
-from marram.server.listeners.http.replies import json_response
+from marram.server.listeners.http.replies import JsonResponse
+from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import NamedSchema, Routes, closed_object, query_parameter
 from tests.server.serving import Running, serving
 
@@ -74,7 +74,7 @@ def test_one_declaration_is_served_checked_and_described(
         responses={200: ("The text.", echo)},
     )
     async def get_echo(api: Api, request: Request) -> Response:
-        return json_response({"text": read_query(request)["text"].decode()})
+        return JsonResponse({"text": read_query(request)["text"].decode()})
 
     monkeypatch.setattr(app, "ROUTES", (*ROUTES, *routes))
     with serving(tmp_path, http_port=0) as running:

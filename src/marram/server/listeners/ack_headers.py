@@ -15,7 +15,6 @@ Threading: pure functions.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from marram.server.listeners.refused import bad_request
@@ -28,10 +27,11 @@ WAIT_MS: Final = "X-Marram-Wait-Ms"
 CONSISTENCY: Final = "X-Marram-Consistency"
 PRIMARY: Final = "X-Marram-Primary"
 
-HeaderValues = Callable[[str], list[str]]
-"""Returns all values that a request has for a header."""
+HeaderValues = dict[str, list[str]]
+"""All values of a request's headers, by their names in lower case."""
 
 WAIT_MS_MAX: Final = 3_600_000
+_NAMES: Final = {name.lower() for name in (MIN_POSITION, ACKS, ACK_LEVEL, WAIT_MS, CONSISTENCY)}
 _REPLICAS_MAX: Final = 1000
 _POSITION: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})", re.ASCII)
 
@@ -49,11 +49,16 @@ class AckHeaders(NamedTuple):
     is_local: bool = False
 
 
-def read_ack_headers(values_of: HeaderValues, *, writes: bool) -> AckHeaders:
+_NONE: Final = AckHeaders(None, None, 0)
+
+
+def read_ack_headers(headers: HeaderValues, *, writes: bool) -> AckHeaders:
     """Parse a request's headers. writes: whether it may change data. Raises Refused."""
-    wait_ms = _number(values_of, WAIT_MS, WAIT_MS_MAX)
-    replicas = _number(values_of, ACKS, _REPLICAS_MAX)
-    level = _once(values_of, ACK_LEVEL)
+    if _NAMES.isdisjoint(headers):
+        return _NONE
+    wait_ms = _number(headers, WAIT_MS, WAIT_MS_MAX)
+    replicas = _number(headers, ACKS, _REPLICAS_MAX)
+    level = _once(headers, ACK_LEVEL)
     if level not in (None, "received", "disk"):
         raise bad_request(f"{ACK_LEVEL} must be received or disk")
     if (replicas or level) and not writes:
@@ -61,9 +66,9 @@ def read_ack_headers(values_of: HeaderValues, *, writes: bool) -> AckHeaders:
     if level and not replicas:
         raise bad_request(f"{ACK_LEVEL} needs {ACKS}: it says what those replicas must have done")
     acks = AckRequest(replicas, level != "received", wait_ms) if replicas else None
-    text = _once(values_of, MIN_POSITION)
+    text = _once(headers, MIN_POSITION)
     position = None if text is None else read_position(text, MIN_POSITION)
-    consistency = _once(values_of, CONSISTENCY)
+    consistency = _once(headers, CONSISTENCY)
     if consistency not in (None, "local", "linearizable"):
         raise bad_request(f"{CONSISTENCY} must be local or linearizable")
     return AckHeaders(position, acks, wait_ms, consistency == "local")
@@ -77,8 +82,8 @@ def read_position(text: str, what: str) -> tuple[int, int]:
     return int(match[1]), int(match[2])
 
 
-def _number(values_of: HeaderValues, name: str, most: int) -> int:
-    text = _once(values_of, name)
+def _number(headers: HeaderValues, name: str, most: int) -> int:
+    text = _once(headers, name)
     if text is None:
         return 0
     if not (text.isascii() and text.isdecimal() and len(text) <= 9 and int(text) <= most):
@@ -86,8 +91,8 @@ def _number(values_of: HeaderValues, name: str, most: int) -> int:
     return int(text)
 
 
-def _once(values_of: HeaderValues, name: str) -> str | None:
-    found = values_of(name)
+def _once(headers: HeaderValues, name: str) -> str | None:
+    found = headers.get(name.lower(), ())
     if len(found) > 1:
         raise bad_request(f"{name} is given more than once")
     return found[0].strip() if found else None

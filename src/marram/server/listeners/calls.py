@@ -86,6 +86,12 @@ class Call:
         self._is_ended = False
         self._awaited: asyncio.Future[Reply] | None = None  # the reply of a deferred command
 
+    def __enter__(self) -> Call:
+        return self
+
+    def __exit__(self, *about: object) -> None:
+        self._node.close_session(self._session)
+
     def end(self) -> None:
         """Stop running and waiting: the session was killed, or has lost its user or client."""
         self._is_ended = True
@@ -149,7 +155,6 @@ class Calls:
         """Whether the server is stopping, so that streaming requests have to end."""
         return self._node.feeds.is_stopping
 
-    @contextmanager
     def open(
         self,
         client: object,
@@ -158,8 +163,8 @@ class Calls:
         ack_headers: AckHeaders,
         user: User,
         is_connected: Callable[[], bool] | None = None,
-    ) -> Iterator[Call]:
-        """Open a session for a request that has passed its listener's checks.
+    ) -> Call:
+        """Open a session, for a `with` block, once a request has passed its listener's checks.
 
         peer_address, local_address: the two ends of the connection, "host:port".
         user: from log_in(). It is looked up again, because the request may have waited since.
@@ -178,10 +183,7 @@ class Calls:
         session.lib_name = OWN_CLIENT
         session.set_protocol(3)  # replies keep their types
         session.is_readonly = ack_headers.is_local
-        try:
-            yield call
-        finally:
-            node.close_session(session)
+        return call
 
     def user_of(self, header: str | None) -> User | None:
         """The user that an Authorization header (Basic or Bearer) would log in; None if none."""

@@ -241,7 +241,7 @@ class KeyValues(KVServicer):
         ends = client.partition(":")[2], self._address
         try:
             user = self._calls.log_in(given.get("authorization", [None])[0], lambda: ends)
-            ack_headers = read_ack_headers(lambda name: given.get(name.lower(), []), writes=writes)
+            ack_headers = read_ack_headers(given, writes=writes)
             if at_least:
                 ack_headers = ack_headers._replace(position=read_position(at_least, "at_least"))
             await self._calls.wait_for_position(ack_headers)

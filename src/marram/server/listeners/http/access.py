@@ -15,11 +15,11 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from functools import lru_cache
 from typing import Final
 
-from starlette.requests import Request
-
 from marram.server.config import ServerConfig
+from marram.server.listeners.http.request import Request
 from marram.server.listeners.refused import Refused, bad_request
 
 _HOST: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[^:\[\]/@\s]+)(?::\d{1,5})?")
@@ -36,34 +36,37 @@ class Access:
 
     def check_host(self, request: Request) -> None:
         """Raise Refused unless the Host header is an address or an allowed name."""
-        given = request.headers.getlist("host")
+        given = request.header_values.get("host", ())
         if not given and request.scope["http_version"] == "1.0":
             return  # no browser speaks HTTP/1.0
-        match = _HOST.fullmatch(given[0]) if len(given) == 1 else None
-        if match is None:
+        if len(given) != 1 or (name := _name_in(given[0])) is None:
             raise bad_request("a request names its host in one Host header")
-        name = match[1].strip("[]").rstrip(".").lower()
-        if self._any_host or name in self._hosts or name.endswith(".localhost"):
-            return
-        if _is_address(name):
-            return  # only names can be rebound
-        raise Refused(
-            421, "wrong_host", "this server does not answer to that Host; see --allowed-hosts"
-        )
+        if not (self._any_host or name in self._hosts or name.endswith(".localhost")):
+            raise Refused(
+                421, "wrong_host", "this server does not answer to that Host; see --allowed-hosts"
+            )
 
     def check_origin(self, request: Request) -> None:
         """Raise Refused if a page of another site caused the request."""
-        origin = request.headers.get("origin")
-        site = request.headers.get("sec-fetch-site", "none")
-        foreign = origin is not None and origin.partition("://")[2] != request.headers.get("host")
+        origin = request.header("origin")
+        site = request.header("sec-fetch-site") or "none"
+        foreign = origin is not None and origin.partition("://")[2] != request.header("host")
         if site != "same-origin" and (foreign or site != "none"):
             message = "writes from other sites' pages are refused; a proxy must not change Host"
             raise Refused(403, "cross_site", message)
 
 
-def _is_address(name: str) -> bool:
+@lru_cache(maxsize=32)
+def _name_in(host: str) -> str | None:
+    """The name in a Host header; None if that is malformed.
+
+    Any IP address counts as "localhost", because only names can be rebound.
+    """
+    if (match := _HOST.fullmatch(host)) is None:
+        return None
+    name = match[1].strip("[]").rstrip(".").lower()
     try:
         ipaddress.ip_address(name)
     except ValueError:
-        return False
-    return True
+        return name
+    return "localhost"

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from starlette.requests import Request
 from starlette.responses import Response
 
 from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.query import read_after, read_readiness
-from marram.server.listeners.http.replies import PROMETHEUS, SAFE_HEADERS, json_response
+from marram.server.listeners.http.replies import PROMETHEUS, SAFE_HEADERS, JsonResponse
+from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import (
     DONE,
     ERROR,
@@ -50,7 +50,7 @@ routes: Final = Routes()
     responses={200: ("It is.", OK)},
 )
 async def _get_health(api: Api, request: Request) -> Response:
-    return json_response({"ok": True})
+    return JsonResponse({"ok": True})
 
 
 @routes.add(
@@ -73,7 +73,7 @@ async def _get_ready(api: Api, request: Request) -> Response:
         why_not = "this server is not the leader or primary: ask another"
     if why_not is not None:
         raise Refused(503, "not_ready", why_not)
-    return json_response({"ok": True})
+    return JsonResponse({"ok": True})
 
 
 # -- statistics ------------------------------------------------------------------------------------
@@ -89,7 +89,7 @@ async def _get_ready(api: Api, request: Request) -> Response:
     responses={200: ("Statistics.", {"type": "object"})},
 )
 async def _get_stats(api: Api, request: Request) -> Response:
-    return json_response(api.figures())
+    return JsonResponse(api.figures())
 
 
 _SAMPLES: Final = {
@@ -116,7 +116,7 @@ _RECENT: Final = closed_object(
     responses={200: ("Samples, the oldest first.", NamedSchema("Recent", _RECENT))},
 )
 async def _get_recent(api: Api, request: Request) -> Response:
-    return json_response({"every_s": EVERY_S, "samples": api.recent.since(read_after(request))})
+    return JsonResponse({"every_s": EVERY_S, "samples": api.recent.since(read_after(request))})
 
 
 @routes.add(
@@ -149,7 +149,7 @@ _NO_ARGUMENTS: Final = Body({"type": "object", "maxProperties": 0}, is_required=
 async def _post_checkpoint(api: Api, request: Request) -> Response:
     await api.read_no_body(request)
     await api.run(request, b"CHECKPOINT")
-    return json_response({"ok": True})
+    return JsonResponse({"ok": True})
 
 
 _COMPACTED: Final = closed_object(
@@ -176,4 +176,4 @@ _COMPACTED: Final = closed_object(
 async def _post_compact(api: Api, request: Request) -> Response:
     await api.read_no_body(request)
     reply, _ = await api.run(request, b"COMPACT")
-    return json_response({"ok": True, "engine": api.store.engine.name, "message": reply.text})
+    return JsonResponse({"ok": True, "engine": api.store.engine.name, "message": reply.text})

@@ -12,10 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from contextlib import AbstractContextManager
 from typing import Any, TypeVar
-
-from starlette.requests import Request
 
 from marram.server.assembly import Node
 from marram.server.commit import Committer
@@ -25,6 +22,7 @@ from marram.server.listeners.http.bodies import Limits, read_nothing
 from marram.server.listeners.http.json_slices import PIECE, Document, Sliced
 from marram.server.listeners.http.listener import CONNECTED
 from marram.server.listeners.http.replies import JSON, POSITION_HEADER
+from marram.server.listeners.http.request import Request
 from marram.server.listeners.recent import Recent
 from marram.server.listeners.refused import Refused, bad_request
 from marram.storage.store.store import Store
@@ -64,11 +62,11 @@ class Api:
         self.requests: dict[tuple[str, int], int] = {}  # counts, by (route name, status)
         self._max_body_bytes = config.http_max_body_bytes
 
-    def open(self, request: Request) -> AbstractContextManager[Call]:
+    def open(self, request: Request) -> Call:
         """Open a session in which the request runs its commands. Raises Refused."""
-        scope, state = request.scope, request.state
+        scope = request.scope
         return self.calls.open(
-            scope["client"], *ends_of(request), state.ack_headers, state.user, scope[CONNECTED]
+            scope["client"], *request.ends(), request.ack_headers, request.caller, scope[CONNECTED]
         )
 
     async def run(self, request: Request, *args: bytes) -> tuple[Any, int]:
@@ -91,7 +89,7 @@ class Api:
 
     async def read_json_bytes(self, request: Request) -> deque[bytes]:
         """Return a body declared as JSON, in chunks and unparsed. Raises Refused."""
-        content_type = request.headers.get("content-type")
+        content_type = request.header("content-type")
         kind = (content_type or "").partition(";")[0].strip().lower()
         if kind != JSON:
             # This also keeps a form on another site from writing: forms cannot send JSON.
@@ -105,7 +103,7 @@ class Api:
 
     async def read_no_body(self, request: Request) -> None:
         """Raise Refused unless the body is missing, or is an empty JSON object."""
-        if "content-type" in request.headers:
+        if "content-type" in request.header_values:
             await self.read_body(request, read_nothing)
         elif any(await _read_all(request, self._max_body_bytes)):
             raise bad_request("this request takes no body")
@@ -113,21 +111,15 @@ class Api:
 
 async def _read_all(request: Request, max_bytes: int) -> deque[bytes]:
     """Return the body in chunks."""
-    length = request.headers.get("content-length", "0")
-    too_large = Refused(
-        413,
-        "body_too_large",
-        f"a body has at most {max_bytes} bytes; see --http-max-body-bytes",
-        headers={"Connection": "close"},
-    )
+    length = request.header("content-length") or "0"
     if not length.isdecimal() or len(length) > 18 or int(length) > max_bytes:
-        raise too_large
+        raise _too_large(max_bytes)
     chunks: deque[bytes] = deque()
     last, size_bytes = bytearray(), 0  # a client may send single bytes, which need joining
     async for chunk in request.stream():
         size_bytes += len(chunk)
         if size_bytes > max_bytes:
-            raise too_large
+            raise _too_large(max_bytes)
         last += chunk
         if len(last) >= PIECE:
             chunks.append(bytes(last))
@@ -136,14 +128,6 @@ async def _read_all(request: Request, max_bytes: int) -> deque[bytes]:
     return chunks
 
 
-def ends_of(request: Request) -> tuple[str, str]:
-    """The client's address and the local one, as "host:port"."""
-    ends = request.client, request.scope["server"]
-    peer, local = (f"{end[0]}:{end[1]}" if end else "?:0" for end in ends)
-    return peer, local
-
-
-def preconditions_of(request: Request) -> list[bool]:
-    """For each precondition, whether the key has to exist. Keys have no ETags, so only * counts."""
-    names = ("if-match", True), ("if-none-match", False)
-    return [exists for name, exists in names if request.headers.get(name, "").strip() == "*"]
+def _too_large(max_bytes: int) -> Refused:
+    message = f"a body has at most {max_bytes} bytes; see --http-max-body-bytes"
+    return Refused(413, "body_too_large", message, headers={"Connection": "close"})

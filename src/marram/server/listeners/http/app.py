@@ -14,25 +14,25 @@ Threading: the event loop's thread.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from functools import partial
+from collections.abc import Awaitable
+from dataclasses import dataclass
 from typing import Final
 
-from starlette.applications import Starlette
-from starlette.exceptions import HTTPException
-from starlette.requests import ClientDisconnect, Request
+from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 from starlette.routing import Route as StarletteRoute
+from starlette.routing import Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from marram.server.config import ServerConfig
 from marram.server.listeners.ack_headers import read_ack_headers
 from marram.server.listeners.http import admin, command, console, keys, queues, shards, watch
 from marram.server.listeners.http.access import Access
-from marram.server.listeners.http.api import Api, ends_of, preconditions_of
+from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.openapi import document
 from marram.server.listeners.http.query import read_query
-from marram.server.listeners.http.replies import error_response, json_response
+from marram.server.listeners.http.replies import JsonResponse, error_response
+from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import PRECONDITIONS, Route, Routes
 from marram.server.listeners.refused import Refused
 
@@ -48,7 +48,7 @@ _description: Final = Routes()
     responses={200: ("This document.", {"type": "object"})},
 )
 async def _get_openapi(api: Api, request: Request) -> Response:
-    return json_response(document(ROUTES))
+    return JsonResponse(document(ROUTES))
 
 
 ROUTES: Final[tuple[Route, ...]] = (
@@ -70,77 +70,72 @@ def application(api: Api, config: ServerConfig) -> ASGIApp:
     for route in ROUTES:
         paths.setdefault(route.path, {})[route.method] = route
     # One starlette route for each path, so that a 405 lists all methods of that path.
-    routes = [
-        StarletteRoute(path, _endpoint(api, access, by_method), methods=list(by_method))
-        for path, by_method in paths.items()
-    ]
-    starlette = Starlette(
-        routes=routes, exception_handlers={HTTPException: _no_route, Exception: _internal}
-    )
+    routes = [StarletteRoute(path, _Endpoint(api, access, each)) for path, each in paths.items()]
+    no_route = Refused(404, "no_such_route", "there is nothing here; see /openapi.json")
+    router = Router(routes, default=error_response(no_route))
 
-    async def serve(scope: Scope, receive: Receive, send: Send) -> None:
+    def serve(scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
         # Route by the path as it was sent. A key may contain any bytes, such as an escaped
         # newline, and these must not affect routing.
         scope["path"] = scope["raw_path"].decode("ascii")
-        await starlette(scope, receive, send)
+        return router.app(scope, receive, send)
 
     return serve
 
 
-def _endpoint(
-    api: Api, access: Access, routes: dict[str, Route]
-) -> Callable[[Request], Awaitable[Response]]:
-    """Return the function that answers the requests for one path. routes: by method."""
+@dataclass(frozen=True, slots=True)
+class _Endpoint:
+    """The ASGI application for one path. routes: by method.
 
-    async def answer(request: Request) -> Response:
-        route = routes["GET" if request.method == "HEAD" else request.method]
+    It answers errors itself, so a request needs none of starlette's three layers for exceptions.
+    """
+
+    api: Api
+    access: Access
+    routes: dict[str, Route]
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        method = scope["method"]
+        if (route := self.routes.get("GET" if method == "HEAD" else method)) is None:
+            return await error_response(self._not_allowed(method))(scope, receive, send)
+        request = Request(scope, receive, route.query_names)
         try:
-            response = await _handle(api, access, route, request)
+            response = await _handle(self.api, self.access, route, request)
         except Refused as error:
             response = error_response(error)
-            if error.status == 401 and "x-requested-with" in request.headers:
+            if error.status == 401 and request.header("x-requested-with"):
                 # The console asks for the password itself. For Basic, the browser would ask, too.
                 response.headers["WWW-Authenticate"] = 'Bearer realm="marram"'
         except ClientDisconnect:
             response = Response(status_code=400)  # no client is there to read it
+        except Exception:
+            internal = Refused(500, "internal", "an internal error; the server's log says more")
+            await error_response(internal)(scope, receive, send)
+            raise  # uvicorn logs it with its traceback
         key = (route.name, response.status_code)
-        api.requests[key] = api.requests.get(key, 0) + 1
-        return response
+        self.api.requests[key] = self.api.requests.get(key, 0) + 1
+        return await response(scope, receive, send)
 
-    return answer
+    def _not_allowed(self, method: str) -> Refused:
+        allowed = ", ".join(sorted(self.routes)).replace("GET", "GET, HEAD")
+        message = f"{method[:20]} is not possible here; try {allowed}"
+        return Refused(405, "method_not_allowed", message, headers={"Allow": allowed})
 
 
 async def _handle(api: Api, access: Access, route: Route, request: Request) -> Response:
-    state = request.state
     access.check_host(request)
     if not route.is_public:
-        ends = partial(ends_of, request)
-        state.user = api.calls.log_in(request.headers.get("authorization"), ends)
+        request.caller = api.calls.log_in(request.header("authorization"), request.ends)
         if route.permission:
-            api.calls.check_permission(state.user, route.permission, ends)
+            api.calls.check_permission(request.caller, route.permission, request.ends)
     if route.writes:
         access.check_origin(request)
-        if preconditions_of(request) and PRECONDITIONS[0] not in route.parameters:
+        if PRECONDITIONS[0] not in route.parameters and request.preconditions():
             message = "If-Match and If-None-Match are for one key; put checks in the body instead"
             raise Refused(412, "check_failed", message)
-    state.query_names = route.query_names
-    if not state.query_names:
+    if not route.query_names:
         read_query(request)  # refuses any parameter; other routes' handlers call it themselves
-    state.ack_headers = read_ack_headers(request.headers.getlist, writes=route.writes)
+    request.ack_headers = read_ack_headers(request.header_values, writes=route.writes)
     if not route.relays:
-        await api.calls.wait_for_position(state.ack_headers)
+        await api.calls.wait_for_position(request.ack_headers)
     return await route.handler(api, request)
-
-
-async def _no_route(request: Request, error: Exception) -> Response:
-    assert isinstance(error, HTTPException)
-    if error.status_code == 405:
-        allowed = dict(error.headers or {})
-        message = f"{request.method[:20]} is not possible here; try {allowed.get('Allow', 'GET')}"
-        return error_response(Refused(405, "method_not_allowed", message, headers=allowed))
-    return error_response(Refused(404, "no_such_route", "there is nothing here; see /openapi.json"))
-
-
-async def _internal(request: Request, error: Exception) -> Response:
-    # starlette raises the error again after this response, and uvicorn logs it with its traceback.
-    return error_response(Refused(500, "internal", "an internal error; the server's log says more"))

@@ -13,7 +13,6 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
-from starlette.requests import Request
 from starlette.responses import Response
 
 from marram.foundation.protocol.replies import NULL_ARRAY, Reply
@@ -22,7 +21,8 @@ from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.bodies import Commands, read_commands
 from marram.server.listeners.http.json_slices import in_turns
 from marram.server.listeners.http.listener import CLIENT_EOF
-from marram.server.listeners.http.replies import json_of, json_response
+from marram.server.listeners.http.replies import JsonResponse, json_of
+from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import CHECK_FAILED, Body, NamedSchema, Routes
 from marram.server.listeners.refused import Refused, bad_request
 
@@ -100,7 +100,7 @@ async def _post_command(api: Api, request: Request) -> Response:
     await calls.wait_committed(call, replies[0] if body.is_one else None)
     values = await in_turns(json_of(replies, calls.refusal_of))
     members = {"reply": values[0]} if body.is_one else {"replies": values}
-    return json_response(members, headers=api.position_header(call.position or api.store.committed))
+    return JsonResponse(members, headers=api.position_header(call.position or api.store.committed))
 
 
 async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Reply]:

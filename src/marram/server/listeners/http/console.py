@@ -18,10 +18,10 @@ from functools import cache
 from importlib.resources import files
 from typing import Final, NamedTuple
 
-from starlette.requests import Request
 from starlette.responses import Response
 
 from marram.server.listeners.http.api import Api
+from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import ERROR, Routes
 from marram.server.listeners.refused import Refused
 

@@ -19,9 +19,9 @@ import asyncio
 import gc
 import json
 import re
-from codecs import getincrementaldecoder
 from collections import deque
 from collections.abc import Callable, Generator
+from encodings import utf_8
 from json import JSONDecodeError
 from typing import Any, Final, TypeVar
 
@@ -85,7 +85,7 @@ class Document:
         """chunks: the text. Each is taken out when it is decoded."""
         self._chunks = chunks
         self.size_bytes: int = sum(map(len, self._chunks))
-        self._decode = getincrementaldecoder("utf-8")().decode
+        self._decode = utf_8.IncrementalDecoder().decode
         self._text = ""  # the decoded part, without most of what has been read
         self._at = 0  # in _text, as _window_at is
         self._window, self._window_at = "", -1
@@ -107,7 +107,8 @@ class Document:
             return await in_turns(reader(self))
         finally:
             try:
-                await in_turns(self._free())
+                if self._chunks or self._owned:
+                    await in_turns(self._free())
             finally:
                 if pauses_collector:
                     gc.enable()

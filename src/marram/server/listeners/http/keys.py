@@ -10,10 +10,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from starlette.requests import Request
 from starlette.responses import Response
 
-from marram.server.listeners.http.api import Api, preconditions_of
+from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.bodies import (
     ENCODINGS,
     key_members,
@@ -32,7 +31,8 @@ from marram.server.listeners.http.query import (
     read_key,
     read_range,
 )
-from marram.server.listeners.http.replies import json_response
+from marram.server.listeners.http.replies import JsonResponse
+from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import (
     CHECK_FAILED,
     DONE,
@@ -81,7 +81,7 @@ async def _get_key(api: Api, request: Request) -> Response:
     if value is None:
         raise Refused(404, "not_found", "the key is not in the store")
     (item,) = await in_turns(_items([key, value], encoding))
-    return json_response(item)
+    return JsonResponse(item)
 
 
 def _items(flat: list[bytes], encoding: str) -> Sliced[list[dict[str, Any]]]:
@@ -127,13 +127,13 @@ async def _delete_key(api: Api, request: Request) -> Response:
 
 async def _write(api: Api, request: Request, op: Put | Delete, command: list[bytes]) -> Response:
     """Run `command`; or, if the request has preconditions, a batch of them and `op`."""
-    checks = [Check(op.key, None, exists) for exists in preconditions_of(request)]
+    checks = [Check(op.key, None, exists) for exists in request.preconditions()]
     reply, position = await api.run(request, *(commitif([*checks, op]) if checks else command))
     if checks and not reply:
         message = "If-Match needs the key to exist, and If-None-Match needs it to be missing"
         raise Refused(412, "check_failed", f"{message}; nothing was changed")
     # DEL of a missing key writes nothing: name the newest committed position.
-    return json_response({"ok": True}, headers=api.position_header(position or api.store.committed))
+    return JsonResponse({"ok": True}, headers=api.position_header(position or api.store.committed))
 
 
 # -- a range of keys -------------------------------------------------------------------------------
@@ -182,7 +182,7 @@ _PAGE: Final = closed_object(
 async def _get_range(api: Api, request: Request) -> Response:
     page = read_range(request)
     if page.empty:
-        return json_response({"items": [], "cursor": None})
+        return JsonResponse({"items": [], "cursor": None})
     cursor = None
     with api.open(request) as call:
         others = api.calls.route_range(page.slot)
@@ -196,7 +196,7 @@ async def _get_range(api: Api, request: Request) -> Response:
     await api.calls.wait_committed(call, flat)
     items = await in_turns(_items(flat, page.encoding))
     elsewhere = {} if others is None else {"other_shards": others}
-    return json_response({"items": items, "cursor": cursor, **elsewhere})
+    return JsonResponse({"items": items, "cursor": cursor, **elsewhere})
 
 
 def _scanrange(page: Range, limit: int) -> list[bytes]:
@@ -229,7 +229,7 @@ _OPS: Final = {"type": "array", "maxItems": OPS_MAX, "items": _OPERATION}
 async def _post_batch(api: Api, request: Request) -> Response:
     ops = await api.read_body(request, lambda body: read_batch(body, api.limits))
     if not ops:
-        return json_response({"ok": True}, headers=api.position_header(api.store.committed))
+        return JsonResponse({"ok": True}, headers=api.position_header(api.store.committed))
     failed: int | None = None
     with api.open(request) as call:
         commit = commitif(ops)
@@ -248,4 +248,4 @@ async def _post_batch(api: Api, request: Request) -> Response:
         message = f"ops[{failed}] does not hold; nothing was changed"
         raise Refused(409, "check_failed", message, fields={"op": failed})
     position = call.position or api.store.committed
-    return json_response({"ok": True}, headers=api.position_header(position))
+    return JsonResponse({"ok": True}, headers=api.position_header(position))

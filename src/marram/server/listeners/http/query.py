@@ -20,13 +20,12 @@ from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 from urllib.parse import unquote_to_bytes
 
-from starlette.requests import Request
-
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import check_key
 from marram.foundation.coding.prefix import prefix_range
 from marram.foundation.coding.slots import slot_of_range
 from marram.server.listeners.http.bodies import ENCODINGS, Limits, decode_base64
+from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import query_parameter
 from marram.server.listeners.refused import bad_request
 from marram.server.logs import shown
@@ -102,7 +101,7 @@ def read_query(request: Request) -> dict[str, bytes]:
 
     Raises Refused if one is repeated, or is not declared by the request's route.
     """
-    known: list[str] = request.state.query_names
+    known = request.query_names
     query: bytes = request.scope["query_string"]
     given: dict[str, bytes] = {}
     for pair in query.split(b"&") if query else ():

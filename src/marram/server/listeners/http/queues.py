@@ -20,7 +20,6 @@ from dataclasses import asdict
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from starlette.requests import Request
 from starlette.responses import Response
 
 from marram.commands import queue_figures
@@ -32,7 +31,8 @@ from marram.foundation.coding.queue_keys import QUEUES, name_of, root_of
 from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.query import read_query
-from marram.server.listeners.http.replies import PROMETHEUS, SAFE_HEADERS, json_response
+from marram.server.listeners.http.replies import PROMETHEUS, SAFE_HEADERS, JsonResponse
+from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import NamedSchema, Routes, closed_object, query_parameter
 from marram.server.listeners.refused import Refused, bad_request
 
@@ -105,7 +105,7 @@ async def _get_queues(api: Api, request: Request) -> Response:
         jobs = []
         if name is not None and state is not None:
             jobs = await snapshot.read(lambda t: queue_figures.jobs(t, name, state, _JOBS_MAX))
-    return json_response(
+    return JsonResponse(
         {
             "queues": [asdict(each) for each in queues],
             "is_complete": len(names) <= _QUEUES_MAX,
@@ -125,7 +125,7 @@ async def _get_queues(api: Api, request: Request) -> Response:
 )
 async def _get_gauges(api: Api, request: Request) -> Response:
     # Prometheus asks every node, and follows no redirect.
-    request.state.ack_headers = request.state.ack_headers._replace(is_local=True)
+    request.ack_headers = request.ack_headers._replace(is_local=True)
     async with _snapshot(api, request) as snapshot:
         queues = await snapshot.figures(await snapshot.names(None))
     return Response(queue_figures.gauges(queues), headers=SAFE_HEADERS, media_type=PROMETHEUS)

@@ -20,6 +20,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from itertools import chain
 from typing import Any, Final
 
+from starlette.datastructures import Headers
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
@@ -49,34 +50,35 @@ POSITION_HEADER: Final = "X-Marram-Position"
 SAFE_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 """Keep a response out of caches, and browsers from guessing its type."""
 
+_JSON_HEADERS: Final = Headers({**SAFE_HEADERS, "Content-Type": JSON}).raw
 # How much of a response is sent in one turn of the loop.
 _SEND_BYTES: Final = knob("http.replies.send_bytes", 256 << 10)
 _SLICE_REPLIES: Final = 8  # elements of an array that are converted in one slice
 
 
-def json_response(
-    body: dict[str, Any], status: int = 200, headers: dict[str, str] | None = None
-) -> Response:
-    """Return a response with `body` as JSON. A LongString in it is encoded while it is sent."""
-    headers = {**SAFE_HEADERS, **(headers or {})}
-    pieces = list(pieces_of(body))
-    if len(pieces) == 1 and len(pieces[0]) <= _SEND_BYTES:
-        return Response(pieces[0], status, headers=headers, media_type=JSON)
-    return _LongResponse(pieces, status, headers)
+class JsonResponse(Response):
+    """A response with `body` as JSON. A LongString in it is encoded while it is sent.
 
+    A long one is sent part by part. A StreamingResponse would read further requests meanwhile.
+    """
 
-class _LongResponse(Response):
-    """Sent part by part. A StreamingResponse would read further requests meanwhile."""
-
-    def __init__(self, pieces: list[Piece], status: int, headers: dict[str, str]) -> None:
-        length = {"Content-Length": str(sum(map(len, pieces)))}
-        super().__init__(None, status, headers=headers | length, media_type=JSON)
-        self._pieces = pieces
+    def __init__(
+        self, body: dict[str, Any], status: int = 200, headers: dict[str, str] | None = None
+    ) -> None:
+        self.status_code = status
+        self._pieces = list(pieces_of(body))
+        size_bytes = sum(map(len, self._pieces))
+        self.raw_headers = [*_JSON_HEADERS, (b"content-length", b"%d" % size_bytes)]
+        for name, value in (headers or {}).items():
+            self.raw_headers.append((name.lower().encode(), value.encode("latin-1")))
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Send the response (ASGI)."""
         head = {"status": self.status_code, "headers": self.raw_headers}
         await send({"type": "http.response.start", **head})
+        if len(self._pieces) == 1 and len(self._pieces[0]) <= _SEND_BYTES:
+            await send({"type": "http.response.body", "body": self._pieces[0]})
+            return
         async for part in parts_of(self._pieces):
             await send({"type": "http.response.body", "body": part, "more_body": True})
         await send({"type": "http.response.body"})
@@ -98,11 +100,11 @@ async def parts_of(pieces: list[Piece]) -> AsyncIterator[bytes]:
 
 def error_response(error: Refused) -> Response:
     """Return the response to a refused request."""
-    return json_response(error_members(error), error.status, error.headers)
+    return JsonResponse(error_members(error), error.status, error.headers)
 
 
 def json_of(reply: Reply, explain: Callable[[ErrorReply], Refused]) -> Sliced[Any]:
-    """Return a reply (protocol/replies.py) as values for json_response().
+    """Return a reply (protocol/replies.py) as values for JsonResponse.
 
     explain: translates a command's error into HTTP's code and message.
     """

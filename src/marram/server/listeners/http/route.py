@@ -6,7 +6,7 @@
     )
     async def get_size(api: Api, request: Request) -> Response:
         keys, _ = await api.run(request, b"DBSIZE")
-        return json_response({"keys": keys})
+        return JsonResponse({"keys": keys})
 
 Everything else follows from the declaration: starlette's routing, the checks before the handler
 (app.py), the query parameters that are accepted (query.py), and the OpenAPI document (openapi.py).
@@ -22,10 +22,10 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from starlette.requests import Request
 from starlette.responses import Response
 
 from marram.server.listeners.http.api import Api
+from marram.server.listeners.http.request import Request
 
 Handler = Callable[[Api, Request], Awaitable[Response]]
 
@@ -75,11 +75,8 @@ class Route:
     is_public: bool
     permission: bytes
     lists_ack_headers: bool
-
-    @property
-    def query_names(self) -> list[str]:
-        """The names of its query parameters. A request with any other one is refused."""
-        return [each["name"] for each in self.parameters if each["in"] == "query"]
+    query_names: list[str]
+    """The names of its query parameters. A request with any other one is refused."""
 
 
 class Routes:
@@ -138,6 +135,7 @@ class Routes:
                 is_public,
                 permission,
                 lists_ack_headers and not is_public,
+                [each["name"] for each in parameters if each["in"] == "query"],
             )
             self._routes.append(route)
             return handler

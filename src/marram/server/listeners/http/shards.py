@@ -20,7 +20,6 @@ import ssl
 from typing import Final
 from urllib.parse import urlencode
 
-from starlette.requests import Request
 from starlette.responses import Response
 
 from marram.server.listeners.http import queues
@@ -28,7 +27,8 @@ from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.command import BODY, RESPONSES, until_disconnect
 from marram.server.listeners.http.listener import TLS
 from marram.server.listeners.http.query import read_query
-from marram.server.listeners.http.replies import JSON, POSITION_HEADER, SAFE_HEADERS, json_response
+from marram.server.listeners.http.replies import JSON, POSITION_HEADER, SAFE_HEADERS, JsonResponse
+from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import ERROR, NamedSchema, Routes, closed_object
 from marram.server.listeners.refused import Refused
 from marram.server.replication.address import read_addresses
@@ -78,7 +78,7 @@ async def _get_shards(api: Api, request: Request) -> Response:
         for at, shard in enumerate(_shards(api))
         if len(shard.slots)
     ]
-    return json_response({"shards": found})
+    return JsonResponse({"shards": found})
 
 
 @routes.add(

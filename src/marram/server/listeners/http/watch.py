@@ -17,7 +17,6 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from typing import Any, Final
 
-from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
@@ -29,6 +28,7 @@ from marram.server.listeners.http.json_pieces import Piece, pieces_of
 from marram.server.listeners.http.json_slices import Sliced, in_turns
 from marram.server.listeners.http.query import ENCODING_PARAMETER, WatchQuery, read_watch_query
 from marram.server.listeners.http.replies import SAFE_HEADERS, error_members, parts_of
+from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import ERROR, Routes, header_parameter, query_parameter
 from marram.server.listeners.refused import Refused, bad_request
 
@@ -63,7 +63,7 @@ _RETRY_MS: Final = 1000
 )
 async def _get_watch(api: Api, request: Request) -> Response:
     query = read_watch_query(request)
-    after = request.headers.get("last-event-id") or query.after
+    after = request.header("last-event-id") or query.after
     if after:
         try:
             read_feed_position(after)
