@@ -205,7 +205,7 @@ test-bucket: install $(VENV)/seaweedfs/bin/weed
 	WEED=$${WEED-$(abspath $(VENV))/seaweedfs/bin/weed} $(BIN)/python $(PYTEST) -s $(or $(ARGS),tests/bucket)
 
 # What compares marram with others; not part of it.
-test-benchmarks: build $(VENV)/.has-dev $(VENV)/.has-peers
+test-benchmarks: build $(VENV)/.has-dev $(VENV)/.has-peers $(VENV)/clients/.made
 	$(BIN)/python $(PYTEST) -n 2 tests/benchmarks $(ARGS)
 
 # What has a compiled form, run without it; slower, so not as deep, and with another seed.
@@ -243,7 +243,7 @@ tools: $(VENV)/.has-dev,test-hosts,page-tests,peers
 	@touch $(addprefix $(VENV)/.has-,test dev test-hosts page-tests peers)
 	@$(MAKE) --no-print-directory $(BIN)/valkey-server >/dev/null 2>&1 || true
 	@$(MAKE) --no-print-directory $(VENV)/gcc/bin/gcc $(VENV)/seaweedfs/bin/weed $(ADAPTERS)/.made windows \
-	    $(VENV)/oldest/.made
+	    $(VENV)/oldest/.made $(VENV)/clients/.made
 
 # Brings the lock in step with pyproject.toml. ARGS=--upgrade takes the newest version of everything.
 LOCKED := all dev docs page-tests peers test-hosts wheels
@@ -261,11 +261,16 @@ lint: $(VENV)/.has-dev
 	$(BIN)/lint-imports
 
 # Measures the published figures, and writes them into the docs; it needs an idle machine.
-bench: install $(VENV)/.has-peers $(BIN)/valkey-server
+bench: install $(VENV)/.has-peers $(VENV)/clients/.made $(BIN)/valkey-server
 	$(BIN)/python -m benchmarks $(ARGS)
 
 # What `marram bench` compares with, as far as it comes as packages; see docs/benchmarks.md.
-peers: $(VENV)/.has-peers $(BIN)/valkey-server $(BIN)/kvrocks
+peers: $(VENV)/.has-peers $(VENV)/clients/.made $(BIN)/valkey-server $(BIN)/kvrocks
+
+# These have a folder of their own, or redis-py would use hiredis in every test.
+$(VENV)/clients/.made: | $(VENV)/.made
+	$(PIP) --target $(@D) hiredis==3.5.0 valkey-glide==2.6.2 valkey-glide-sync==2.6.0
+	@touch $@
 
 $(BIN)/valkey-server: $(VENV)/valkey-server/bin/valkey-server
 	@test ! -e $< || ln -sf ../valkey-server/bin/valkey-server $@

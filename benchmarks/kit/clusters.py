@@ -1,7 +1,9 @@
 """Starts three nodes of marram or of etcd on loopback.
 
-Each function yields the client port of the leader once all three nodes vote, and stops the nodes
-afterwards. All settings but the election timeout are the defaults.
+A cluster's function yields the client port of the leader once all three nodes vote, and stops the
+nodes afterwards. All settings but those given are the defaults.
+
+With `sync_ms`, each sync takes that much longer (slow_syncs.c).
 
 Threading: the main thread.
 """
@@ -11,6 +13,7 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -29,13 +32,16 @@ _START_S = 120
 
 
 @contextmanager
-def marram_cluster(directory: str, election_ms: int) -> Iterator[int]:
+def marram_cluster(
+    directory: str, election_ms: int, *options: str, sync_ms: int = 0
+) -> Iterator[int]:
     """One shard of three nodes. Raises Failed, Error."""
     with ExitStack() as stack:
         nodes, joins = [], "new"
+        python = _with_slow_syncs(sys.executable, sync_ms, directory)
+        options += "--election-timeout-ms", str(election_ms)
         for folder in _folders(directory):
-            options = "--cluster", joins, "--election-timeout-ms", str(election_ms)
-            program = Marram(frames=True, options=options)
+            program = Marram(frames=True, options=("--cluster", joins, *options), python=python)
             nodes.append(stack.enter_context(program.running(str(folder), "sync")))
             joins = f"{HOST}:{nodes[0].frame_port}"
 
@@ -50,7 +56,7 @@ def marram_cluster(directory: str, election_ms: int) -> Iterator[int]:
 
 
 @contextmanager
-def etcd_cluster(directory: str, election_ms: int) -> Iterator[int]:
+def etcd_cluster(directory: str, election_ms: int, *, sync_ms: int = 0) -> Iterator[int]:
     """Three members. Raises Failed, Error."""
     ports = free_ports(_NODES, apart=2)
     folders = _folders(directory)
@@ -60,10 +66,21 @@ def etcd_cluster(directory: str, election_ms: int) -> Iterator[int]:
     with ExitStack() as stack:
         for folder, port in zip(folders, ports, strict=True):
             command = etcd_command(folder.name, folder / "data", f"http://{HOST}:{port}", peers)
+            command[0] = _with_slow_syncs(command[0], sync_ms, str(folder))
             command += ["--election-timeout", str(election_ms)]
             member = stack.enter_context(started(command, str(folder), "etcd"))
             stack.callback(member.kill)  # after SIGTERM, the last leader waits for a successor
         yield _elected(lambda: next(filter(_leads, ports), None))
+
+
+@contextmanager
+def etcd_server(directory: str) -> Iterator[tuple[int, int]]:
+    """One member alone; yields its pid and its client port. Raises Failed."""
+    port, peer_port = free_ports(2)
+    peers = {"alone": f"http://{HOST}:{peer_port}"}
+    command = etcd_command("alone", Path(directory, "data"), f"http://{HOST}:{port}", peers)
+    with started(command, directory, "etcd") as member:
+        yield member.pid, _elected(lambda: port if _leads(port) else None)
 
 
 def etcd_version() -> str:
@@ -72,6 +89,16 @@ def etcd_version() -> str:
         raise Failed("etcd is not installed (Debian: etcd-server)")
     said = subprocess.run(["etcd", "--version"], capture_output=True, text=True, check=True)
     return said.stdout.partition("\n")[0].rpartition(" ")[2]
+
+
+def _with_slow_syncs(program: str, sync_ms: int, directory: str) -> str:
+    """Return a program that becomes `program`, with the same pid."""
+    if not sync_ms:
+        return program
+    source, built = Path(__file__).with_name("slow_syncs.c"), f"{directory}/slow-syncs"
+    defines = f'-DPROGRAM="{program}"', f"-DDELAY_MS={sync_ms}"
+    subprocess.run(["cc", *defines, "-o", built, source], check=True)
+    return built
 
 
 def _folders(directory: str) -> list[Path]:

@@ -1,6 +1,6 @@
-"""One load generator for marram and etcd: each client sends a request, and waits for the reply.
+"""One load generator for all protocols: each client sends a request, and waits for the reply.
 
-The clients share the processors with the servers, so they must be cheap, and equally so for both.
+The clients share the processors with the servers, so they must be cheap, and equally so for all.
 A call through grpcio costs more processor time than etcd needs to answer it. So EtcdClient writes
 the few frames of HTTP/2 that a call needs itself.
 
@@ -9,19 +9,23 @@ Threading: one thread runs all clients.
 
 from __future__ import annotations
 
+import re
 import selectors
 import socket
 import struct
 import time
+from base64 import b64encode
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import Protocol
 
 from benchmarks.kit.rounds import Failed, check
+from marram.foundation.protocol.frames import Op, encode_request
 from marram.lab.bench.comparisons.stores import Pair
 from marram.lab.bench.programs import HOST
 
 _REPLY_S = 30
+_CONTENT_LENGTH = re.compile(rb"(?i)\ncontent-length: (\d+)")
 
 # HTTP/2 (RFC 9113): a frame's header, the types of frames, and their flags.
 _FRAME = struct.Struct(">BHBBI")
@@ -39,8 +43,12 @@ class Client(Protocol):
         """Read what has arrived, and return whether the reply is complete. Raises Failed."""
 
 
+Kind = Callable[[socket.socket, bool], Client]
+"""Makes a client of a connection. The second argument says whether it writes."""
+
+
 def requests_a_second(
-    kind: Callable[[socket.socket, bool], Client],
+    kind: Kind,
     port: int,
     rows: Iterator[Pair],
     *,
@@ -48,7 +56,10 @@ def requests_a_second(
     seconds: float,
     writes: bool,
 ) -> float:
-    """Keep so many clients busy, until the time is over or the rows run out. Raises Failed."""
+    """Keep so many clients busy, until the time is over or the rows run out. Raises Failed.
+
+    Replies after that time don't count: Valkey answers the last WAITAOFs up to a second late.
+    """
     with ExitStack() as stack, selectors.DefaultSelector() as selector:
         for _ in range(clients):
             connection = stack.enter_context(socket.create_connection((HOST, port)))
@@ -56,13 +67,17 @@ def requests_a_second(
             selector.register(connection, selectors.EVENT_READ, kind(connection, writes))
         idle: list[Client] = [each.data for each in selector.get_map().values()]
         sent, answered, began = 0, 0, time.perf_counter()
+        is_over = False
         while True:
-            if not sent or time.perf_counter() - began < seconds:
+            if not is_over:
+                took = time.perf_counter() - began
+                rate, is_over = answered / took, answered > 0 and took >= seconds
+            if not is_over:
                 for client, row in zip(idle, rows, strict=False):
                     client.send(*row)
                     sent += 1
             if answered == sent:
-                return answered / (time.perf_counter() - began)
+                return rate
             if not (ready := selector.select(_REPLY_S)):
                 raise Failed(f"the server has not answered in {_REPLY_S} s")
             idle = [each.data for each, _ in ready if each.data.receive()]
@@ -100,15 +115,95 @@ class RespClient:
         return not self._lacking
 
 
+class FrameClient(RespClient):
+    """Put or Get of the framed protocol."""
+
+    def send(self, key: bytes, value: bytes) -> None:
+        """See Client."""
+        op, sent, expected = (Op.PUT, value, b"") if self._writes else (Op.GET, b"", value)
+        self._lacking = struct.pack("<IBI", 5 + len(expected), 0, len(expected)) + expected
+        self._connection.sendall(encode_request(op, key, sent))
+
+
+class WaitAofClient:
+    """SET, and in the same packet WAITAOF for the disks of the primary and of one replica."""
+
+    _REPLIES = b"+OK\r\n*2\r\n:1\r\n:1\r\n", b"+OK\r\n*2\r\n:1\r\n:2\r\n"
+
+    def __init__(self, connection: socket.socket, writes: bool) -> None:
+        assert writes
+        self._connection, self._reply = connection, b""
+
+    def send(self, key: bytes, value: bytes) -> None:
+        """See Client."""
+        self._reply = b""
+        row = b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(key), key, len(value), value)
+        self._connection.sendall(b"*3\r\n$3\r\nSET\r\n%bWAITAOF 1 1 0\r\n" % row)
+
+    def receive(self) -> bool:
+        """See Client."""
+        self._reply += _received(self._connection)
+        if not any(each.startswith(self._reply) for each in self._REPLIES):
+            raise Failed(f"a wrong answer: {self._reply!r}")
+        return self._reply in self._REPLIES
+
+
+class HttpClient:
+    """PUT or GET of /v1/kv, with the headers that curl sends. Keys need no escapes."""
+
+    _HEADERS = b"Host: %b\r\nUser-Agent: load\r\nAccept: */*\r\n" % HOST.encode()
+
+    def __init__(self, connection: socket.socket, writes: bool) -> None:
+        self._connection, self._writes = connection, writes
+        self._reply = self._expected = b""
+
+    def send(self, key: bytes, value: bytes) -> None:
+        """See Client."""
+        text, headers = b64encode(value), self._HEADERS
+        self._reply, self._expected = b"", b"" if self._writes else text
+        line, body = self._request(key, text)
+        if body:
+            headers += b"Content-Type: application/json\r\nContent-Length: %d\r\n" % len(body)
+        self._connection.sendall(b"%b HTTP/1.1\r\n%b\r\n%b" % (line, headers, body))
+
+    def receive(self) -> bool:
+        """See Client."""
+        self._reply += _received(self._connection)
+        head, _, body = self._reply.partition(b"\r\n\r\n")
+        length = _CONTENT_LENGTH.search(head)
+        if not (len(body) == int(length[1]) if length else body.endswith(b"\r\n\r\n")):  # chunked
+            return False
+        if not head.startswith(b"HTTP/1.1 200 ") or self._expected not in body:
+            raise Failed(f"a wrong answer: {self._reply!r}")
+        return True
+
+    def _request(self, key: bytes, text: bytes) -> tuple[bytes, bytes]:
+        """The method with the target, and the body. text: the value in base64."""
+        if self._writes:
+            return b"PUT /v1/kv/" + key, b'{"value": "%b"}' % text
+        return b"GET /v1/kv/" + key, b""
+
+
+class GatewayClient(HttpClient):
+    """The same at etcd's JSON gateway."""
+
+    def _request(self, key: bytes, text: bytes) -> tuple[bytes, bytes]:
+        if self._writes:
+            return b"POST /v3/kv/put", b'{"key": "%b", "value": "%b"}' % (b64encode(key), text)
+        return b"POST /v3/kv/range", b'{"key": "%b"}' % b64encode(key)
+
+
 class EtcdClient:
     """Put, or a linearizable Range of one key. Keys and values have fewer than 128 bytes."""
+
+    _PUT, _GET = b"/etcdserverpb.KV/Put", b"/etcdserverpb.KV/Range"
 
     def __init__(self, connection: socket.socket, writes: bool) -> None:
         self._connection, self._writes = connection, writes
         self._stream, self._unread, self._reply, self._expected = -1, b"", b"", b""
         fields = (
             (b":authority", HOST.encode()),
-            (b":path", b"/etcdserverpb.KV/" + (b"Put" if writes else b"Range")),
+            (b":path", self._PUT if writes else self._GET),
             (b"content-type", b"application/grpc"),
             (b"te", b"trailers"),
         )
@@ -147,12 +242,18 @@ class EtcdClient:
                 self._reply += payload
             elif kind == _HEADERS and flags & _END_STREAM:
                 # A call that has failed ends without a message.
-                check(bool(self._reply) and self._expected in self._reply, "from etcd")
+                check(bool(self._reply) and self._expected in self._reply, "over gRPC")
                 is_complete = True
             elif kind in (_SETTINGS, _PING) and not flags & _ACK:
                 self._connection.sendall(_frame(kind, _ACK, 0, payload if kind == _PING else b""))
         self._unread = data
         return is_complete
+
+
+class GrpcClient(EtcdClient):
+    """Put or Get of marram's service, whose requests have the same fields as etcd's."""
+
+    _PUT, _GET = b"/marram.v1.KV/Put", b"/marram.v1.KV/Get"
 
 
 def _frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:

@@ -62,7 +62,7 @@ class Row(NamedTuple):
 class Table(NamedTuple):
     """A table. unit: what its figures count. also: a peer whose ratio is shown, too.
 
-    variant: the contender that is marram interpreted, which has a column but no ratio.
+    variant: a contender that has a column but no ratio, such as marram interpreted.
     ratio: what a ratio above 1 says of marram.
     """
 

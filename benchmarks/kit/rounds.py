@@ -8,6 +8,9 @@ Threading: the main thread.
 
 from __future__ import annotations
 
+import json
+import os
+import subprocess
 import sys
 import tempfile
 import time
@@ -15,6 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import cycle, islice
 from math import ceil
+from pathlib import Path
 from typing import TypeAlias, TypeVar
 
 T = TypeVar("T")
@@ -68,6 +72,17 @@ class Run:
                     kept.append(float(f"{figure:.5g}"))
                 shown = ", ".join(f"{row} {figure:,.0f}" for row, figure in found.items())
                 print(f"round {number + 1}, {name}: {shown}", file=sys.stderr, flush=True)
+
+
+def figures_of_program(module: str, arguments: Sequence[str], packages: Path) -> Figures:
+    """Run a module that prints figures as a line of JSON. It imports from `packages` first."""
+    said = subprocess.check_output(
+        [sys.executable, "-m", module, *arguments],
+        cwd=Path(__file__).parents[2],
+        env=os.environ | {"PYTHONPATH": str(packages)},
+    )
+    figures: Figures = json.loads(next(line for line in said.splitlines() if line[:1] == b"{"))
+    return figures
 
 
 def timed(work: Callable[[], T]) -> tuple[float, T]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from benchmarks.kit.report import Headline
 from benchmarks.parts import (
     cache,
+    clients,
     cluster,
     dicts,
     embedded,
@@ -15,6 +16,7 @@ from benchmarks.parts import (
     opening,
     postgres,
     processes,
+    protocols,
     replicas,
     server,
     tasks,
@@ -33,6 +35,8 @@ PARTS = (
     large.PART,
     opening.PART,
     server.PART,
+    protocols.PART,
+    clients.PART,
     replicas.PART,
     cluster.PART,
     network.PART,
@@ -41,7 +45,7 @@ PARTS = (
 
 HEADLINES = (
     Headline("server: synced `SET`, 50 clients", server.PART, "set-50"),
-    Headline("cluster: `SET`, 3 nodes, 50 clients", cluster.PART, "writes-50"),
+    Headline("cluster: `SET` over RESP, 3 nodes, 50 clients", cluster.PART, "writes-50"),
     Headline("cluster: failover from a silent leader", network.PART, "silent"),
     Headline("the same for an open Python handle", network.PART, "handle"),
     Headline("`db.get()`, 1 process", embedded.PART, "get"),

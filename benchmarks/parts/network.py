@@ -77,7 +77,7 @@ def _write(db: marram.RemoteDB, key: str) -> bool:
     return False
 
 
-def _tell(contender: str, scratch: str, long_s: int, name: str) -> Figures:
+def tell(contender: str, scratch: str, long_s: int, name: str) -> Figures:
     """Tell one story to a new cluster."""
     _, story, round_trip_ms, size = _OUTAGES[name]
     with TemporaryDirectory(dir=scratch) as folder, Network(Path(folder)) as net:
@@ -104,9 +104,9 @@ def measure(run: Run) -> None:
     run.versions["etcd"] = etcd_version()
 
     def turn(contender: str) -> Figures:
-        tell = partial(_tell, contender, run.scratch, run.size(60, 1))
+        tell_one = partial(tell, contender, run.scratch, run.size(60, 1))
         with ProcessPoolExecutor(5) as pool:
-            told = pool.map(tell, reversed(_OUTAGES))
+            told = pool.map(tell_one, reversed(_OUTAGES))
             return {row: figure for figures in told for row, figure in figures.items()}
 
     run.alternate(("marram", "etcd"), turn, rounds=3)

@@ -18,18 +18,25 @@ from benchmarks.kit import report, results
 from benchmarks.kit.children import memory_group
 from benchmarks.kit.report import NOT_MEASURED, ROOT, Headline, Part, Row, Table
 from benchmarks.kit.rounds import Failed
-from benchmarks.parts import HEADLINES, PARTS
+from benchmarks.parts import HEADLINES, PARTS, clients
 from marram.errors import Unsupported
+from marram.lab.bench.comparisons.peers import peers
 from marram.lab.prove.others import postgres_programs
 from tests.network.hosts import lacking
 
 PROGRAMS = dict.fromkeys(("server", "everyday", "workers"), "redis-server")
-PROGRAMS |= {"cluster": "etcd", "network": "etcd"}
+PROGRAMS |= {"cluster": "etcd", "network": "etcd", "protocols": "etcd"}
 
 
 def skip_if_it_cannot_run(name: str) -> None:
     if name in PROGRAMS and not shutil.which(PROGRAMS[name]):
         pytest.skip(f"there is no {PROGRAMS[name]} on this machine")
+    if name == "protocols":
+        skip_if_it_cannot_run("server")
+    if name == "replicas" and "valkey-server" not in [peer.name for peer in peers()[0]]:
+        pytest.skip("there is no valkey-server on this machine")
+    if name == "clients" and not clients.PACKAGES.exists():
+        pytest.skip("valkey-glide is not installed")
     if name == "network" and (why := lacking()):
         pytest.skip(why)
     try:

@@ -1,0 +1,112 @@
+"""Each of a server's protocols, beside its peer and an empty handler.
+
+Threading: the main thread.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from itertools import cycle, islice
+from math import inf
+
+from benchmarks.kit import empty_handlers, load
+from benchmarks.kit.clusters import etcd_server, etcd_version
+from benchmarks.kit.contenders import key_of
+from benchmarks.kit.report import Part, Row, Table
+from benchmarks.kit.rounds import Failed, Figures, Run, rate_of_load
+from marram.lab.bench.comparisons.peers import Redis, peers, wait_until_listening
+from marram.lab.bench.comparisons.resources import cpu_seconds
+from marram.lab.bench.programs import Marram, started
+from tests.ports import free_port
+
+_TEXT = """\
+One server gets requests on 50 connections, for 2,000 keys with values of 100 bytes. Every write is
+on disk before its reply. RESP and the framed protocol are beside Redis's RESP. HTTP is beside
+etcd's JSON gateway, and gRPC beside etcd's own. The empty handler stores nothing, and shows what
+Starlette with uvicorn, or grpcio, cost by themselves; the other two protocols use no library.
+
+The load generator is in Python, and limits the highest rates. The tables of microseconds leave it
+out: they have the processor time of all the server's threads."""
+
+_EMPTY = "an empty handler"
+_TITLES = {"resp": "RESP", "frame": "framed", "http": "HTTP", "grpc": "gRPC"}
+_OF_LIBRARIES: dict[str, load.Kind] = {"http": load.HttpClient, "grpc": load.GrpcClient}
+_CLIENTS: dict[str, dict[str, load.Kind]] = {  # by contender and protocol
+    "marram": {"resp": load.RespClient, "frame": load.FrameClient, **_OF_LIBRARIES},
+    "redis-server": {"resp": load.RespClient, "frame": load.RespClient},
+    "etcd": {"http": load.GatewayClient, "grpc": load.EtcdClient},
+    _EMPTY: _OF_LIBRARIES,
+}
+
+
+def measure(run: Run) -> None:
+    """Each protocol of each turn has a new server."""
+    run.versions |= {"redis-server": _redis().version(), "etcd": etcd_version()}
+
+    def turn(name: str) -> Figures:
+        found = [measure_one(run, name, protocol) for protocol in _CLIENTS[name]]
+        return {row: figure for figures in found for row, figure in figures.items()}
+
+    run.alternate(list(_CLIENTS), turn)
+
+
+def measure_one(run: Run, name: str, protocol: str) -> Figures:
+    """The rates of a contender's puts and gets, and its microseconds for each."""
+    rows = [(key_of(number), empty_handlers.VALUE) for number in range(run.size(2000, 50))]
+    figures: Figures = {}
+    with run.folder() as folder, _running(name, protocol, folder) as (pid, port):
+
+        def send(row: str, requests: int) -> float:
+            kind, some = _CLIENTS[name][protocol], islice(cycle(rows), requests)
+            writes, before_s = row.endswith("put"), cpu_seconds(pid)
+            rate = load.requests_a_second(kind, port, some, clients=50, seconds=inf, writes=writes)
+            figures[f"{row}-cpu"] = 1e6 * (cpu_seconds(pid) - before_s) / requests
+            return rate
+
+        send(f"{protocol}-put", len(rows))  # creates the keys; a later run replaces its figure
+        for row in f"{protocol}-put", f"{protocol}-get":
+            figures[row] = rate_of_load(run.seconds(1.5), partial(send, row), len(rows))
+    return figures
+
+
+@contextmanager
+def _running(name: str, protocol: str, folder: str) -> Iterator[tuple[int, int]]:
+    """Yield the pid and the port of a contender's server."""
+    if name == "etcd":
+        with etcd_server(folder) as found:
+            yield found
+    elif name == _EMPTY:
+        port = free_port()
+        command = [sys.executable, "-P", empty_handlers.__file__, protocol, str(port)]
+        with started(command, folder, name) as process:
+            wait_until_listening(port, process, folder, name)
+            yield process.pid, port
+    else:
+        program = Marram(protocol=protocol) if name == "marram" else _redis()
+        with program.running(folder, "sync") as server:
+            yield server.pid, server.port
+
+
+def _redis() -> Redis:
+    for peer in peers()[0]:
+        if peer.name == "redis-server":
+            return peer
+    raise Failed("Redis is not installed (Debian: redis-server)")
+
+
+def _tables(peer: str, variant: str = "") -> Iterator[Table]:
+    rates = [
+        Row(f"{protocol}-{call}", f"{_TITLES[protocol]}: {call}")
+        for protocol in _CLIENTS[peer]
+        for call in ("get", "put")
+    ]
+    costs = [Row(f"{row.name}-cpu", row.title, is_time=True) for row in rates]
+    yield Table("requests a second", [peer], rates, variant=variant)
+    yield Table("the server's microseconds for a request", [peer], costs, variant=variant)
+
+
+_TABLES = [*_tables("redis-server"), *_tables("etcd", _EMPTY)]
+PART = Part("protocols", "The protocols", _TEXT, _TABLES, measure)
