@@ -114,6 +114,7 @@ def take(page: Any, db: marram.Handle) -> None:
     save("keys", 560)
     page.goto("/#/nodes")
     page.get_by_text("All nodes are there").wait_for()
+    page.locator("td", has_text=marram.__version__).nth(2).wait_for()
     save("nodes", 520)
     page.goto("/#/console")
     for command in COMMANDS:
