@@ -1,6 +1,6 @@
 """Servers of HTTP and gRPC that do no work: what the libraries below marram's listeners cost.
 
-python empty_handlers.py PROTOCOL PORT
+python empty_handlers.py PROTOCOL PORT VALUE
 
 Each reads a request, and answers with VALUE, whatever was asked. Threading: one event loop.
 """
@@ -18,12 +18,11 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-VALUE = b"v" * 100
 _HOST = "127.0.0.1"
 
 
-async def _serve_http(port: int) -> None:
-    body = b'{"value": "%b"}' % b64encode(VALUE)
+async def _serve_http(port: int, value: bytes) -> None:
+    body = b'{"value": "%b"}' % b64encode(value)
 
     async def answer(request: Request) -> Response:
         if request.method == "PUT":
@@ -37,9 +36,9 @@ async def _serve_http(port: int) -> None:
     await uvicorn.Server(config).serve()
 
 
-async def _serve_grpc(port: int) -> None:
+async def _serve_grpc(port: int, value: bytes) -> None:
     async def answer(request: bytes, context: object) -> bytes:
-        return VALUE
+        return value
 
     methods = dict.fromkeys(("Get", "Put"), grpc.unary_unary_rpc_method_handler(answer))
     service = grpc.method_handlers_generic_handler("marram.v1.KV", methods)
@@ -50,4 +49,5 @@ async def _serve_grpc(port: int) -> None:
 
 
 if __name__ == "__main__":
-    uvloop.run({"http": _serve_http, "grpc": _serve_grpc}[sys.argv[1]](int(sys.argv[2])))
+    serve = {"http": _serve_http, "grpc": _serve_grpc}[sys.argv[1]]
+    uvloop.run(serve(int(sys.argv[2]), sys.argv[3].encode()))

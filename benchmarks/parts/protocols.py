@@ -12,10 +12,10 @@ from functools import partial
 from itertools import cycle, islice
 from math import inf
 
-from benchmarks.kit import empty_handlers, load
+from benchmarks.kit import load
 from benchmarks.kit.clusters import etcd_server, etcd_version
 from benchmarks.kit.contenders import key_of
-from benchmarks.kit.report import Part, Row, Table
+from benchmarks.kit.report import ROOT, Part, Row, Table
 from benchmarks.kit.rounds import Failed, Figures, Run, rate_of_load
 from marram.lab.bench.comparisons.peers import Redis, peers, wait_until_listening
 from marram.lab.bench.comparisons.resources import cpu_seconds
@@ -32,6 +32,8 @@ The load generator is in Python, and limits the highest rates. The tables of mic
 out: they have the processor time of all the server's threads."""
 
 _EMPTY = "an empty handler"
+_EMPTY_PROGRAM = f"{ROOT}/benchmarks/kit/empty_handlers.py"
+_VALUE = "v" * 100
 _TITLES = {"resp": "RESP", "frame": "framed", "http": "HTTP", "grpc": "gRPC"}
 _OF_LIBRARIES: dict[str, load.Kind] = {"http": load.HttpClient, "grpc": load.GrpcClient}
 _CLIENTS: dict[str, dict[str, load.Kind]] = {  # by contender and protocol
@@ -55,7 +57,7 @@ def measure(run: Run) -> None:
 
 def measure_one(run: Run, name: str, protocol: str) -> Figures:
     """The rates of a contender's puts and gets, and its microseconds for each."""
-    rows = [(key_of(number), empty_handlers.VALUE) for number in range(run.size(2000, 50))]
+    rows = [(key_of(number), _VALUE.encode()) for number in range(run.size(2000, 50))]
     figures: Figures = {}
     with run.folder() as folder, _running(name, protocol, folder) as (pid, port):
 
@@ -80,7 +82,7 @@ def _running(name: str, protocol: str, folder: str) -> Iterator[tuple[int, int]]
             yield found
     elif name == _EMPTY:
         port = free_port()
-        command = [sys.executable, "-P", empty_handlers.__file__, protocol, str(port)]
+        command = [sys.executable, "-P", _EMPTY_PROGRAM, protocol, str(port), _VALUE]
         with started(command, folder, name) as process:
             wait_until_listening(port, process, folder, name)
             yield process.pid, port

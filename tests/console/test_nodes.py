@@ -14,7 +14,7 @@ def test_a_follower_says_whose_figures_it_shows_and_has_those_of_all_nodes(
     browser: Any, tmp_path: Path
 ) -> None:
     with two_shards(tmp_path) as (first, second), second.connect() as client:
-        client.ask(b"SET", name_on(second).encode(), bytes(5000))
+        client.ask(b"SET", name_on(second).encode(), bytes(2 << 20))
         with follower_of(first, tmp_path / "c") as follower, opened(browser, follower) as page:
             visit(page, "overview")
             said = page.locator(".whose:has(b)").inner_text()
@@ -26,4 +26,4 @@ def test_a_follower_says_whose_figures_it_shows_and_has_those_of_all_nodes(
                 row.get_by_text(__version__).wait_for()
                 row.locator("td").nth(3).get_by_text("0", exact=True).wait_for()  # its lag
                 assert row.locator("td").nth(4).inner_text() == keys
-            assert "KiB" in row.inner_text()
+            assert "MiB" in row.inner_text()
