@@ -108,7 +108,7 @@ stress: install
 $(VENV)/oldest/.made: pyproject.toml | $(VENV)/.made
 	rm -rf $(@D) && mkdir $(@D)
 	grep -E '^(server|grpc) = ' $< | tr '"' '\n' | sed -n 's/>=/==/p' >$(@D)/pins.txt
-	$(UNLOCKED_PIP) --target $(@D) --requirement $(@D)/pins.txt
+	$(UNLOCKED_PIP) --no-warn-conflicts --target $(@D) --requirement $(@D)/pins.txt
 	@touch $@
 
 test-oldest: $(VENV)/.has-test $(VENV)/oldest/.made

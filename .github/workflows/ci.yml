@@ -32,8 +32,8 @@ jobs:
       - name: Install the programs that tests need
         run: |
           sudo apt-get update
-          sudo apt-get install --yes --no-install-recommends redis-server redis-tools etcd-server pgbouncer wine wine64
-          sudo systemctl stop redis-server etcd pgbouncer
+          sudo apt-get install --yes --no-install-recommends redis-server redis-tools etcd-server pgbouncer nginx wine wine64
+          sudo systemctl stop redis-server etcd pgbouncer nginx
       - name: Install micromamba, which fetches Windows' Python and other programs
         run: |
           conda create --quiet --yes --prefix "$RUNNER_TEMP/mamba" --override-channels --channel conda-forge micromamba

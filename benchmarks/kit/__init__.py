@@ -4,12 +4,13 @@
     children.py     runs work in child processes, and limits their memory
     contenders.py   the embedded stores by their published names, and the rows that they get
     queues.py       marram's queue of jobs and its peers, behind one interface
-    clusters.py     starts three nodes of marram or of etcd
-    load.py         one load generator for both of these
+    clusters.py     starts three nodes of marram or of etcd; slow_syncs.c delays their syncs
+    load.py         one load generator for all protocols
     etcd_hosts.py   a cluster of etcd on test hosts
     seaweed.py      starts an S3 server
     results.py      keeps a part's figures, and decides whether a run may be published
     report.py       turns the kept figures into docs/results.md and the README's table
 
+empty_handlers.py and python_clients.py are programs that the parts `protocols` and `clients` run.
 Embedded stores, single servers and replicas come from marram.lab.bench, as for `marram bench`.
 """
