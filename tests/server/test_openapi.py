@@ -14,12 +14,11 @@ from starlette.responses import Response
 
 from marram.server.listeners.ack_headers import ACK_LEVEL, ACKS, CONSISTENCY, MIN_POSITION, WAIT_MS
 from marram.server.listeners.http import app
-from marram.server.listeners.http.api import Api
+from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.app import ROUTES
 from marram.server.listeners.http.openapi import document
 from marram.server.listeners.http.query import read_query
 from marram.server.listeners.http.replies import JsonResponse
-from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import NamedSchema, Routes, closed_object, query_parameter
 from tests.server.serving import Running, serving
 

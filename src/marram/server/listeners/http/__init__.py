@@ -2,7 +2,6 @@
 
     route.py        how a route is declared; read this to add one
     api.py          what a handler is given, to read a body and to run commands
-    request.py      a request, with its user and its headers
     app.py          the starlette application: the checks before every handler, error responses,
                     and /openapi.json
 

@@ -19,7 +19,7 @@ from functools import lru_cache
 from typing import Final
 
 from marram.server.config import ServerConfig
-from marram.server.listeners.http.request import Request
+from marram.server.listeners.http.api import Request
 from marram.server.listeners.refused import Refused, bad_request
 
 _HOST: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[^:\[\]/@\s]+)(?::\d{1,5})?")

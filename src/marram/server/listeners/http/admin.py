@@ -10,10 +10,9 @@ from typing import Final
 
 from starlette.responses import Response
 
-from marram.server.listeners.http.api import Api
+from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.query import read_after, read_readiness
 from marram.server.listeners.http.replies import PROMETHEUS, SAFE_HEADERS, JsonResponse
-from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import (
     DONE,
     ERROR,

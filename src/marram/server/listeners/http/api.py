@@ -1,4 +1,4 @@
-"""Api: what every handler of the HTTP API is given, to read a body and to run commands.
+"""Api and Request: what every handler is given, to read a body and to run commands.
 
 * No response reveals uncommitted data. The response to a write names the write's position.
 * A body is read up to its limit and no further, whatever the headers claim.
@@ -14,20 +14,59 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from starlette import requests
+from starlette.types import Receive, Scope
+
 from marram.server.assembly import Node
 from marram.server.commit import Committer
 from marram.server.config import ServerConfig
+from marram.server.listeners.ack_headers import AckHeaders, HeaderValues
 from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.http.bodies import Limits, read_nothing
 from marram.server.listeners.http.json_slices import PIECE, Document, Sliced
 from marram.server.listeners.http.listener import CONNECTED
 from marram.server.listeners.http.replies import JSON, POSITION_HEADER
-from marram.server.listeners.http.request import Request
 from marram.server.listeners.recent import Recent
 from marram.server.listeners.refused import Refused, bad_request
+from marram.server.node.access.rights import User
 from marram.storage.store.store import Store
 
 T = TypeVar("T")
+
+
+class Request(requests.Request):
+    """A request, with what the checks in app.py have found out.
+
+    query_names: the parameters that its route accepts.
+
+    HOT: benchmarks/hot_paths.py --http. A request is asked for about ten headers, most of which it
+    lacks. starlette's `headers` searches all of them each time, and raises for a missing one.
+    """
+
+    caller: User
+    """The user who has logged in. A request for a public route has none."""
+    ack_headers: AckHeaders
+
+    def __init__(self, scope: Scope, receive: Receive, query_names: list[str]) -> None:
+        super().__init__(scope, receive)
+        self.query_names = query_names
+        self.header_values: HeaderValues = {}
+        for name, value in scope["headers"]:
+            self.header_values.setdefault(name.decode(), []).append(value.decode("latin-1"))
+
+    def header(self, name: str) -> str | None:
+        """The first value of a header, by its name in lower case."""
+        return self.header_values[name][0].rstrip(" \t") if name in self.header_values else None
+
+    def ends(self) -> tuple[str, str]:
+        """The client's address and the local one, as "host:port"."""
+        peer, local = self.scope["client"] or ("?", 0), self.scope["server"] or ("?", 0)
+        return f"{peer[0]}:{peer[1]}", f"{local[0]}:{local[1]}"
+
+    def preconditions(self) -> list[bool]:
+        """For each one, whether the key has to exist. Keys have no ETags, so only * counts."""
+        names = ("if-match", True), ("if-none-match", False)
+        return [exists for name, exists in names if self.header(name) == "*"]
 
 
 class Api:

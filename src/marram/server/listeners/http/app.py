@@ -28,11 +28,10 @@ from marram.server.config import ServerConfig
 from marram.server.listeners.ack_headers import read_ack_headers
 from marram.server.listeners.http import admin, command, console, keys, queues, shards, watch
 from marram.server.listeners.http.access import Access
-from marram.server.listeners.http.api import Api
+from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.openapi import document
 from marram.server.listeners.http.query import read_query
 from marram.server.listeners.http.replies import JsonResponse, error_response
-from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import PRECONDITIONS, Route, Routes
 from marram.server.listeners.refused import Refused
 

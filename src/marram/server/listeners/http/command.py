@@ -17,12 +17,11 @@ from starlette.responses import Response
 
 from marram.foundation.protocol.replies import NULL_ARRAY, Reply
 from marram.server.listeners.calls import Call, Calls
-from marram.server.listeners.http.api import Api
+from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.bodies import Commands, read_commands
 from marram.server.listeners.http.json_slices import in_turns
 from marram.server.listeners.http.listener import CLIENT_EOF
 from marram.server.listeners.http.replies import JsonResponse, json_of
-from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import CHECK_FAILED, Body, NamedSchema, Routes
 from marram.server.listeners.refused import Refused, bad_request
 

@@ -20,8 +20,7 @@ from typing import Final, NamedTuple
 
 from starlette.responses import Response
 
-from marram.server.listeners.http.api import Api
-from marram.server.listeners.http.request import Request
+from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.route import ERROR, Routes
 from marram.server.listeners.refused import Refused
 

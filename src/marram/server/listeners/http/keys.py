@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from marram.server.listeners.http.api import Api
+from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.bodies import (
     ENCODINGS,
     key_members,
@@ -32,7 +32,6 @@ from marram.server.listeners.http.query import (
     read_range,
 )
 from marram.server.listeners.http.replies import JsonResponse
-from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import (
     CHECK_FAILED,
     DONE,

@@ -24,8 +24,8 @@ from marram.errors import InvalidArgument
 from marram.foundation.arguments import check_key
 from marram.foundation.coding.prefix import prefix_range
 from marram.foundation.coding.slots import slot_of_range
+from marram.server.listeners.http.api import Request
 from marram.server.listeners.http.bodies import ENCODINGS, Limits, decode_base64
-from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import query_parameter
 from marram.server.listeners.refused import bad_request
 from marram.server.logs import shown

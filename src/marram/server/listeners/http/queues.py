@@ -29,10 +29,9 @@ from marram.commands.steps import Row, end_of
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.queue_keys import QUEUES, name_of, root_of
 from marram.server.listeners.calls import Call, Calls
-from marram.server.listeners.http.api import Api
+from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.query import read_query
 from marram.server.listeners.http.replies import PROMETHEUS, SAFE_HEADERS, JsonResponse
-from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import NamedSchema, Routes, closed_object, query_parameter
 from marram.server.listeners.refused import Refused, bad_request
 

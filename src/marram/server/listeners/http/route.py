@@ -24,8 +24,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from starlette.responses import Response
 
-from marram.server.listeners.http.api import Api
-from marram.server.listeners.http.request import Request
+from marram.server.listeners.http.api import Api, Request
 
 Handler = Callable[[Api, Request], Awaitable[Response]]
 

@@ -23,12 +23,11 @@ from urllib.parse import urlencode
 from starlette.responses import Response
 
 from marram.server.listeners.http import queues
-from marram.server.listeners.http.api import Api
+from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.command import BODY, RESPONSES, until_disconnect
 from marram.server.listeners.http.listener import TLS
 from marram.server.listeners.http.query import read_query
 from marram.server.listeners.http.replies import JSON, POSITION_HEADER, SAFE_HEADERS, JsonResponse
-from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import ERROR, NamedSchema, Routes, closed_object
 from marram.server.listeners.refused import Refused
 from marram.server.replication.address import read_addresses

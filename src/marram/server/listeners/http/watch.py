@@ -22,13 +22,12 @@ from starlette.types import Receive, Scope, Send
 
 from marram.foundation.coding.event import Event, read_feed_position
 from marram.server.listeners.feed import Changes, read_changes
-from marram.server.listeners.http.api import Api
+from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.bodies import key_members, value_members
 from marram.server.listeners.http.json_pieces import Piece, pieces_of
 from marram.server.listeners.http.json_slices import Sliced, in_turns
 from marram.server.listeners.http.query import ENCODING_PARAMETER, WatchQuery, read_watch_query
 from marram.server.listeners.http.replies import SAFE_HEADERS, error_members, parts_of
-from marram.server.listeners.http.request import Request
 from marram.server.listeners.http.route import ERROR, Routes, header_parameter, query_parameter
 from marram.server.listeners.refused import Refused, bad_request
 
