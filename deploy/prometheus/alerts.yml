@@ -102,6 +102,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the disk has {{ $value | humanize1024 }}B left"
           description: The next checkpoint may not fit. Make room, or enlarge the disk.
+      - alert: MarramMemoryFillsUp
+        expr: marram_memory_fill_ratio > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is near the memory limit of its container"
+          description: It will soon refuse new data. Raise the limit, or set max_bytes or memory_limit.
+      - alert: MarramRestartsFrequent
+        expr: resets(marram_uptime_seconds[30m]) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in half an hour"
+          description: If its log ends without a reason, the kernel has killed it for lack of memory.
       - alert: MarramCertificateExpires
         expr: (marram_certificate_expiry_timestamp_seconds > 0) - time() < 21 * 86400
         labels: {severity: warning}

@@ -75,3 +75,17 @@ tests:
           - {labels: '{alertname="MarramChangeStuck"}', value: 1}
           - {labels: '{alertname="MarramDiskFillsUp"}', value: 1}
           - {labels: '{alertname="MarramElectionsFrequent"}', value: 1}
+  - interval: 1m
+    input_series:
+      - {series: 'marram_memory_fill_ratio{instance="a"}', values: "0.5x10 0.95x20"}
+      - {series: 'marram_memory_fill_ratio{instance="b"}', values: "0x30"}
+      - {series: 'marram_uptime_seconds{instance="a"}', values: "900+60x10 5 65 9 69 7+60x15"}
+      - {series: 'marram_uptime_seconds{instance="b"}', values: "900+60x10 5+60x20"}
+      - {series: 'up{job="marram", instance="a"}', values: "1x30"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 12m, exp_samples: []}
+      - expr: group by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="MarramMemoryFillsUp", instance="a"}', value: 1}
+          - {labels: '{alertname="MarramRestartsFrequent", instance="a"}', value: 1}

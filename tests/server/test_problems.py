@@ -245,7 +245,7 @@ STATES = {
         "node {a} at a:7379 has no room for writes", "Make room on the disk",
         unready="abc", takes_writes=False, alerts="DiskFillsUp WritesRefused"),
     "the followers' disks are full": State(
-        fill_disks("bc"), "a", "no_majority node_cannot_write",
+        fill_disks("bc"), "a", "disk_full no_majority node_cannot_write",
         "node {a} at a:7379 cannot commit writes", "Make room on the disk",
         unready="abc", takes_writes=False, alerts="DiskFillsUp WritesRefused"),
     "the leader's store has failed": State(

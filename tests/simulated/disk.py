@@ -76,6 +76,9 @@ class MemoryEnv:
     free: int
     """What free_bytes() answers; set it freely. Nothing is refused (FaultyEnv gives ENOSPC)."""
 
+    capacity: int
+    """The size of the disk, in place of `free`: files that outgrow it get ENOSPC. 0 for none."""
+
     free_memory: int
     """Up to how many bytes has_memory() says yes; set it freely."""
 
@@ -94,6 +97,7 @@ class MemoryEnv:
         self.on_call = on_call
         self.total_calls = 0
         self.free = 1 << 40
+        self.capacity = 0
         self.free_memory = 1 << 40
         self.process_id = 1000
         self._block_size = block_size
@@ -201,7 +205,14 @@ class MemoryEnv:
     def free_bytes(self, path: str) -> int:
         with self._lock:
             self._find(path)
-        return self.free
+            return max(0, self.capacity - self.used_bytes()) if self.capacity else self.free
+
+    def used_bytes(self) -> int:
+        """The size of all files that have a name."""
+        nodes: list[_Node] = [self._root]
+        for node in nodes:
+            nodes += node.names.values() if isinstance(node, _Directory) else ()
+        return sum(len(node.content) for node in set(nodes) if isinstance(node, _Inode))
 
     def lock(self, path: str, *, write: bool = True, alone: bool = True) -> LockedDirectory:
         with self._lock:
@@ -284,7 +295,7 @@ class MemoryEnv:
             clone = self._clone_type()(
                 block_size=self._block_size, wall_ms=self._wall_ms, threads=self._threads
             )
-            clone.free = self.free
+            clone.free, clone.capacity = self.free, self.capacity
             clone.process_id = self.process_id + 1
             clone._monotonic_ns = self._monotonic_ns
             clone._random = Random(seed)
@@ -601,12 +612,14 @@ class _MemoryFile:
         self._env._announce("write", self.path)
         with self._env._lock:
             if data:
+                self._check_room(offset + len(data))
                 self._inode.write(data, offset)
 
     def allocate(self, offset: int, size: int) -> None:
         self._check(offset >= 0 and size > 0, self._writable)
         self._env._announce("allocate", self.path)
         with self._env._lock:
+            self._check_room(offset + size)
             self._inode.grow(offset + size)
 
     def prewrite(self, offset: int, size: int) -> None:
@@ -650,6 +663,11 @@ class _MemoryFile:
         self._env._announce(operation, self.path)
         with self._env._lock:
             self._inode.sync()
+
+    def _check_room(self, size: int) -> None:
+        added = size - len(self._inode.content)
+        if self._env.capacity and added > 0 and added > self._env.free_bytes("/"):
+            raise _os_error(errno.ENOSPC, self.path)
 
     def _check(self, valid: bool = True, allowed: bool = True) -> None:
         """Fail as Linux does on a closed file, a call not `allowed`, an argument not `valid`."""

@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from marram.errors import Error, InvalidArgument
 from marram.foundation.env import posix_env
+from marram.foundation.env.control_group import ControlGroups
 from marram.foundation.env.current import system
 from marram.foundation.env.installation import pip_command
 from marram.foundation.env.layout import TABLES
@@ -88,6 +89,7 @@ async def run_started(
 ) -> int:
     """Announce a started server, and call stop() when a stop is requested; return the exit code."""
     install_signals(server, options)
+    server.node.replication.room.memory.read = ControlGroups().memory
     with memory_tuned():
         print(ready_line(server), flush=True)
         systemd.notify(os.environ, "READY=1")

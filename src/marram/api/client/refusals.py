@@ -21,6 +21,7 @@ from marram.errors import (
     NoReplicas,
     NotLeader,
     OutcomeUnknown,
+    OutOfMemory,
     ReadOnly,
     ServerError,
     StoreFailed,
@@ -80,6 +81,8 @@ def refusal(reply: ErrorReply) -> Error:
         return Redirected(reply.text, None)
     if reply.code == "EXECABORT" and reply.text.endswith(WRITE_LOCKED):
         return Locked(WRITE_LOCKED)
+    if reply.text.startswith("OOM not enough memory"):
+        return OutOfMemory(reply.text[4:])
     kind = StoreFull if reply.is_full else _CLASSES.get(reply.code)
     if kind is None:
         is_limit = reply.text.startswith(("ERR key is ", "ERR value is longer "))

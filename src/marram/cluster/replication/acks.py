@@ -31,7 +31,7 @@ Threading: one thread.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -147,6 +147,13 @@ class AckRules:
         """How many connected replicas have `sequence` at a level."""
         index = level - 1
         return sum(position[index] >= sequence for position in self._positions.values())
+
+    def reached(self, values: Mapping[bytes, int]) -> int:
+        """The highest value that enough replicas for a commit have. A missing replica has 0."""
+        if self._voters:
+            return reached({**values, self._me: EVERYTHING}, *self._voters)
+        ranked = [EVERYTHING, *sorted(values.values(), reverse=True)]
+        return ranked[self.need] if self.need < len(ranked) else 0
 
     # -- waits -------------------------------------------------------------------------------------
 

@@ -105,6 +105,7 @@ _LAYOUTS: Final = (
     _Layout(3, messages.Ready),
     _Layout(4, messages.Ack, received=U64, durable=U64, consumed=U64),
     _Layout(5, messages.Preparing),
+    _Layout(6, messages.Offer, received=U64, size_bytes=U64, is_memory=FLAG, is_freeing=FLAG),
     # From its upstream.
     _Layout(16, messages.Challenge, version=U16, nonce=NONCE, run_id=ID, parameters=SHORT_BYTES),
     _Layout(17, messages.Compare, marks=MARKS),
@@ -146,6 +147,7 @@ _LAYOUTS: Final = (
     _Layout(21, messages.SnapshotBegin, mark=MARK, time_ms=U64, rows=U64),
     _Layout(22, messages.Rows, number=U32, payload=REST),
     _Layout(23, messages.SnapshotEnd, lists=U32, checksum=U32),
+    _Layout(24, messages.Demand, is_needed=FLAG, data_bytes=U64),
     # From either.
     _Layout(32, Refusal, code=one_of(Code), epoch=U64, text=TEXT),
     # Between the members of a cluster.

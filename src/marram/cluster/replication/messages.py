@@ -17,7 +17,9 @@ from typing import Final
 from marram.storage.store.history import Mark
 
 VERSION: Final = 1
-"""The only version of the protocol that this module speaks."""
+"""The oldest version of the protocol that this module speaks."""
+OFFERS_VERSION: Final = 2
+"""The newest. It adds Offer and Demand, which the shells handle (server/replication/room.py)."""
 
 ID_BYTES: Final = 16
 NONCE_BYTES: Final = 16
@@ -141,6 +143,20 @@ class Ack:
     consumed: int
 
 
+@dataclass(frozen=True, slots=True)
+class Offer:
+    """The replica has room for `size_bytes` of log after the batch `received`.
+
+    is_memory: its memory is the limit, and not its disk. is_freeing: its disk is short, and a
+    checkpoint or a compaction is running.
+    """
+
+    received: int
+    size_bytes: int
+    is_memory: bool
+    is_freeing: bool
+
+
 # -- from the upstream -----------------------------------------------------------------------------
 
 
@@ -252,6 +268,18 @@ class SnapshotEnd:
     checksum: int
 
 
+@dataclass(frozen=True, slots=True)
+class Demand:
+    """Sent before the first Batches, and whenever `is_needed` changes.
+
+    is_needed: the upstream cannot commit without this replica. data_bytes: about what a full sync
+    would send.
+    """
+
+    is_needed: bool
+    data_bytes: int
+
+
 # -- from either end -------------------------------------------------------------------------------
 
 
@@ -264,7 +292,7 @@ class Refusal:
     text: str
 
 
-FromReplica = Login | Agreed | Preparing | Ready | Ack | Refusal
+FromReplica = Login | Agreed | Preparing | Ready | Ack | Offer | Refusal
 FromUpstream = (
     Challenge
     | Compare
@@ -274,6 +302,7 @@ FromUpstream = (
     | SnapshotBegin
     | Rows
     | SnapshotEnd
+    | Demand
     | Refusal
 )
 Message = FromReplica | FromUpstream

@@ -62,6 +62,7 @@ from marram.cluster.replication.flow import Throttle, Window
 from marram.cluster.replication.lag import Lag, Timeline, UpstreamStatus
 from marram.cluster.replication.messages import (
     NO_STORE,
+    OFFERS_VERSION,
     VERSION,
     Ack,
     Agreed,
@@ -171,6 +172,7 @@ class ReplicaFeed:
         self.phase: Phase = Phase.CHALLENGED
         self.node_id: bytes = b""  # the replica's, after Admit
         self.address: str = ""
+        self.version: int = VERSION
         self.had: int = 0  # its newest batch at that time
         self.received: int = 0  # acknowledged positions, 0 before the tail
         self.durable: int = 0
@@ -208,14 +210,15 @@ class ReplicaFeed:
         self.heard_ns = now_ns
         if self._handshake.is_challenged or self.phase is Phase.CLOSED:
             return self._refuse(Code.MALFORMED, "a second greeting")
-        if not hello.oldest <= VERSION <= hello.newest:
+        self.version = min(hello.newest, OFFERS_VERSION)
+        if self.version < max(hello.oldest, VERSION):
             return self._refuse(
                 Code.UNKNOWN_VERSION,
-                f"versions {hello.oldest} to {hello.newest}; this server speaks {VERSION}",
+                f"versions {hello.oldest} to {hello.newest}; this one speaks 1 to {OFFERS_VERSION}",
             )
         if hello.run_id == self._host.run_id:
             return self._refuse(Code.SELF, "a server cannot be its own replica")
-        return [Send(self._handshake.challenge(hello, nonce, self._secret))]
+        return [Send(self._handshake.challenge(hello, nonce, self._secret, self.version))]
 
     def receive(self, message: FromReplica, now_ns: int) -> list[Effect]:
         """Handle any later message of the replica."""

@@ -67,6 +67,7 @@ from marram.cluster.replication.messages import (
     MAX_FRAME_BYTES,
     MESSAGE_OVERHEAD_BYTES,
     NO_STORE,
+    OFFERS_VERSION,
     VERSION,
     Ack,
     Agreed,
@@ -252,7 +253,7 @@ class Follower:
         self._reset_stream(own.newest)
         self._handshake = Handshake(self._run_id)
         self.state = State.GREETING
-        return [Send(self._handshake.hello(nonce))]
+        return [Send(self._handshake.hello(nonce, OFFERS_VERSION))]
 
     def receive(self, message: FromUpstream, now_ns: int) -> list[Effect]:
         """Handle a message of the upstream."""
@@ -411,6 +412,11 @@ class Follower:
             return []
         return self._refuse(Code.FAILED if needs_operator else Code.RESTART, why, now_ns)
 
+    def full(self, why: str, now_ns: int) -> list[Effect]:
+        """An Append has found no room. Retry soon at first: the next Demand may allow more."""
+        refusal = Send(Refusal(Code.FAILED, self._own.epoch, why))
+        return [refusal, *self._end(f"{Code.FAILED.name}: {why}", now_ns, None)]
+
     # -- private: the handshake --------------------------------------------------------------------
 
     def _connect(self, now_ns: int) -> list[Effect]:
@@ -420,8 +426,8 @@ class Follower:
         return [Connect()]
 
     def _challenged(self, message: Challenge, now_ns: int) -> list[Effect]:
-        if message.version != VERSION:
-            text = f"version {message.version}; this replica speaks {VERSION}"
+        if not VERSION <= message.version <= OFFERS_VERSION:
+            text = f"version {message.version}; this replica speaks 1 to {OFFERS_VERSION}"
             return self._refuse(Code.UNKNOWN_VERSION, text, now_ns)
         if message.run_id == self._run_id:
             return self._refuse(Code.SELF, "a server cannot be its own replica", now_ns)

@@ -17,6 +17,7 @@
     paths.py          `~` and URLs in the paths that people write
     installation.py   the command that installs an extra
     limits.py         how many more files the process may open
+    control_group.py  how much memory its control groups have left
     descriptors.py    keeping files and sockets off the numbers of the standard streams
     tcp.py            the options of TCP sockets
     file_users.py     which user new files belong to

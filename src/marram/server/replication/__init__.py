@@ -10,6 +10,7 @@ upstream_connection.py  the link to the upstream, at a replica
 bucket_link.py          the link to a primary's backups, at a replica
 push.py                 when new batches are sent to which replica
 ack_levels.py           the commit bound, and the waits for replicas
+room.py                 whether the memory and the replicas have room for a write
 waits.py                the commands that wait for replicas, or for a position
 record.py               the files in which role and vote survive a restart
 expected.py             whether a shard expects a member at this server's address

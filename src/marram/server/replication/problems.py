@@ -113,6 +113,9 @@ def _of_primary(replication: ServerRole) -> Iterator[Problem]:
         yield Problem("commit_unknown", replication.read_refusal, start_replicas)
     elif replication.write_refusal.startswith("NOREPLICAS"):
         yield Problem("too_few_replicas", replication.write_refusal, start_replicas)
+    elif replication.room.offered_bytes <= 0:
+        advice = "Delete keys, or give the replicas more disk space or memory"
+        yield Problem("too_few_replicas", "too few replicas have room for new data", advice)
     elif replication.is_overdue:
         yield Problem("too_few_replicas", "too few replicas get the writes in time", CHECK_LINKS)
 

@@ -21,7 +21,17 @@ from typing import Any, Final, Protocol, TypeVar
 from marram.cluster.replication import effects as fx
 from marram.cluster.replication.encoding import Decoder, encode, encode_message, refusal_line
 from marram.cluster.replication.lag import Lag, UpstreamStatus
-from marram.cluster.replication.messages import GREETING_FRAME_BYTES, Code, Hello, Message, Refusal
+from marram.cluster.replication.messages import (
+    GREETING_FRAME_BYTES,
+    NUMBER_MAX,
+    OFFERS_VERSION,
+    Code,
+    Demand,
+    Hello,
+    Message,
+    Offer,
+    Refusal,
+)
 from marram.cluster.replication.primary import Phase, ReplicaFeed, encode_rows
 from marram.errors import Error, LogGone
 from marram.foundation.knobs import knob
@@ -71,6 +81,9 @@ class Upstream(Protocol):
     def acked(self, link: ReplicaConnection, received: int, durable: int) -> None:
         """The replica has acknowledged new positions."""
 
+    def offered(self, link: ReplicaConnection, offer: Offer | None) -> None:
+        """The replica has sent an offer; None: it is about to get its first batches."""
+
     def observe_epoch(self, epoch: int) -> None:
         """The replica knows of a higher epoch."""
 
@@ -96,6 +109,10 @@ class ReplicaConnection:
         self._number = number
         self.since_ms: int = node.now_ms
         self.full_syncs = 0
+        self.is_tail: bool = False  # it is sent the log, and no full copy
+        self.offer: Offer | None = None
+        self.offered_until: int = 0  # the LogFiles.written_bytes() at which that is used up
+        self._is_needed: bool | None = None  # as the replica was told
         self._upstream = upstream
         self._transport = transport
         self._is_member = node.is_member
@@ -167,7 +184,10 @@ class ReplicaConnection:
         for message in self._decoder.feed(data):
             if not self.is_open:
                 return
-            self.do(self.feed.receive(message, self._now()))
+            if message.__class__ is Offer and self.is_tail:
+                self._upstream.offered(self, message)
+            else:
+                self.do(self.feed.receive(message, self._now()))
         if self._decoder.error is not None:
             code = Code.TOO_LARGE if self._decoder.too_large else Code.MALFORMED
             self.stop(code, self._decoder.error)
@@ -183,6 +203,12 @@ class ReplicaConnection:
     def send_ahead(self, frame: fx.LogFrame) -> None:
         """Send the batches that follow the durable log, if the replica was sent all of that."""
         self.do(self.feed.ahead(frame, self._upstream.upstream_status(), self._now()))
+
+    def demand(self, is_needed: bool) -> None:
+        """Tell the replica whether commits need it, if that is news."""
+        if is_needed != self._is_needed and self.feed.version >= OFFERS_VERSION:
+            self._is_needed = is_needed
+            self.do([fx.Send(Demand(is_needed, self._store.live_bytes()))])
 
     def tick(self, now_ns: int) -> None:
         """Tick the machine if its deadline has come."""
@@ -294,6 +320,9 @@ class ReplicaConnection:
             self._tail = tail
             return self.feed.tail_opened(self._upstream.upstream_status(), self._now())
 
+        self.is_tail = True
+        self.offered_until = 0 if self.feed.version >= OFFERS_VERSION else NUMBER_MAX
+        self._upstream.offered(self, None)
         history = self._store.history
         self._report(lambda: history.tail(effect.after), opened)
 

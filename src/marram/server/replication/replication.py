@@ -42,7 +42,9 @@ class Replication(ServerRole):
         """count_rejected: as for Problems."""
         super().__init__(node)
         self.waits: Waits = Waits(self)
-        self.problems: Problems = Problems(node, self._find_problems, count_rejected)
+        self.problems: Problems = Problems(
+            node, self.room.memory, self._find_problems, count_rejected
+        )
 
     def hold_start(self, upstream: str) -> float:
         """Apply rule expected-server-stops: return how many seconds to wait before open().

@@ -16,7 +16,8 @@ timeouts its own disk has synced none, or no majority has received any byte of i
 hand over then, because no member can get the rest of that log. It stays if no majority could do
 better without it: so disks that are all slow cause no election.
 
-Not here: the transfer of leadership (transfer.py); how a store refuses writes (store/).
+Not here: the transfer of leadership (transfer.py); how a store refuses writes (store/), also for
+its followers' sake (replication/room.py).
 Threading: the thread that owns the node.
 """
 
@@ -131,5 +132,6 @@ class HealthReports:
             if each.reason == "no_majority":
                 trouble = trouble or f"{NO_MAJORITY}. {each.advice}"
         spare_bytes = problems.spare_bytes
-        could_lead = spare_bytes >= AMPLE_BYTES and not problems.syncs.is_slow
+        memory_bytes = self._state.replication.room.memory.spare_bytes
+        could_lead = min(spare_bytes, memory_bytes) >= AMPLE_BYTES and not problems.syncs.is_slow
         return Health(could_lead, trouble), spare_bytes < _SHORT_BYTES

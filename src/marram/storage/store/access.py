@@ -34,7 +34,7 @@ from marram.storage.store.history import Mark, mark_of
 from marram.storage.store.keyspace_reader import KeyspaceReader
 from marram.storage.store.room.policy import Rules
 from marram.storage.store.room.random_numbers import Random
-from marram.storage.store.room.room import Room
+from marram.storage.store.room.room import PROBE, Room
 from marram.storage.store.write.writer import Writer
 
 
@@ -260,7 +260,7 @@ class StoreAccess:
         with self.lock:
             try:
                 if self.closed is None and self.failure is None:
-                    self.writer.reserve(size_bytes, None)
+                    self.writer.reserve(size_bytes, PROBE)
             except (StoreFull, StoreFailed) as error:
                 return str(error)
         return ""

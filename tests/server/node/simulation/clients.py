@@ -52,8 +52,9 @@ class Counters:
     def _answered(self, command: str, key: str, floor: int, reply: Any) -> None:
         self.outcomes[command, reply.code if isinstance(reply, ErrorReply) else "OK"] += 1
         if isinstance(reply, ErrorReply):
-            assert reply.code in (*_REFUSALS, "OUTCOMEUNKNOWN", "LOST"), reply
-            self._sent[key] -= command == "INCR" and reply.code in _REFUSALS
+            is_refused = reply.code in (*_REFUSALS, "OOM") or reply.is_full
+            assert is_refused or reply.code in ("OUTCOMEUNKNOWN", "LOST"), reply
+            self._sent[key] -= command == "INCR" and is_refused
             return
         value = int(reply or 0)
         if command == "INCR":

@@ -148,6 +148,17 @@ def a_disk_refuses_votes(shard: Shard) -> None:
         shard.rng.choice((the_leader_is_deposed_unawares, the_leader_hands_over))(shard)
 
 
+@event(2)
+def disks_or_memory_run_short(shard: Shard) -> None:
+    """Some hosts have a little room left, or none; each a different amount."""
+    for host in [victim(shard) for _ in range(shard.rng.randrange(1, 4))]:
+        if shard.rng.random() < 0.5:
+            host.machine.capacity = host.machine.used_bytes() + shard.rng.randrange(160, 300) * 1024
+        else:
+            host.limit_memory(shard.rng.randrange(100) * 1024)
+        shard.time.later(timeout_ms(shard) + 2 * a_while(shard), host.lift_limits)
+
+
 # -- the network -----------------------------------------------------------------------------------
 
 

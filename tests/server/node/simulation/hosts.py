@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from tests.server.node.simulation.shard import Shard
 
 FRAME_PORT = 7381
+PROGRAM_BYTES = 8 << 20
+"""The memory of a server without data."""
 _CONFIG = ServerConfig()
 
 
@@ -59,6 +61,8 @@ class Host:
         self.machine = MemoryEnv(seed=shard.rng.getrandbits(32))
         self.sync_ms: Callable[[], int] = lambda: shard.sync_ms()
         """How long a job that needs the disk takes, if it begins now."""
+        self.memory_bytes = 0
+        """The limit of its control group; 0 for none. Its disk's size is `machine.capacity`."""
         self.server: Server | None = None
         self._clock_ms = 0  # the simulation's time, when the machine's clocks were last advanced
         self._ahead_ms = 0
@@ -171,6 +175,15 @@ class Host:
         clone.put_back(self.snapshot())
         return clone
 
+    # -- its room ----------------------------------------------------------------------------------
+
+    def limit_memory(self, data_bytes: int) -> None:
+        """Set the limit that leaves so much for data, beside the program and the reserve."""
+        self.memory_bytes = (PROGRAM_BYTES + data_bytes) * 5 // 4
+
+    def lift_limits(self) -> None:
+        self.memory_bytes = self.machine.capacity = 0
+
     # -- its clocks --------------------------------------------------------------------------------
 
     def advance_clocks(self) -> None:
@@ -221,12 +234,25 @@ class Server:
         self.node, self.store = self.world.node, self.world.store
         self.replication: Any = self.node.replication
         self.membership: Any = self.node.member and self.node.member.membership
+        self._used_bytes = 0
+        self.replication.room.memory.read = self._memory
         self._loop: Any = self.world.loop
         self._committer = self._make_committer()
         self.clients = ConnectionRegistry(self.node, self._committer, _CONFIG, self._loop)
 
     def __repr__(self) -> str:
         return self.name
+
+    def used_bytes(self) -> int:
+        """Its memory, with an allocator that reuses what is freed, but never gives it back."""
+        self._used_bytes = max(self._used_bytes, self.store.engine.memory_bytes())
+        return PROGRAM_BYTES + self._used_bytes
+
+    def _memory(self) -> list[tuple[int, int]]:
+        if not (limit := self.host.memory_bytes):
+            return []
+        assert self.used_bytes() <= limit, f"{self} is killed at its memory limit"
+        return [(limit - self.used_bytes(), limit)]
 
     def _make_committer(self) -> Committer:
         """Its thread runs when a job's sync would end, and returns when there is no job left."""

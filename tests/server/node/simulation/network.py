@@ -50,6 +50,9 @@ class Wire:
         if self.is_open and not self._is_dropped(data):
             self.peer._arrives(bytes(data))
 
+    def writelines(self, pieces: list[bytes]) -> None:
+        self.write(b"".join(pieces))
+
     def close(self) -> None:
         if self.is_open:
             self.is_open = False

@@ -41,6 +41,8 @@ class Stalls:
 
     def __init__(self, store: Store, env: Env, loop: Loop, gate: Gate) -> None:
         self.count: int = 0
+        self.awaits_replica: bool = False
+        """A replica that writes need is making room on its disk (replication/room.py)."""
         self._store = store
         self._env = env
         self._loop = loop
@@ -65,7 +67,7 @@ class Stalls:
 
     def look(self) -> None:
         """Check the engine, and begin or end a stall."""
-        if self._store.room.must_wait():
+        if self._store.room.must_wait() or self.awaits_replica:
             self._begin()
         else:
             self.end()

@@ -111,6 +111,8 @@ class Upkeep:
             self._evict()
         if self._store.failure is None and self._store.checkpoint_due():
             self._store.start_checkpoint()
+        elif self._store.failure is None and self._store.reserve.is_short:
+            self._store.room.pace.start_due()
         if started_ns - self._logs_looked_at_ns >= LOGS_EVERY_NS:
             self._logs_looked_at_ns = started_ns
             self._release_logs()

@@ -27,6 +27,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
+from marram.server.node.reports.memory_limit import MemoryLimit
 from marram.server.node.reports.syncs import SyncWatch
 from marram.server.node.state import NodeState
 from marram.storage.engines.contract import ANY
@@ -43,6 +44,7 @@ REASONS: Final = {
     "disk_hangs": WRITES,
     "flush_failed": WRITES,
     "memory_limit": WRITES,
+    "out_of_memory": WRITES,
     "too_many_clients": ALL,
     "certificate_expired": ALL,
     "replaced": WRITES,
@@ -144,6 +146,7 @@ class Problems:
     def __init__(
         self,
         node: NodeState,
+        memory: MemoryLimit,
         find: Callable[[], Iterable[Problem]],
         count_rejected: Callable[[], int],
     ) -> None:
@@ -156,6 +159,7 @@ class Problems:
         self.of_certificate: Callable[[], Iterable[Problem]] = tuple
         self.syncs: SyncWatch = SyncWatch(node.store.positions)
         self._node = node
+        self._memory = memory
         self._find = find
         self._count_rejected = count_rejected
         self._no_room: Problem | None = None  # as of the last check
@@ -262,6 +266,10 @@ class Problems:
         if why := store.room.pace.flush_error():
             why = f"the last flush has failed: {why}"
             return Problem("flush_failed", f"has no room for writes: {why}", _MAKE_ROOM)
+        if self._memory.spare_bytes < 4 * _WRITE_BYTES:
+            limit = f"its control group's limit of {self._memory.limit_bytes} bytes"
+            advice = "Delete keys, or raise that limit: writes then resume without a restart"
+            return Problem("out_of_memory", f"has no memory for writes: it is near {limit}", advice)
         if not store.read_only and _is_at_limit(store):
             return Problem(
                 "memory_limit",

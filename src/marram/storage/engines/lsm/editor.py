@@ -229,6 +229,10 @@ class TreeEditor:
         map_.tables.retire(inputs - {table.number for table in added})
         map_.tables.retire(before.blobs.keys() - version.blobs.keys())
 
+    def remove_obsolete(self) -> None:
+        """Remove the files that no reader needs any more."""
+        self._map.tables.collect()
+
     def close(self) -> None:
         """Close the manifest; idempotent."""
         if self._manifest is not None:

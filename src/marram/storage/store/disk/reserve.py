@@ -6,7 +6,7 @@ file `reserve`, which contains nothing, and only those steps shorten it (rule fr
 * A deletion takes what the log needs for it, a piece at a time.
 * A checkpoint, a compaction or an installation borrows all of it, if the disk has too little else.
 * A write that adds data takes nothing. On a nearly full disk, the log grows for it only if the
-  reserve can have its full size, too.
+  reserve can have its full size, too. Only a replica that a commit needs may overdraw it.
 
 The file is not synced, and a store opens without it. If it is empty, it was lent when the last run
 ended, and the free space is its own.
@@ -141,6 +141,14 @@ class DiskReserve:
                     return size_bytes
             why = f"No space left on device, but for a reserve of {disk.reserve_bytes()} bytes"
             raise OSError(ENOSPC, why)
+
+    def may_overdraw(self, size_bytes: int) -> bool:
+        """Whether that much new data would leave the room to delete half of all, and to free it."""
+        with ignoring(OSError):
+            disk = self.disk()
+            if disk.has_whole_reserve():
+                return -disk.spare_bytes(size_bytes) < disk.reserve_bytes() // 3
+        return True
 
     # -- for the steps that free space -----------------------------------------------------------
 

@@ -6,6 +6,10 @@ also blocked while the disk is short and a checkpoint or a compaction is running
 That begins a margin before the disk is full, because a writer that has read under the store's lock
 cannot wait any more.
 
+Rule short-store-frees: a store that is short of disk frees what was deleted by itself, in any role.
+Tombstones are too small to make a flush due by their size. They make it due if they hide much, and
+otherwise every few seconds, because the estimate misses a few large values among many small ones.
+
 A thread calls wait(). An event loop must not block, so it asks must_wait() and holds its writes
 back by itself (server/node/maintenance/stalls.py).
 
@@ -35,6 +39,9 @@ It is a key and not an option because the limit is stored in the cache, and any 
 """
 
 _FAR_BEHIND: Final = 4  # times as long a log
+_DELETED_SHARE: Final = 8  # tombstones hide much if that is this share of the reserve
+_TOMBSTONES_MS: Final = 10_000
+_MEMTABLE_BYTES: Final = 1 << 20  # a smaller one is not flushed to free memory
 _LATE_WAIT_S: Final = 0.001  # the most by which a write is slowed down before it is blocked
 _STALL_WAIT_S: Final = 0.05  # how long a blocked writer waits before it checks again
 
@@ -104,6 +111,10 @@ class Pace:
             self._max_log_bytes = disk.sizes.max_log_bytes if self._is_automatic else 0
             if self._is_automatic or disk.sizes.is_incremental:
                 is_due = is_due or disk.is_checkpoint_due(log_bytes, is_short)
+            if is_short and disk.sizes.has_tombstones:
+                is_old = abs(self._env.wall_ms() - checkpointer.last_ms) >= _TOMBSTONES_MS
+                hides_much = _DELETED_SHARE * disk.sizes.deleted_bytes >= disk.reserve_bytes()
+                is_due = is_due or is_old or hides_much
         return is_due and checkpointer.is_ready()
 
     def _stored_limit(self) -> int:
@@ -135,6 +146,12 @@ class Pace:
         if engine.compactor is not None and any(space.volatile for space in engine.spaces):
             engine.compactor.poke()
 
+    def free_memory(self) -> None:
+        """Start a flush, if the engine has a memtable that is worth it."""
+        sizes = self._checkpointer.engine.sizes()
+        if sizes.is_incremental and sizes.checkpoint_bytes >= _MEMTABLE_BYTES:
+            self._checkpointer.context.flush()
+
     def remove_kept_logs(self) -> bool:
         """On a full disk, remove logs that are kept for replicas; return whether there were any."""
         return self._retention.remove_for_space()
@@ -143,6 +160,10 @@ class Pace:
         """Whether another thread is running a checkpoint or a compaction."""
         compactor = self._checkpointer.engine.compactor
         return self._checkpointer.is_running() or (compactor is not None and compactor.is_running())
+
+    def is_making_room(self) -> bool:
+        """Whether the disk is short, and a step is running that may free some of it."""
+        return self._reserve.is_short and self.is_freeing()
 
     # -- holding writers back --------------------------------------------------------------------
 
@@ -196,7 +217,7 @@ class Pace:
         """Whether writers have to stop for a step that is running, or may start."""
         if self._group_commit.closed is not None or self._group_commit.failure is not None:
             return False  # they are refused
-        if self._reserve.is_short and self.is_freeing():
+        if self.is_making_room():
             return True
         checkpointer = self._checkpointer
         return self.throttle() >= 1.0 and (checkpointer.is_started or not checkpointer.last_error)

@@ -18,7 +18,7 @@ cdef class Room:
     cdef readonly object eviction, pace, rules
     cdef readonly long long max_bytes, evicted_keys
     cdef readonly list planned
-    cdef public object on_evict
+    cdef public object limits, on_evict
     cdef public bint is_behind, has_grown
     cdef object _env, _expiry, _now_ms, _reserve
     cdef GroupCommit _group_commit

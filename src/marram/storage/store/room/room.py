@@ -5,7 +5,8 @@ A batch needs room in three places, which the Writer asks for in this order:
     within max_bytes   admit() takes the batch's size from a credit, and has it judged only when
                        that is used up. Expired keys are deleted first, and then victims are chosen.
                        Before a refusal, the tables are searched for more expired keys.
-    in memory          reserve() probes for it, once in many small batches.
+    in memory          reserve() probes for it, once in many small batches. It asks a server's
+                       OuterLimits then, too.
     in the log         reserve() lets the file grow, as far as the disk's reserve allows.
 
 Victims are deleted in the batch after the one that they make room for, because that one may have
@@ -78,6 +79,25 @@ _UNLOGGED_BYTES: Final = 128 * 1024  # an eighth of the smallest memtable
 # While a step is freeing space, new data may use the log's spare room for deletions, down to this.
 _OVERDRAWN_SPARE: Final = (RESERVE + LAST_RESERVE) // 2
 
+PROBE: Final = Batch(None, [(PUT, DATABASES, b"", b"", 0, 0)])
+"""Stands for new data, in a question about this store's own room. OuterLimits don't apply to it."""
+
+
+class OuterLimits(Protocol):
+    """The limits that only a server knows (server/replication/room.py).
+
+    is_needed: this is a replica that may use its reserve for new data.
+    """
+
+    is_needed: bool
+
+    def admit(self, size_bytes: int, pending: int, *, may_refuse: bool) -> int:
+        """Return how many bytes may follow a batch unasked; if it does not fit, less than 0.
+
+        may_refuse: raise StoreFull instead.
+        """
+        ...
+
 
 class Victims(Protocol):
     """Chooses the keys to evict (room/eviction.py).
@@ -143,6 +163,7 @@ class Room:
         "eviction",
         "has_grown",
         "is_behind",
+        "limits",
         "max_bytes",
         "on_evict",
         "pace",
@@ -168,6 +189,7 @@ class Room:
         self.planned: list[Change] = []
         self.evicted_keys: int = 0
         self.on_evict: Callable[[list[Change]], None] | None = None
+        self.limits: OuterLimits | None = None
         self.is_behind: bool = False
         self.has_grown: bool = False
         self._env = env
@@ -313,7 +335,7 @@ class Room:
         """Judge a batch by what it adds. If need be, delete expired keys, and choose victims."""
         engine, expiry, rules, changes = writer.engine, self._expiry, self.rules, changes_of(batch)
         added_bytes, spared = _added(changes, engine), self.eviction.spared_by(engine, changes)
-        may_exceed = frees_room(batch) or _has_own_rows_only(changes)
+        may_exceed = _may_exceed(batch)
         figures = self._figures(engine)
         verdict = judge(rules, figures, added_bytes, may_exceed)
         for _ in range(KEYS_MAX // _DUE):
@@ -395,11 +417,28 @@ class Room:
         if log is not self._probed_log or log.end + pending > self._probed_until:
             # For the value, for its frame, and for the small batches until the next probe.
             self.check_memory(engine, batch, 2 * size_bytes + LARGE_BYTES)
-            self._probed_log, self._probed_until = log, log.end + pending + LARGE_BYTES
+            unasked_bytes = self.check_limits(batch, size_bytes, pending)
+            self._probed_log, self._probed_until = log, log.end + pending + unasked_bytes
         error = self._grow(log, size_bytes, pending, RESERVE)
         if error is not None:
             self._reserve_on_full_disk(log, batch, size_bytes, pending, error)
         log.unchecked_until = min(log.unchecked_until, self._probed_until)
+
+    def check_limits(self, batch: Batch | None, size_bytes: int, pending: int) -> int:
+        """Return how many bytes may follow a batch before the next probe. Raises StoreFull."""
+        if self.limits is None:
+            return LARGE_BYTES
+        left_bytes = self.limits.admit(size_bytes, pending, may_refuse=False)
+        # Only then look into the batch, which may have a whole frame's rows.
+        if left_bytes < 0 and (batch is None or not _may_exceed(batch)):
+            left_bytes = self.limits.admit(size_bytes, pending, may_refuse=True)
+        return min(LARGE_BYTES, left_bytes)
+
+    def narrow(self, size_bytes: int) -> None:
+        """The OuterLimits leave this much now. If that is little, the next batch asks them."""
+        if size_bytes < LARGE_BYTES:
+            with self._group_commit.lock:
+                self._probed_until = self._group_commit.log.unchecked_until = 0
 
     def check_memory(self, engine: Engine, batch: Batch | None, size_bytes: int) -> None:
         """Raise OutOfMemory unless `size_bytes` and a reserve can be allocated.
@@ -452,7 +491,11 @@ class Room:
             if not is_freeing and self._grow(log, size_bytes, pending, RESERVE) is None:
                 return
         figures = Figures(disk_error=str(error), is_freeing=is_freeing)
-        verdict = judge(self.rules, figures, size_bytes, batch is not None and frees_room(batch))
+        is_needed = self.limits is not None and self.limits.is_needed and batch is not PROBE
+        may_take = (batch is not None and frees_room(batch)) or (
+            is_needed and self._reserve.may_overdraw(pending)
+        )
+        verdict = judge(self.rules, figures, size_bytes, may_take)
         if isinstance(verdict, Admit) and batch is not None:
             if self._grow_into_reserve(log, pending, is_full, clears(batch)):
                 return
@@ -523,9 +566,9 @@ class Room:
             self._exceeded_since_ms = self._now_ms()
 
 
-def _has_own_rows_only(changes: Sequence[Change]) -> bool:
-    """Whether these change only the store's own rows, such as a user's password."""
-    return all(change[1] >= DATABASES for change in changes)
+def _may_exceed(batch: Batch) -> bool:
+    """Whether it frees room, or changes only the store's own rows, such as a user's password."""
+    return frees_room(batch) or all(change[1] >= DATABASES for change in changes_of(batch))
 
 
 def _most_added(batch: Batch, key_bytes: int) -> int:

@@ -86,5 +86,7 @@ class LsmReplacement:
         """See contract.Replacement."""
         with contextlib.suppress(OSError):
             self._loader.close()
-        if not is_kept:
+        if is_kept:
+            self._editor.remove_obsolete()  # now, so that the disk's reserve gets that space back
+        else:
             self._files.remove()

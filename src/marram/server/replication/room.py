@@ -1,0 +1,111 @@
+"""Room for data beyond this server's own disk: in its memory, and at the replicas that it needs.
+
+Rule leader-decides-room: a write that needs replicas is admitted only if enough of them have room
+for it. Otherwise it could never be committed, and all later reads and deletions would wait for it.
+
+This is credit-based flow control. Each replica sends an Offer: how many bytes of log it has room
+for, after a given batch. The leader lets its log grow for new data only as far as a quorum has
+offered, so no writer can outrun the offers. A replica of release 0.7 counts as having room.
+
+An offer is an estimate, and another program may take the room. A replica that then has none drops
+its link, and tries again later. But if the other links are no quorum, the leader says so in a
+Demand, and the replica takes the batches from its reserve.
+
+Not here: this server's disk (store/room/room.py); a replica's pause (upstream_connection.py).
+Threading: the thread that owns the node; admit() in any thread that has the store's lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from marram.cluster.replication.messages import NUMBER_MAX, Offer
+from marram.errors import OutOfMemory, StoreFull
+from marram.server.node.pipeline import Pipeline
+from marram.server.node.reports.memory_limit import MemoryLimit
+from marram.server.replication.ack_levels import AckLevels
+from marram.storage.store.disk.shares import PIECE_BYTES
+
+if TYPE_CHECKING:
+    from marram.server.replication.replica_connection import ReplicaConnection
+
+_DISK_COPIES: Final = 3  # a batch takes room in the log, in a flush, and in the reserve
+_MEMORY_COPIES: Final = 2  # in the map, and in its frame
+
+
+class ServerRoom:
+    """The OuterLimits of a node's store (store/room/room.py).
+
+    is_needed: this is a replica, without which its upstream cannot commit.
+    """
+
+    def __init__(
+        self, node: Pipeline, links: Sequence[ReplicaConnection], levels: AckLevels
+    ) -> None:
+        """links: the caller keeps it up to date."""
+        self.memory: MemoryLimit = MemoryLimit(node.store)
+        self.is_needed: bool = False
+        self._node = node
+        self._links = links
+        self._levels = levels
+        self._until = NUMBER_MAX  # the LogFiles.written_bytes() for which a quorum has room
+        self._offer: Offer | None = None  # of the last replica in that quorum
+        node.store.room.limits = self
+
+    @property
+    def offered_bytes(self) -> int:
+        """How much more log a quorum has room for."""
+        return self._until - self._node.store.logs.written_bytes()
+
+    def admit(self, size_bytes: int, pending: int, *, may_refuse: bool) -> int:
+        """See OuterLimits."""
+        memory = self.memory
+        if memory.limit_bytes and (memory.spare_bytes or may_refuse):
+            memory.measure()
+        spare_bytes = memory.utmost_bytes if self.is_needed else memory.spare_bytes
+        here, there = spare_bytes // _MEMORY_COPIES - size_bytes, self.offered_bytes - pending
+        if may_refuse and here < 0:
+            raise OutOfMemory(
+                f"not enough memory for {size_bytes} more bytes: this server's control group is "
+                f"near its limit of {memory.limit_bytes} bytes; delete keys, or raise that limit"
+            )
+        if may_refuse and there < 0:
+            what = f"for {size_bytes} more bytes at the replicas that a write needs"
+            if self._offer is not None and self._offer.is_memory:
+                raise OutOfMemory(f"not enough memory {what}; delete keys, or raise their limits")
+            raise StoreFull(f"no room {what}: No space left on device; delete keys, or add space")
+        return min(here, there)
+
+    def tick(self) -> None:
+        """Measure the memory, free a memtable if it is short, and count the offers."""
+        self.memory.measure()
+        if self.memory.spare_bytes < self.memory.limit_bytes // 50:
+            self._node.store.room.pace.free_memory()
+        self.count_offers()
+
+    def count_offers(self) -> None:
+        """Find how much a quorum has room for, and tell each replica whether it is needed."""
+        reached, links = self._levels.rules.reached, [link for link in self._links if link.is_tail]
+        for link in links:
+            link.demand(not reached({each.feed.node_id: 1 for each in links if each is not link}))
+        until = reached({link.feed.node_id: link.offered_until for link in links})
+        if until:  # else the last offers hold: their replicas may have left because they are full
+            self._until = min(until, NUMBER_MAX)
+            self._offer = next((link.offer for link in links if link.offered_until == until), None)
+        is_freeing = self._offer is not None and self._offer.is_freeing
+        self._node.upkeep.stalls.awaits_replica = until > 0 and is_freeing
+        self._node.store.room.narrow(min(self.offered_bytes, self.memory.spare_bytes))
+
+    def offer(self) -> Offer:
+        """Return what this replica has room for, without its reserves."""
+        store, disk_bytes = self._node.store, NUMBER_MAX
+        with suppress(OSError):  # then only the log finds out
+            disk_bytes = store.reserve.disk().spare_bytes() + store.history.stats()["kept_bytes"]
+        if disk_bytes < PIECE_BYTES or store.why_full(PIECE_BYTES) or store.room.pace.flush_error():
+            disk_bytes = 0
+        self.memory.measure()
+        on_disk, in_memory = disk_bytes // _DISK_COPIES, self.memory.spare_bytes // _MEMORY_COPIES
+        is_freeing = store.room.pace.is_making_room()
+        return Offer(store.last, min(on_disk, in_memory), in_memory < on_disk, is_freeing)

@@ -1,0 +1,237 @@
+"""Nodes whose disks and memory limits differ (rules leader-decides-room and short-store-frees)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import count
+from typing import Any
+
+import pytest
+
+from marram.foundation.protocol.replies import OK, ErrorReply
+from tests.depth import SEED, deep
+from tests.server.node.simulation.clients import Connection, Words
+from tests.server.node.simulation.hosts import Host
+from tests.server.node.simulation.shard import Shard
+
+pytestmark = pytest.mark.slow
+
+MB = 1 << 20
+KINDS = [("disk", "memory"), ("disk", "lsm"), ("memory", "memory")]
+
+
+class Data:
+    """A client of the host `a`, which remembers what it has written."""
+
+    def __init__(self, shard: Shard, pipeline: int = 40, value_bytes: int = 4000) -> None:
+        self.values: dict[str, str] = {}
+        self._shard, self._pipeline, self._value_bytes = shard, pipeline, value_bytes
+        self._numbers = count()
+
+    def send(self, commands: list[Words]) -> list[Any]:
+        replies: list[Any] = []
+        connection = Connection(self._shard.leader or self._shard.hosts["a"])
+        connection.send(*((words, replies.append) for words in commands))
+        assert self._shard.time.until(lambda: len(replies) == len(commands), 30_000, step_ms=2)
+        connection.close()
+        return replies
+
+    def add(self) -> ErrorReply | None:
+        """Write one pipeline of new keys, and return a refusal. No outcome may be unknown."""
+        value = self._shard.rng.randbytes(self._value_bytes // 2).hex()
+        keys = [f"{{k}}{next(self._numbers)}" for _ in range(self._pipeline)]
+        refusal = None
+        for key, reply in zip(keys, self.send([("SET", key, value) for key in keys]), strict=True):
+            if reply == OK:
+                self.values[key] = value
+            else:
+                assert reply.is_full or reply.code == "OOM", f"{reply}: {self._shard.describe()}"
+                refusal = reply
+        return refusal
+
+    def fill(self) -> ErrorReply:
+        """Write as fast as replies come, and try again until that adds nothing."""
+        for _ in range(2000):
+            before = len(self.values)
+            if refusal := self.add():
+                self._shard.time.advance(300)
+                if self.add() and len(self.values) == before:
+                    return refusal
+        raise AssertionError("no write is refused")
+
+    def delete_half(self) -> None:
+        keys = list(self.values)[::2]
+        replies = self.send([("DBSIZE",), *(("DEL", key) for key in keys)])
+        assert replies == [len(self.values), *[1] * len(keys)], self._shard.describe()
+        for key in keys:
+            del self.values[key]
+
+    def check_at(self, *hosts: Host) -> None:
+        """These come to have all acknowledged writes, and no refused one."""
+        stores = [host.server.store for host in hosts if host.server]
+        is_equal = self._shard.time.until(lambda: len({each.last for each in stores}) == 1, 60_000)
+        assert is_equal, self._shard.describe()
+        for store in stores:
+            for number in range(next(self._numbers)):
+                found = store.engine.spaces[0].get(f"{{k}}{number}".encode())
+                assert (found and found.decode()) == self.values.get(f"{{k}}{number}")
+
+
+def limit(host: Host, kind: str, size_mb: float) -> None:
+    """Give it room for about half as much data."""
+    if kind == "disk":
+        host.machine.capacity = int(size_mb * MB)
+    else:
+        host.limit_memory(int(size_mb * MB / 2))
+
+
+@contextmanager
+def shard_of(kind: str, engine: str, *sizes_mb: float, seed: int = SEED) -> Iterator[Shard]:
+    with Shard(seed, election_timeout_ms=1000) as shard:
+        shard.options |= {"engine": engine, "compression": "none"}
+        shard.options["replica_log_bytes"] = 1 << 30 if seed % 2 else 1
+        shard.found(len(sizes_mb))
+        for host, size_mb in zip(shard.hosts.values(), sizes_mb, strict=True):
+            limit(host, kind, size_mb)
+        shard.time.advance(200)
+        yield shard
+
+
+def reasons(host: Host) -> set[str]:
+    assert host.server is not None
+    return {each.reason for each in host.server.replication.problems.present()}
+
+
+@pytest.mark.parametrize("seed", range(SEED, SEED + deep(30)))
+def test_a_full_shard_reads_and_deletes_and_then_takes_writes_again(seed: int) -> None:
+    sizes = [(4, 4, 4), (50, 4, 4), (6, 4, 3.5), (3.5, 4, 6), (9, 4, 3.5, 4, 5)][seed % 5]
+    with shard_of(*KINDS[seed % 3], *sizes, seed=seed) as shard:
+        rng = shard.rng
+        delays_ms, syncs_ms = rng.choice((1, 30)), rng.choice((1, 30))
+        shard.network.delay_ms = lambda: rng.randint(1, delays_ms)
+        shard.sync_ms = lambda: rng.randint(1, syncs_ms)
+        value_bytes = rng.choice((4000, 10_000, 30_000))
+        data = Data(shard, rng.choice((100_000, 3 * MB)) // value_bytes, value_bytes)
+        for _ in range(3):
+            data.fill()
+            assert len(data.values) * value_bytes > MB, shard.describe()
+            data.delete_half()
+            data.check_at(*shard.hosts.values())
+            shard.time.advance(1000)
+
+
+@pytest.mark.parametrize(("kind", "engine"), KINDS)
+def test_one_full_follower_pauses_and_keeps_its_reserve(kind: str, engine: str) -> None:
+    with shard_of(kind, engine, 50, 50, 3) as shard:
+        data, (a, b, c) = Data(shard), shard.hosts.values()
+        assert not any(data.add() for _ in range(14))
+        shard.time.advance(3000)
+        assert "upstream_down" in reasons(c)
+        assert c.server is not None
+        assert c.server.store.reserve.disk().spare_bytes() > -MB // 4
+        assert c.server.used_bytes() < 0.81 * c.memory_bytes or kind == "disk"
+        data.delete_half()
+        data.check_at(a, b, c)
+        assert not any(data.add() for _ in range(14))
+        c.lift_limits()
+        data.check_at(a, b, c)
+
+
+@pytest.mark.parametrize(("kind", "engine"), KINDS)
+def test_a_full_follower_uses_its_reserve_once_it_is_needed(kind: str, engine: str) -> None:
+    with shard_of(kind, engine, 50, 50, 6) as shard:
+        data, (a, b, c) = Data(shard), shard.hosts.values()
+        while "upstream_down" not in reasons(c):
+            assert data.add() is None
+            shard.time.advance(1000)
+        b.kill()
+        data.check_at(a, c)
+        assert "at the replicas" in data.fill().text
+        data.delete_half()
+        shard.time.advance(1000)
+        assert data.add() is None
+
+
+def test_deletions_go_on_after_another_program_has_filled_the_followers_disks() -> None:
+    with shard_of("disk", "memory", 9, 9, 9) as shard:
+        data, (a, b, c) = Data(shard), shard.hosts.values()
+        assert not any(data.add() for _ in range(14))
+        for host in (b, c):
+            host.machine.capacity = host.machine.used_bytes()
+        data.fill()
+        shard.time.advance(2000)
+        assert "no_majority" in reasons(a)
+        assert "disk_full" in reasons(b) & reasons(c)
+        data.delete_half()
+
+
+def test_a_full_copy_that_would_not_fit_in_memory_is_not_loaded() -> None:
+    with shard_of("memory", "memory", 50, 50, 50) as shard:
+        data = Data(shard)
+        assert not any(data.add() for _ in range(30))
+        small = shard.add_host()
+        small.limit_memory(MB)
+        small.start()
+        shard.time.advance(3000)
+        assert "not enough memory for a full copy" in shard.describe()
+        small.lift_limits()
+        data.check_at(*shard.hosts.values())
+
+
+def test_a_memtable_is_flushed_when_memory_is_short() -> None:
+    with shard_of("memory", "lsm", 50, 4, 4) as shard:
+        data = Data(shard, 4, 40_000)  # values in blobs, which fill no cache
+        for _ in range(40):
+            data.add()
+            shard.time.advance(200)
+        assert len(data.values) * 40_000 > 5 * MB
+
+
+def test_a_leader_without_memory_hands_over() -> None:
+    with shard_of("memory", "memory", 2, 100, 100) as shard:
+        data, a = Data(shard), shard.hosts["a"]
+        assert "control group" in data.fill().text
+        shard.time.advance(4000)
+        assert "out_of_memory" in reasons(a)
+        assert shard.leader not in (None, a)
+        assert data.add() is None
+
+
+def test_a_full_shard_gets_room_when_its_nodes_are_replaced_by_larger_ones() -> None:
+    with shard_of("disk", "memory", 50, 3, 3) as shard:
+        data, (a, b, _) = Data(shard), shard.hosts.values()
+        data.fill()
+        (new := shard.add_host()).start()
+        assert shard.time.until(lambda: shard.roster.learners, 20_000)
+        ids = [shard.node_id(host).hex() for host in (b, new)]
+        assert shard.time.until(lambda: shard.ask(a, "CLUSTER", "REPLACE", *ids) == OK, 20_000)
+        assert shard.time.until(lambda: data.add() is None, 20_000, step_ms=1000)
+
+
+@pytest.mark.parametrize(("kind", "engine"), KINDS)
+def test_a_primary_refuses_what_its_ack_level_has_no_room_for(kind: str, engine: str) -> None:
+    with Shard(SEED, min_acks=1) as shard:
+        shard.options |= {"engine": engine, "compression": "none"}
+        for host in (a := shard.add_host(), b := shard.add_host()):
+            host.cluster, host.is_apart = "", True
+            host.start()
+        limit(b, kind, 4)
+        assert shard.ask(b, "REPLICAOF", "a", "7381") == OK
+        shard.time.advance(1000)
+        data = Data(shard)
+        for _ in range(2):
+            assert "at the replicas" in data.fill().text
+            assert len(data.values) * 4000 > MB
+            assert "too_few_replicas" in reasons(a)
+            data.delete_half()
+            data.check_at(a, b)
+
+
+@pytest.mark.parametrize("older", ["primary", "replica"])
+def test_a_link_of_version_1_has_no_offers_and_counts_as_having_room(monkeypatch, older):
+    monkeypatch.setattr(f"marram.cluster.replication.{older}.OFFERS_VERSION", 1)
+    with shard_of("disk", "memory", 9, 9, 9) as shard:
+        assert Data(shard).add() is None
+        links = shard.hosts["a"].server.replication.replica_connections
+        assert [link.offer for link in links] == [None, None]
