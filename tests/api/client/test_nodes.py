@@ -120,3 +120,15 @@ def test_a_leader_that_answers_by_another_name_ends_no_call_at_itself(monkeypatc
         slow.check(5, 10)
         with pytest.raises(TimeoutError):
             slow.check(5, 10)
+
+
+def test_after_a_silent_node_the_search_returns_to_the_first_address_and_omits_none():
+    route = Route(Target("proxy", 1))
+    route.meet([Member(name, 1, name.encode()) for name in "abc"], only=False)
+    closed, silent = marram.ConnectionLost("closed"), marram.ConnectionLost("silent")
+    silent.__cause__ = TimeoutError()
+    tried = []
+    for _ in range(6):
+        assert route.fail_over(closed if route.target.host == "proxy" else silent)
+        tried.append(route.target.host)
+    assert tried == ["a", "proxy", "b", "proxy", "c", "proxy"]
