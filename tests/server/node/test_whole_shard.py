@@ -16,6 +16,7 @@ from marram.server.shard.routing import CROSSSLOT, ONE_KEYSPACE
 from marram.server.shard.shard import KEYSPACES_IN_USE
 from marram.server.shard.shard_leader import ShardLeader
 from marram.server.shard.slot_migration import SlotImporter
+from tests.depth import SEED, deep
 from tests.server.node.harness import PENDING, Client
 from tests.server.node.replicas import Net
 from tests.server.node.test_shards import begin, move, shard
@@ -102,6 +103,18 @@ def test_a_server_becomes_a_cluster_with_all_keyspaces_and_they_fail_over(net: N
     assert in_keyspace(net, leader, 5)("MGET", "old", "new") == [b"v", b"v"]
 
 
+def test_a_former_leader_disconnects_blocked_pops_but_answers_marrams_own(net: Net) -> None:
+    """A worker of rq reconnects, but an error reply would end it."""
+    operator = begin(net, "a")["a"]
+    grow(net, "bc")
+    worker, own = in_keyspace(net, "a", 1), in_keyspace(net, "a", 1)
+    own("CLIENT", "SETINFO", "LIB-NAME", "marram")
+    assert worker("BLPOP", "jobs", 0) is own("BLPOP", "jobs", 0) is PENDING
+    assert operator("CLUSTER", "HANDOVER") is PENDING
+    net.advance(1000)
+    assert (worker.result(), worker.closed, own.result().code) == (PENDING, True, "UNBLOCKED")
+
+
 def test_a_node_without_data_redirects_reads_and_is_not_offered_for_them(net: Net) -> None:
     world = net.world("a", cluster="new", sync_rate=1000, options={"replica_log_bytes": 0})
     net.advance(3000)
@@ -159,6 +172,36 @@ def test_a_key_that_leaves_keyspace_0_during_the_copy_stops_the_move(
     assert shard(net, "a").own == ALL_SLOTS, "it was cancelled"
     move(net, b, MOVING)
     assert b("GET", "moves") is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", range(deep(10)))
+def test_keys_that_change_keyspaces_during_the_move_all_end_in_keyspace_0(
+    net: Net, number: int
+) -> None:
+    random = Random(f"{SEED}-{number}")
+    a, b = begin(net, "ab").values()
+    a("MSET", "moves", 0, "stays", 0)
+    clients = [in_keyspace(net, "a", keyspace) for keyspace in (0, 1)]
+    counts = {"moves": 0, "stays": 0}
+    homes = dict.fromkeys(counts, 0)
+    net.delay_ms = lambda: random.randrange(8)
+    b("CLUSTER", "TAKE", MOVING)
+    for _ in range(5000):
+        net.advance(random.randrange(8))
+        if shard(net, "a").is_divided:
+            break
+        key = random.choice(list(counts))
+        counts[key] = clients[homes[key]]("INCR", key)
+        if random.random() < 0.3:
+            assert a("SWAPDB", 0, 1) == OK
+            homes = {each: 1 - home for each, home in homes.items()}
+        else:
+            assert clients[homes[key]]("MOVE", key, 1 - homes[key]) == 1
+            homes[key] = 1 - homes[key]
+    net.advance(2000)
+    assert {"moves": int(b("GET", "moves")), "stays": int(a("GET", "stays"))} == counts
+    assert (hidden_keys(net), a("DBSIZE"), b("DBSIZE")) == (0, 1, 1)
 
 
 @needs_lua

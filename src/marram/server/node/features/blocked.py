@@ -48,6 +48,7 @@ from marram.server.node.deferred import UNBLOCKED, Answer, Deferred
 from marram.server.node.features.notifications import Notices
 from marram.server.node.features.tracking import Tracking
 from marram.server.node.features.watches import KeyId, affected_keys
+from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.loop import Timer
 from marram.server.node.rows import Row
 from marram.server.node.session import Session
@@ -182,9 +183,17 @@ class BlockedCommands:
             self._end(waiter, NULL_ARRAY)
 
     def end_writers(self) -> None:
-        """Fail the blocked commands that write, because this node no longer accepts writes."""
-        for waiter in list(self._by_session.values()):
-            if waiter.command[0].writes:
+        """Fail the blocked commands that write, because this node no longer accepts writes.
+
+        A former leader disconnects Redis's clients instead, as Sentinel does. Their workers
+        reconnect after that, but many take an error reply for fatal.
+        """
+        for waiter in [each for each in self._by_session.values() if each.command[0].writes]:
+            is_own = waiter.session.lib_name == OWN_CLIENT or waiter.command[0].name == "step"
+            if self._node.is_member and not is_own:
+                self._forget(waiter)
+                waiter.session.close()
+            else:
                 self._end(waiter, ErrorReply(NO_MORE_WRITES))
 
     def end_moved(self, remaining: Slots) -> None:
