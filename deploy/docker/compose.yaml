@@ -3,8 +3,9 @@
 #   MARRAM_PASSWORD=... docker compose -f deploy/docker/compose.yaml up -d
 #   docker compose -f deploy/docker/compose.yaml exec node2 marram cluster status --connect node2:7379
 #
-# Clients inside the network `marram_default` name all three: marram://:PASSWORD@node1,node2,node3.
-# From outside they cannot follow the leader, whose name is known inside alone.
+# HAProxy gives them one address, for Redis's plain clients, HTTP, gRPC and marram.connect():
+# marram://:PASSWORD@localhost on this machine, and @proxy inside the network `marram_default`.
+# For other machines, change `ports`, and add this machine's name to MARRAM_ALLOWED_HOSTS.
 
 name: marram
 
@@ -15,30 +16,37 @@ x-node: &node
     dockerfile: deploy/docker/Dockerfile
   restart: unless-stopped
   stop_grace_period: 60s
+  environment: [MARRAM_PASSWORD, MARRAM_ALLOWED_HOSTS=proxy]
   cap_drop: [ALL]
   read_only: true
   security_opt: ["no-new-privileges:true"]
 
 services:
+  proxy:
+    image: haproxy:3.0
+    restart: unless-stopped
+    stop_signal: SIGTERM  # the image's own signal waits until all clients have left
+    cap_drop: [ALL]
+    read_only: true
+    security_opt: ["no-new-privileges:true"]
+    volumes: ["../haproxy/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]
+    ports: ["127.0.0.1:7379:7379", "127.0.0.1:7380:7380", "127.0.0.1:7382:7382"]
   node1:
     <<: *node
     hostname: node1
     # If data1 is lost, replace new by node2:7381, or node1 would found an empty cluster.
     command: [serve, --cluster, new, --announce, node1]
-    environment: [MARRAM_PASSWORD]
     volumes: ["data1:/data"]
   node2:
     <<: *node
     hostname: node2
     command: [serve, --cluster, "node1:7381", --announce, node2]
-    environment: [MARRAM_PASSWORD]
     volumes: ["data2:/data"]
     depends_on: {node1: {condition: service_healthy}}
   node3:
     <<: *node
     hostname: node3
     command: [serve, --cluster, "node1:7381", --announce, node3]
-    environment: [MARRAM_PASSWORD]
     volumes: ["data3:/data"]
     depends_on: {node1: {condition: service_healthy}}
 

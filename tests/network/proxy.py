@@ -1,0 +1,59 @@
+"""HAProxy with the configuration of deploy/haproxy, on a test host of its own.
+
+    shard = Shard(net, *WITH_HTTP)
+    proxy = Proxy(net, shard.nodes)
+
+Not here: the nodes (servers.py).
+"""
+
+from __future__ import annotations
+
+import shutil
+import socket
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.network.hosts import Network, within
+from tests.network.servers import PASSWORD, RESP_PORT, Server, exchange
+
+CONFIGURATION = Path(__file__).parents[2] / "deploy/haproxy/haproxy.cfg"
+HTTP_PORT, GRPC_PORT = 7380, 7382
+WITH_HTTP = ("--http-port", str(HTTP_PORT))
+
+needs_haproxy = pytest.mark.skipif(
+    not shutil.which("haproxy"), reason="these test hosts need: apt install haproxy"
+)
+
+
+class Proxy:
+    """The file is changed only as its header says: for the addresses of three nodes, and TLS."""
+
+    def __init__(self, net: Network, nodes: Sequence[Server]) -> None:
+        self.host = net.boot()
+        self.url = f"marram://:{PASSWORD}@{self.host.address}"
+        text = CONFIGURATION.read_text()
+        for number, node in enumerate(nodes, 1):
+            text = text.replace(f" node{number}\n", f" {node.host.address}\n")
+        if ca := nodes[0].ca:
+            text = text.replace(" check port ", f" check check-ssl ca-file {ca} port ")
+            self.url = f"marrams://:{PASSWORD}@{self.host.address}?ca={ca}"
+        (path := net.folder / "haproxy.cfg").write_text(text)
+        with (net.folder / "haproxy.log").open("a") as log:
+            self.host.spawn("haproxy", "-f", str(path), stdout=log, stderr=log)
+        within(30, lambda: f":{GRPC_PORT}" in self.host.run("ss", "-Htln"), "HAProxy")
+
+    def ask(self, *words: str) -> Any:
+        """Run a command on a new connection, without TLS. None if there is no reply."""
+        address = self.host.address, RESP_PORT
+        with suppress(OSError, EOFError), socket.create_connection(address, 2) as sock:
+            exchange(sock, "AUTH", PASSWORD)
+            return exchange(sock, *words)
+        return None
+
+    def write(self, key: str) -> bool:
+        """Whether a write is acknowledged."""
+        return bool(self.ask("SET", key, "1") == b"OK")
