@@ -64,6 +64,7 @@ class Table(NamedTuple):
 
     variant: a contender that has a column but no ratio, such as marram interpreted.
     ratio: what a ratio above 1 says of marram.
+    is_count: the figures count events, and may be 0. It shows their sums, and no ratio.
     """
 
     unit: str
@@ -72,6 +73,7 @@ class Table(NamedTuple):
     also: str = ""
     variant: str = ""
     ratio: str = "times as fast"
+    is_count: bool = False
 
 
 class Part(NamedTuple):
@@ -154,6 +156,9 @@ def _table(table: Table, result: Result) -> str:
     has_also = bool(table.also) and len(peers) > 1
     variants = [table.variant] if table.variant else []
     head = [table.unit, "marram", *variants, *(_BINDINGS.get(peer, peer) for peer in peers)]
+    if table.is_count:
+        others = [*variants, *peers]
+        return _markdown(head, [_sums(row, others, result.figures[row.name]) for row in table.rows])
     head.append(f"{table.ratio}: {_SPREAD}")
     lines = []
     for row in table.rows:
@@ -169,6 +174,10 @@ def _table(table: Table, result: Result) -> str:
         if has_also:
             lines[-1].append(_ratio(row, table.also, figures))
     return _markdown([*head, f"beside {table.also}"] if has_also else head, lines)
+
+
+def _sums(row: Row, others: Sequence[str], figures: Mapping[str, list[float]]) -> list[str]:
+    return [row.title, *(f"{sum(figures[name]):,.0f}" for name in (row.ours, *others))]
 
 
 def _best(row: Row, peers: Sequence[str], figures: Mapping[str, list[float]]) -> str:

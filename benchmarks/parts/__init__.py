@@ -10,6 +10,7 @@ from benchmarks.parts import (
     dicts,
     embedded,
     everyday,
+    failover,
     full_cache,
     large,
     network,
@@ -40,6 +41,7 @@ PARTS = (
     replicas.PART,
     cluster.PART,
     network.PART,
+    failover.PART,
     postgres.PART,
 )
 

@@ -24,7 +24,7 @@ from marram.lab.bench.comparisons.peers import peers
 from marram.lab.prove.others import postgres_programs
 from tests.network.hosts import lacking
 
-PROGRAMS = dict.fromkeys(("server", "everyday", "workers"), "redis-server")
+PROGRAMS = dict.fromkeys(("server", "everyday", "workers", "failover"), "redis-server")
 PROGRAMS |= {"cluster": "etcd", "network": "etcd", "protocols": "etcd"}
 
 
@@ -37,8 +37,10 @@ def skip_if_it_cannot_run(name: str) -> None:
         pytest.skip("there is no valkey-server on this machine")
     if name == "clients" and not clients.PACKAGES.exists():
         pytest.skip("valkey-glide is not installed")
-    if name == "network" and (why := lacking()):
+    if name in ("network", "failover") and (why := lacking()):
         pytest.skip(why)
+    if name == "failover" and not shutil.which("haproxy"):
+        pytest.skip("these test hosts need: apt install haproxy")
     try:
         if name == "postgres":
             postgres_programs()
@@ -70,7 +72,8 @@ def test_a_tiny_run_measures_every_row_and_leaves_no_files(part, tmp_path):
     assert result.is_tiny
     for table in part.tables:
         for row in table.rows:
-            measured = {name for name, (figure,) in result.figures[row.name].items() if figure > 0}
+            figures = result.figures[row.name].items()
+            measured = {name for name, (figure,) in figures if figure > 0 or table.is_count}
             assert measured >= {row.ours, table.variant, *table.peers} - {"", "valkey-server"}
             assert f"| {row.title} |" in done.stdout
     own = [headline for headline in HEADLINES if headline.part is part]
@@ -158,6 +161,13 @@ def test_a_peer_in_a_table_of_its_own_is_no_rival_in_the_other():
     kept = {"part": results.Result("abc", "", "", "", 1, False, {}, figures)}
     assert "| a | Redis | 1.50 " in report.headline_table([Headline("a", part, "job")], kept)
     assert "| **600** | 0.50 " in report.section(part, kept["part"])
+
+
+def test_a_table_of_counts_shows_an_event_of_a_single_round():
+    table = Table("writes", ["Redis"], [Row("lost", "lost")], is_count=True)
+    figures = {"lost": {"marram": [0.0, 0.0, 0.0], "Redis": [0.0, 7.0, 0.0]}}
+    result = results.Result("abc", "", "", "", 1, False, {}, figures)
+    assert "| lost | 0 | 7 |\n" in report.section(Part("part", "Part", "", [table], print), result)
 
 
 def test_a_row_that_is_newer_than_the_kept_result_is_not_measured_yet():
