@@ -4,24 +4,8 @@
 #   kubectl apply -f marram.yaml
 #   kubectl apply -f podmonitor.yaml    # if the Prometheus Operator is installed
 #
-# Programs in any namespace name all three, and follow the leader by themselves. Any client of Redis
-# Cluster does too. With this file in the namespace NS:
-#
-#   marram://:PASSWORD@marram-0.marram.NS.svc,marram-1.marram.NS.svc,marram-2.marram.NS.svc
-#
-# Give options as variables, which the start script and the probes follow too. For TLS, mount a
-# certificate for *.marram.NS.svc, and set MARRAM_TLS_CERT, MARRAM_TLS_KEY and MARRAM_TLS_CA. For other
-# ports, also change the two lists of ports.
-#
-# To scale down, first remove each surplus node, the last one first. A node that was only stopped still
-# counts as a voter, so the next restart could cost the majority. From five to three:
-#
-#   kubectl exec marram-0 -- marram cluster remove --connect localhost marram-4.marram.NS.svc:7379
-#   kubectl exec marram-0 -- marram cluster remove --connect localhost marram-3.marram.NS.svc:7379
-#   kubectl scale statefulset marram --replicas 3
-#   kubectl delete pvc data-marram-3 data-marram-4    # a removed node's volume cannot join again
-#
-# With TLS or another port, give --connect the URL that clients use.
+# docs/kubernetes.md says how to connect, set options, scale, change the password, back up, restore
+# and recover.
 
 apiVersion: v1
 kind: Service
@@ -92,6 +76,7 @@ spec:
             - -c
             - |
               trap 'exit 0' TERM
+              while [ -n "$MAINTENANCE" ]; do sleep 1; done  # the directory is free for kubectl exec
               domain=marram.$NAMESPACE.svc
               resp=${MARRAM_RESP_PORT:-7379} frame=${MARRAM_FRAME_PORT:-7381}
               ca=${MARRAM_TLS_CA:-$MARRAM_TLS_CLIENT_CA}
@@ -99,23 +84,24 @@ spec:
               cluster=marram-0.$domain:$frame
               if [ "$POD" = marram-0 ]; then
                 cluster=marram-1.$domain:$frame
-                until [ -e "$MARRAM_DIR/member" ]; do
-                  waiting=
-                  for other in marram-1.$domain marram-2.$domain; do
+                until grep -qs '"joined": true' "$MARRAM_DIR/member"; do
+                  silent=
+                  for peer in ${PEERS-marram-1 marram-2}; do
+                    other=$peer.$domain
                     case `marram cluster status --json --connect "marram${tls:+s}://$other:$resp$tls"` in
-                      *'"members": []'*) waiting=x$waiting ;;
+                      *'"members": []'*) ;;
                       *'"members"'*) cluster=$other:$frame; break 2 ;;
+                      *) silent=$peer ;;
                     esac
                   done
-                  if [ "$waiting" = xx ]; then cluster=new; break; fi
+                  if [ -z "$silent" ]; then cluster=new; break; fi
+                  echo "waiting for $silent, which may have the data. For a single pod, set PEERS to ''" >&2
                   sleep 1
                 done
               fi
               exec marram serve --cluster "$cluster" --announce "$POD.$domain"
           env:
-            - name: MARRAM_PASSWORD
-              valueFrom:
-                secretKeyRef: {name: marram, key: password}
+            - {name: MARRAM_PASSWORD_FILE, value: /run/marram/password}  # it changes without a restart
             - {name: MARRAM_DIR, value: /data/store}
             - name: POD
               valueFrom:
@@ -157,7 +143,10 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
+            - {name: secret, mountPath: /run/marram, readOnly: true}
       volumes:
+        - name: secret
+          secret: {secretName: marram, defaultMode: 0440}
         - name: tmp
           emptyDir: {}
   volumeClaimTemplates:

@@ -71,12 +71,24 @@ def test_the_first_pod_founds_a_cluster_only_if_both_others_are_in_none(
         assert cluster_of(waiting, waiting) == "new"
         assert cluster_of(waiting, down) == "waits"
         assert cluster_of(down, member) == f"marram-2.{DOMAIN}:7381"
+        has_not_joined = tmp_path / "a" / "data"
+        assert (has_not_joined / "member").exists()
+        assert cluster_of(waiting, member, has_not_joined) == f"marram-2.{DOMAIN}:7381"
     assert cluster_of(down, down, tmp_path / "b" / "data") == f"marram-1.{DOMAIN}:7381"
 
 
 def test_a_pod_uses_its_ports_and_names_that_every_namespace_resolves(tmp_path: Path) -> None:
     flags = flags_of("marram-2", tmp_path, 0, 0, frame_port="9001")
     assert flags == f"--cluster marram-0.{DOMAIN}:9001 --announce marram-2.{DOMAIN}"
+
+
+def test_a_pod_without_peers_founds_and_one_in_maintenance_waits(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PEERS", "")
+    assert flags_of("marram-0", tmp_path, 0, 0).startswith("--cluster new ")
+    monkeypatch.setenv("MAINTENANCE", "yes")
+    assert flags_of("marram-0", tmp_path, 0, 0) == "waits"
 
 
 def test_the_pods_start_together_because_none_is_ready_alone() -> None:
