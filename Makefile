@@ -13,7 +13,7 @@ PIP = $(UNLOCKED_PIP) --constraint $(LOCK)
 # The version of each package that may come into .venv, for every Python.
 LOCK := tests/constraints.txt
 
-SUITES := test test-slow test-adapters test-benchmarks test-bucket test-console test-hosts \
+SUITES := test test-slow test-adapters test-benchmarks test-bucket test-console test-deploy test-hosts \
 	test-interpreted test-macos test-network test-sanitized test-upgrade test-wear test-windows \
 	test-oldest stress coverage
 .PHONY: $(SUITES) demo serve lint lock install tools windows build check-c bench peers wheels pages pictures docs clean
@@ -39,7 +39,7 @@ $(VENV)/.has-%: pyproject.toml $(LOCK) | $(VENV)/.made
 	@touch $@
 
 # Two pips at once in one environment would be in each other's way.
-$(VENV)/.has-dev $(VENV)/.has-test-hosts $(VENV)/.has-page-tests $(VENV)/.has-peers: | $(VENV)/.has-test
+$(VENV)/.has-dev $(VENV)/.has-test-deploy $(VENV)/.has-test-hosts $(VENV)/.has-page-tests $(VENV)/.has-peers: | $(VENV)/.has-test
 $(VENV)/.has-test: | $(VENV)/.compiles
 
 $(VENV)/.compiles: | $(VENV)/.made
@@ -83,7 +83,7 @@ SPREAD := -n $(shell expr $$(nproc 2>/dev/null || echo 2) + 1) --dist worksteal
 PYTEST := -m pytest --durations=10
 
 # The folders that have a target of their own. WITHOUT: more to leave out, such as "crash server/node".
-APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console hosts network upgrade wear $(WITHOUT))
+APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console deploy hosts network upgrade wear $(WITHOUT))
 
 # The quick tests (tests/quick.py); with ARGS, all that these select. It compiles nothing, and runs the
 # compiled modules only if they are built and current.
@@ -186,10 +186,19 @@ test-adapters: $(ADAPTERS)/.made $(if $(IS_LONG),$(ADAPTERS)/.has-langgraph)
 test-hosts: install $(VENV)/.has-test-hosts
 	$(BIN)/python $(PYTEST) -n 2 $(or $(ARGS),tests/hosts)
 
-# Servers and clients on test hosts, whose network fails. It needs root, iproute2, nftables, vde-switch
-# and vde-wirefilter. The scenarios mostly wait, so several run side by side.
+# Servers and clients on test hosts, whose network fails. It needs root, iproute2, nftables, haproxy,
+# vde-switch and vde-wirefilter. The scenarios mostly wait, so several run side by side.
 test-network: install
 	$(BIN)/python $(PYTEST) -n 6 --dist worksteal -rfEs --timeout 300 $(or $(ARGS),tests/network)
+
+# The files of deploy/ with their runbooks, and Celery and rq through failovers. CONTRIBUTING.md says
+# what it needs. PREPARED=1 keeps the image, and TEST_DEPTH=0.2 has fewer failovers.
+DEPLOYERS := $(addprefix $(VENV)/,kubernetes-server/bin/kube-apiserver kubernetes-client/bin/kubectl \
+	docker-compose/bin/docker-compose)
+test-deploy: install $(VENV)/.has-test-deploy $(DEPLOYERS)
+	$(if $(PREPARED),,unshare --mount tests/deploy/build.sh)
+	PATH=$$(printf %s: $(abspath $(dir $(DEPLOYERS))))$$PATH TEST_DEPTH=$${TEST_DEPTH-1} TEST_PROGRAMS=required \
+	    $(BIN)/python $(PYTEST) --timeout 1500 $(or $(ARGS),tests/deploy)
 
 # Upgrades from the last release under load, and back: in some minutes. UPGRADE_FROM: a commit, or a checkout.
 # TEST_DEPTH=0.2 is the short form, with one engine.
@@ -246,7 +255,7 @@ tools: $(VENV)/.has-dev,test-hosts,page-tests,peers
 	    $(VENV)/oldest/.made $(VENV)/clients/.made
 
 # Brings the lock in step with pyproject.toml. ARGS=--upgrade takes the newest version of everything.
-LOCKED := all dev docs page-tests peers test-hosts wheels
+LOCKED := all dev docs page-tests peers test-deploy test-hosts wheels
 lock: | $(VENV)/.made
 	$(PIP) uv
 	$(BIN)/uv pip compile --quiet --system-certs --universal --python-version 3.11 --no-annotate \
@@ -280,7 +289,7 @@ $(BIN)/kvrocks: $(VENV)/kvrocks/bin/kvrocks
 
 # Programs that conda-forge has, each in a folder that is named after its package.
 PACKAGE = $(notdir $(@D:/bin=))
-$(VENV)/valkey-server/bin/valkey-server $(VENV)/kvrocks/bin/kvrocks $(VENV)/gcc/bin/gcc $(VENV)/seaweedfs/bin/weed: | $(VENV)/.made
+$(VENV)/valkey-server/bin/valkey-server $(VENV)/kvrocks/bin/kvrocks $(VENV)/gcc/bin/gcc $(VENV)/seaweedfs/bin/weed $(DEPLOYERS): | $(VENV)/.made
 	@for conda in micromamba mamba conda; do \
 	    command -v $$conda >/dev/null || continue; \
 	    $$conda create --quiet --yes --prefix $(VENV)/$(PACKAGE) --override-channels \

@@ -167,6 +167,7 @@ class Network:
         self._switch = Namespace("switch")
         self._numbers = count(1)
         self._has_names = True
+        self._aliases: dict[str, Host] = {}
 
     def __enter__(self) -> Self:
         _leave_the_machines_network()
@@ -204,6 +205,11 @@ class Network:
         self.hosts.append(host := Host(f"host{number}", number))
         self.power_on(host)
         return host
+
+    def give_name(self, host: Host, name: str) -> None:
+        """Let one more name lead to this host, and no longer to another."""
+        self._aliases[name] = host
+        self._write_names()
 
     def power_off(self, host: Host) -> None:
         """The host vanishes with its processes, and closes no connection."""
@@ -317,6 +323,7 @@ class Network:
         within(30, lambda: "state UP" in switch.run("ip", "link", "show", far))
 
     def _write_names(self) -> None:
-        lines = [f"{host.address} {host.name}\n" for host in self.hosts if self._has_names]
+        named = {host.name: host for host in self.hosts} | self._aliases
+        lines = [f"{host.address} {name}\n" for name, host in named.items() if self._has_names]
         with (self.disks / "hosts").open("r+") as file:  # a lookup must never find it empty
             file.write("".join(["127.0.0.1 localhost\n", *lines]).ljust(2048, "\n"))
