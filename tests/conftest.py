@@ -142,12 +142,17 @@ def pytest_collection(session: pytest.Session) -> Iterator[None]:
 
 @pytest.hookimpl(tryfirst=True)  # before tests are selected by their marks
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark the parts that are slow as a whole, and give deeper tests more time."""
+    """Mark the parts that are slow as a whole, and give deeper tests more time.
+
+    A test's own limit never shortens the run's, which CI raises for the tests at idle priority.
+    """
     for item in items:
         if quick.is_of_slow_part(item):
             item.add_marker(pytest.mark.slow)
     default = config.getoption("timeout") or float(config.getini("timeout"))
-    for item in items if DEPTH > 1 else ():
-        usual = item.get_closest_marker("timeout")
-        seconds = usual.args[0] if usual else default
-        item.add_marker(pytest.mark.timeout(seconds * DEPTH), append=False)
+    for item in items:
+        own = item.get_closest_marker("timeout")
+        if own or DEPTH > 1:
+            seconds = own.args[0] if own else default
+            seconds = seconds and max(seconds, config.getoption("timeout") or 0)  # 0: no limit
+            item.add_marker(pytest.mark.timeout(seconds * max(1, DEPTH)), append=False)
