@@ -5,16 +5,20 @@ Both happen in one callback of the server's event loop, which so cannot have not
 
 from __future__ import annotations
 
+import asyncio
 import json
+import select
 import socket
 import ssl
 import struct
+import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+import marram
 from marram.foundation.protocol.frames import Op, encode_ok, encode_request
 from marram.server import app
 from marram.server.app import Server
@@ -133,3 +137,45 @@ def test_a_request_on_its_way_to_a_server_that_stops_is_answered(tmp_path: Path,
 
         running.call(ask_and_stop)
         assert client.rest() == answer
+
+
+def close_while_a_write_is_on_its_way(running: Running) -> None:
+    """Have the server close its connections at the moment when the next request has arrived."""
+    has_begun = threading.Event()
+
+    def close(server: Server) -> None:
+        connections = list(server.clients.connections)
+        sockets = [each.transport.get_extra_info("socket") for each in connections]
+        has_begun.set()
+        select.select(sockets, [], [], 30)
+        for connection in connections:
+            connection.close_when_sent()
+
+    threading.Thread(target=running.call, args=(close,)).start()
+    assert has_begun.wait(30)
+
+
+def test_a_handle_repeats_a_write_that_a_closing_server_has_not_run(tmp_path: Path) -> None:
+    async def count_with_tasks() -> list[int]:
+        async with await marram.connect_async(url) as db:
+            await db.increment(b"n")
+            close_while_a_write_is_on_its_way(running)
+            return await asyncio.gather(*(db.increment(b"n") for _ in range(3)))
+
+    with serving(tmp_path) as running:
+        url = f"marram://127.0.0.1:{running.address()[1]}"
+        with marram.connect(url) as db:
+            db.increment(b"n")
+            close_while_a_write_is_on_its_way(running)
+            assert db.increment(b"n") == 2
+        assert sorted(asyncio.run(count_with_tasks())) == [4, 5, 6]
+
+
+def test_a_close_is_not_announced_while_a_command_is_running(tmp_path: Path) -> None:
+    with serving(tmp_path) as running, running.connect() as client:
+        client.ask(b"HELLO", b"3")
+        client.ask(b"CLIENT", b"SETINFO", b"LIB-NAME", b"marram")
+        client.send(wire(b"PING") + wire(b"BLPOP", b"k", b"0"))
+        assert client.read(7) == b"+PONG\r\n"
+        running.call(lambda server: [c.close_when_sent() for c in server.clients.connections])
+        assert client.rest() == b""

@@ -198,7 +198,7 @@ def loose(reply: Bulks) -> list[bytes] | SetReply | dict[bytes, bytes]:
 NULL_ARRAY: Final = NullArray()
 NO_REPLY: Final = NoReply()
 CLOSING_PUSH: Final = Push([b"closing"])
-"""A shared directory's owner may send this last: no request that it left unanswered has run."""
+"""A server may send this last to a handle: no request that it left unanswered has run."""
 
 OK: Final = Simple("OK")
 PONG: Final = Simple("PONG")

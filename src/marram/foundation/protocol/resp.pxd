@@ -69,6 +69,9 @@ cpdef bytes encode(reply, int protocol)
 @cython.locals(size=Py_ssize_t, start=Py_ssize_t, head=bytes)
 cpdef Py_ssize_t encode_into(list out, reply, int protocol) except -1
 
+@cython.locals(parts=list, start=Py_ssize_t, at=Py_ssize_t)
+cpdef list gathered(list pieces, Py_ssize_t long_bytes)
+
 cdef bytes _integer(reply)
 
 @cython.locals(whole="long long")

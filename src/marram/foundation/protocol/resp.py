@@ -447,6 +447,21 @@ def encode(reply: Reply, protocol: int) -> bytes:
     return out[0] if len(out) == 1 else b"".join(out)
 
 
+def gathered(pieces: list[bytes], long_bytes: int) -> list[bytes]:
+    """Return the pieces of replies, with adjacent ones joined that are shorter than long_bytes."""
+    parts = []
+    start = 0
+    for at, piece in enumerate(pieces):
+        if len(piece) >= long_bytes:
+            if start < at:
+                parts.append(b"".join(pieces[start:at]))
+            parts.append(piece)
+            start = at + 1
+    if start < len(pieces):
+        parts.append(b"".join(pieces[start:] if start else pieces))
+    return parts
+
+
 def encode_into(out: list[bytes], reply: Reply, protocol: int) -> int:
     """Append a reply's bytes to `out`, in pieces; return their total size.
 

@@ -1,4 +1,5 @@
 cimport cython
+from marram.foundation.protocol.resp cimport gathered
 from marram.server.assembly cimport Node, Traffic
 from marram.server.node.session cimport Session
 from marram.server.commit cimport Committer, PendingReplies
@@ -84,6 +85,3 @@ cdef class Connection(PendingReplies):
     cdef _cut_off(self, str reason)
     cpdef _unparsed_bytes(self)
 
-
-@cython.locals(parts=list, start=Py_ssize_t, long_bytes=Py_ssize_t, at=Py_ssize_t)
-cdef list _gathered(list pieces)

@@ -24,6 +24,7 @@ empty; when the last reason is cleared, _resume() continues with _todo and _unre
     LAST       finish() is called (see 3)                  bytes arrive, and it is the only reason
     CLOSING    the connection is to close (see 3)          never
     DRAINING   with CLOSING, after a protocol error        the server stops
+    FAREWELL   with CLOSING, after the last message        never
 
 2. Reading. While stalled, a connection reads only a little ahead, which bounds the memory that a
 client can occupy. But many clients send a whole pipeline before they read the first reply. Then
@@ -71,9 +72,11 @@ from typing import Any, Final
 from marram.foundation.env.tcp import set_options
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import Reply
+from marram.foundation.protocol.resp import gathered
 from marram.server.assembly import Node
 from marram.server.commit import STILL_REPLICATING, Committer, PendingReplies
 from marram.server.config import ServerConfig
+from marram.server.listeners.farewell import close_with_farewell, expects_farewell
 from marram.server.logs import event
 from marram.server.node.deferred import Deferred
 from marram.server.node.session import Buffers, Session
@@ -91,6 +94,7 @@ TURN: Final = 8  # it has had its share of this turn of the loop
 CLOSING: Final = 16  # it will close once its replies are out
 LAST: Final = 32  # it will close after the reply to the next request, if one comes soon
 DRAINING: Final = 64  # it discards the rest of a refused request before it closes
+FAREWELL: Final = 128  # it has announced its close to a handle (farewell.py)
 
 # The limit of replies in the transport's buffer.
 WRITE_HIGH_BYTES: Final = knob("listeners.connection.write_high_bytes", 256 << 10)
@@ -436,8 +440,13 @@ class Connection(PendingReplies):
         self.transport = transport
 
     def close_transport(self) -> None:
-        """Close in order: all replies have been written."""
-        self.transport.close()
+        """Close in order: all replies are written, except that of a command which still runs."""
+        if self._eof or self.stalled & DEFERRED or not expects_farewell(self.session):
+            self.transport.close()
+        elif not self.stalled & FAREWELL:
+            self.stalled |= FAREWELL
+            self._registry.loop.call_soon(self._node.close_session, self.session)
+            close_with_farewell(self.transport, self._registry.loop)
 
     def finish(self) -> None:
         """Close after the next reply, because the server is stopping or no longer leads.
@@ -551,7 +560,7 @@ class Connection(PendingReplies):
                 del out[:sure]
                 replies -= self._sure_replies
             if size >= GATHER_BYTES and out:  # if the commit fails, errors replace all of these
-                out[:] = _gathered(out)
+                out[:] = gathered(out, GATHER_BYTES)
                 for piece in out[:-1]:
                     self._hold(position, heartbeat, piece, 0)
                 del out[:-1]
@@ -571,7 +580,7 @@ class Connection(PendingReplies):
     def _write_pieces(self, pieces: list[bytes], size: int) -> None:
         self._traffic.sent_bytes += size
         if size >= GATHER_BYTES:
-            pieces = _gathered(pieces)
+            pieces = gathered(pieces, GATHER_BYTES)
             if len(pieces) > 1:
                 self.transport.writelines(pieces)
                 return
@@ -589,7 +598,7 @@ class Connection(PendingReplies):
 
     def _queue_push(self, data: bytes, position: int) -> None:
         """Queue a push, in order with the replies. It is flushed in a later callback."""
-        if self.transport.is_closing() or self.stalled & DRAINING:
+        if self.transport.is_closing() or self.stalled & (DRAINING | FAREWELL):
             return
         self._add(data, position, 0)
         if not self._flushing:
@@ -752,6 +761,7 @@ class Connection(PendingReplies):
 
     def _stop_draining(self) -> None:
         self.stalled &= ~DRAINING
+        self._eof = True  # the client counts as gone, and gets nothing but the replies so far
         self._close_if_done()
 
     def _idle_limit_s(self) -> int:
@@ -779,21 +789,6 @@ class Connection(PendingReplies):
 
     def _buffers(self) -> Buffers:
         return Buffers(self._unparsed_bytes() + len(self._unread), self.unsent_bytes())
-
-
-def _gathered(pieces: list[bytes]) -> list[bytes]:
-    """Return the pieces with the adjacent short ones joined."""
-    parts = []
-    start, long_bytes = 0, GATHER_BYTES
-    for at, piece in enumerate(pieces):
-        if len(piece) >= long_bytes:
-            if start < at:
-                parts.append(b"".join(pieces[start:at]))
-            parts.append(piece)
-            start = at + 1
-    if start < len(pieces):
-        parts.append(b"".join(pieces[start:] if start else pieces))
-    return parts
 
 
 Factory = Callable[[], Connection]
