@@ -23,6 +23,7 @@ from marram.server.app import Server
 from marram.server.process import ready_line
 from tests.api.client.faces import url_of
 from tests.server.serving import Running, serving
+from tests.storage.engines.lsm.stores import tables_with_keys
 
 LSM = {"engine": "lsm", "memtable_bytes": 64 << 10}
 
@@ -231,4 +232,4 @@ def test_a_server_drops_no_expired_table_before_it_knows_its_role(
         primary = f"127.0.0.1:{silent.getsockname()[1]}" if is_replica else ""
         with serving(tmp_path, env, replica_of=primary) as running:
             running.server.store.compact()
-            assert running.server.store.stats()["lsm"]["tables"] == is_replica
+            assert tables_with_keys(running.server.store) == is_replica

@@ -16,6 +16,7 @@ import marram
 from marram.testing import FakeClock
 from tests.e2e.disks import mount, umount
 from tests.network.hosts import within
+from tests.storage.engines.lsm.stores import tables_with_keys
 from tests.wear.measures import MB, disk_bytes, on_both_engines, rounds
 
 DISK_BYTES = 4 << 20
@@ -113,7 +114,7 @@ def test_a_disk_that_is_full_of_expired_tables_is_freed_without_any_write(
                 db.checkpoint()
             take_the_rest(disk)
         clock.advance(7200)
-        within(60, lambda: clock.advance(60) or not db.stats()["lsm"]["tables"], "no tables")
+        within(60, lambda: clock.advance(60) or not tables_with_keys(db.store), "no tables")
         db.put(b"key", bytes(100_000))
 
 

@@ -18,6 +18,7 @@ from tests.server.node import harness
 from tests.server.node.replicas import Net, port_of, state
 from tests.simulated.disk import MemoryEnv
 from tests.storage.bucket.unreliable import Unreliable
+from tests.storage.engines.lsm.stores import tables_with_keys
 
 pytestmark = pytest.mark.slow
 
@@ -44,7 +45,7 @@ def close(net: Net) -> None:
 
 
 def tables(world: harness.World) -> int:
-    return world.store.stats()["lsm"]["tables"]
+    return tables_with_keys(world.store)
 
 
 def fail_over(net: Net) -> tuple[harness.World, harness.World]:
@@ -97,6 +98,28 @@ def test_a_memory_replica_that_has_copied_a_former_primary_gets_the_renewed_key(
     close(net)
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_promoted_memory_copy_makes_a_new_collection_where_its_replica_has_an_expired_one(
+    restarts: bool,
+) -> None:
+    net, memory = Net(), {"engine": "memory"}
+    primary, early = net.world("a", options=LSM), net.world("b", of="a", options=memory)
+    write_list_that_expires(net, primary)
+    net.advance(30_000)
+    late = net.world("c", of="a", options=memory)
+    net.advance(1000)
+    assert (early.client()("DBSIZE"), late.client()("DBSIZE")) == (1, 0)
+    late.client()("REPLICAOF", "NO", "ONE")
+    net.settle()
+    if restarts:
+        late = net.restart("c")
+    early.client()("REPLICAOF", "c", port_of("c"))
+    late.client()("RPUSH", "list", "new")
+    net.advance(2000)
+    assert (early.client()("LINDEX", "list", 0), full_syncs(early)) == (b"new", 0)
+    close(net)
+
+
 def test_a_former_primary_that_has_dropped_rows_does_not_follow_its_successors_bucket(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -126,7 +149,7 @@ def test_a_former_primary_that_0_7_has_compacted_takes_a_copy_if_it_lacks_a_chan
     store = open_store("/data", old.machine, Options())
     store.engine.map.flushed_ms = store.now_ms()  # 0.7 went by its clock, and logged nothing
     store.engine.compact(None, None)
-    assert not store.stats()["lsm"]["tables"]
+    assert not tables_with_keys(store)
     store.close()
     new.client()("SET", "recent", "v")
 
@@ -249,5 +272,5 @@ def test_a_buckets_replica_keeps_a_key_whose_renewal_is_committed_after_its_dead
     replica.client()("PEXPIRE", "k", 200)
     replica.store.checkpoint()
     net.advance(30_000)
-    assert not replica.store.stats()["lsm"]["tables"]
+    assert not tables_with_keys(replica.store)
     close(net)

@@ -6,8 +6,10 @@ from typing import Any
 
 import marram
 from marram.api.embedded.db import DB
+from marram.foundation.coding.batch import OWN_KEYSPACE
 from marram.foundation.env.api import Env
 from marram.storage.engines.lsm.engine import LsmEngine
+from marram.storage.store.store import Store
 from tests.simulated.disk import MemoryEnv
 
 DIRECTORY = "/data/db"
@@ -43,3 +45,9 @@ def listed(db: DB) -> list[str]:
     """The names of the tables of the present version."""
     levels = engine_of(db).map.tree.version.levels
     return sorted(f"{table.number}.sst" for level in levels for table in level.tables)
+
+
+def tables_with_keys(store: Store) -> int:
+    """How many tables there are, but for the one with only the row of the first logged time."""
+    tables = (table for level in store.engine.map.tree.version.levels for table in level.tables)
+    return sum((table.start[0], table.rows) != (OWN_KEYSPACE, 1) for table in tables)

@@ -15,7 +15,7 @@ from contextlib import closing
 
 from marram.foundation.coding.batch import changes_of
 from marram.foundation.env import layout
-from marram.storage.engines.engine import logged_time
+from marram.storage.engines.engine import only_logs_time
 from marram.storage.log.format import LogHeader
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.store import Store
@@ -81,6 +81,6 @@ def _has_changes(store: Store, after: int) -> bool:
     with closing(store.history.tail(after)) as tail:
         while frames := tail.read(1):
             for batch in batches_of(frames[0]):
-                if not all(map(logged_time, changes_of(batch))):
+                if not all(map(only_logs_time, changes_of(batch))):
                     return True
     return False
