@@ -24,7 +24,7 @@ from marram.lab.prove.workload import TAGS, Workload, until_burst_s
 from tests.depth import DEPTH, SEED, deep
 from tests.network.hosts import within
 from tests.network.servers import FRAME_PORT, Server, Shard, hosts_of, url
-from tests.upgrade.releases import NEW, released
+from tests.upgrade.releases import released
 
 RECOVERY_S = 45
 SYSTEMS = ["three shards", "one shard", "replicas"]
@@ -106,7 +106,7 @@ class Faults:
 class Run:
     """A system, of which the seed draws the engine, TLS and leases.
 
-    is_mixed: one server of every three runs 0.6.
+    is_mixed: one server of every three runs the last release.
     """
 
     def __init__(self, net, system, is_mixed):
@@ -134,15 +134,9 @@ class Run:
         with marram.connect(self.url, timeout=30) as db:
             db.put_many(BALLAST)
         for server in self.servers[self.random.randrange(3) :: 3] if is_mixed else ():
-            server.release = released("da7eb8be")
-        self.restart_old_servers()
-
-    def restart_old_servers(self):
-        """0.6 may keep a dead connection for a quarter of an hour."""
-        for server in self.servers:
-            if server.release is not NEW:
-                server.kill()
-                server.start()
+            server.release = released()
+            server.kill()
+            server.start()
 
     def owners(self):
         """The server that serves each tag, once every tag has one."""
@@ -191,8 +185,6 @@ class Run:
                 getattr(faults, name)(server)
             time.sleep(random.choice((0.5, 2, 4, 7, 12)))
             self.net.heal()
-        if {"forget", "power"} & set(names):
-            self.restart_old_servers()
         since = len(workload.history)
         took_s = within(RECOVERY_S, lambda: workload.has_written(since), "a write of the clients")
         print(time.strftime("%X"), f"the clients write again after {took_s:.1f} s")
