@@ -6,7 +6,7 @@
 import { base64Of, bytesOf } from "./bytes.js";
 import { here } from "./route.js";
 
-const DATABASES = 16;  // the keyspace after them is the server's own
+const DATABASES = 16;  // servers before 0.8 also list the next keyspace, which is their own
 
 let login = null;
 

@@ -127,6 +127,7 @@ def test_a_weighed_row_that_a_compaction_then_removes_is_subtracted_once() -> No
         engine_of(db).compact(None, None)
 
         assert total_bytes(db) == len(b"key" + b"new" + b"drops")  # with the row of that time
+        assert list(db.stats()["keyspaces"]) == ["0"]  # no program can select that row's
         assert_counts_are_right(db)
 
 
