@@ -291,6 +291,15 @@ def test_listening_shows_messages_until_it_is_interrupted(tmp_path):
         backend.close()
 
 
+def test_a_listener_that_is_killed_shows_no_further_message(tmp_path):
+    with serving(tmp_path) as running, running.connect() as operator:
+        messages = Remote(Target(*running.address())).listen([b"SUBSCRIBE", b"news"])
+        next(messages)
+        assert operator.ask(b"CLIENT", b"KILL", b"TYPE", b"pubsub") == 1
+        with pytest.raises(ConnectionLost):
+            next(messages)
+
+
 def test_monitor_shows_what_others_do(tmp_path):
     with serving(tmp_path) as running:
         host, port = running.address()
