@@ -49,7 +49,8 @@ class SharedDB(SharedKeyMethods, Forwarding):
 
     __slots__ = ("__weakref__", "_number", "_remotes", "_sharing")
 
-    # SharedKeyMethods comes first for its get() and put(), and only declares these two.
+    # SharedKeyMethods comes first for its get() and put(), and only declares these three.
+    _resource = Forwarding._resource
     _forward = Forwarding._forward
     _on_either = Forwarding._on_either
 

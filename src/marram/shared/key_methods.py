@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from marram.api.embedded.db import DB
     from marram.api.handle import Handle
     from marram.commands.steps import Argument, Result, Step
+    from marram.foundation.env.resource import Resource
     from marram.storage.store.store import Store
 
 if False:  # seen by the compiler only; see foundation/interpreted.py
@@ -138,7 +139,7 @@ class SharedKeyMethods:
         if the write may have happened.
         """
         if _open_blocks:
-            note_write(self)  # type: ignore[arg-type]  # SharedDB has the resource
+            note_write(self)
         local = self._local
         if local is not None and not keep_ttl and acks == 0:
             try:
@@ -184,7 +185,7 @@ class SharedKeyMethods:
     ) -> Outcome:
         """Write one atomic batch if keys have the expected values, as DB.commit_if() does."""
         if _open_blocks:
-            note_write(self)  # type: ignore[arg-type]  # SharedDB has the resource
+            note_write(self)
         local = self._local
         try:
             if local is not None and not acks:
@@ -251,6 +252,10 @@ class SharedKeyMethods:
             except Closed as error:
                 self._check_moved(error, None if local is None else local._store)
             self._forward(type)  # finds the side
+
+    @property
+    def _resource(self) -> Resource:
+        raise AssertionError("SharedDB implements this")
 
     def _check_moved(self, error: Closed, used: Store | None) -> None:
         raise AssertionError("SharedDB implements this")
