@@ -762,6 +762,18 @@ def test_a_write_happens_only_if_its_preconditions_hold(quick: Web) -> None:
             assert (resp.ask(b"TTL", b"k") > 0) == (expected[1] == "string")
 
 
+def test_a_precondition_needs_no_further_permission(tmp_path: Path) -> None:
+    with serving(tmp_path, http_port=0) as running, running.connect() as resp, Web(running) as web:
+        assert resp.ask(*b"ACL SETUSER app on >secret %W~* +set +del".split()) == OK
+        login = {"Authorization": "Basic " + base64.b64encode(b"app:secret").decode()}
+        for method, body, header in [
+            ("PUT", {"value": ""}, "If-None-Match"),
+            ("PUT", {"value": ""}, "If-Match"),
+            ("DELETE", None, "If-Match"),
+        ]:
+            assert web.ask(method, "/v1/kv/k", body, login | {header: "*"}).status == 200
+
+
 def test_of_two_clients_that_create_a_key_at_once_one_succeeds(quick: Web) -> None:
     request = (
         b"PUT /v1/kv/k HTTP/1.0\r\nIf-None-Match: *\r\nContent-Type: application/json\r\n"

@@ -43,7 +43,7 @@ from marram.server.listeners.http.route import (
     closed_object,
     query_parameter,
 )
-from marram.server.listeners.operations import OPS_MAX, Check, Delete, Put, commitif
+from marram.server.listeners.operations import OPS_MAX, Check, commitif
 from marram.server.listeners.refused import Refused
 
 routes: Final = Routes()
@@ -106,7 +106,13 @@ async def _put_key(api: Api, request: Request) -> Response:
     key = read_key(request, api.limits)
     put = await api.read_body(request, lambda body: read_put(body, key, api.limits))
     ttl = () if put.ttl_ms is None else (b"PX", b"%d" % put.ttl_ms)
-    return await _write(api, request, put, [b"SET", key, put.value, *ttl])
+    only_if = [b"XX" if exists else b"NX" for exists in request.preconditions()]
+    if len(only_if) > 1:
+        raise _precondition_failed()
+    reply, position = await api.run(request, b"SET", key, put.value, *ttl, *only_if)
+    if reply is None:
+        raise _precondition_failed()
+    return JsonResponse({"ok": True}, headers=api.position_header(position))
 
 
 @routes.add(
@@ -121,18 +127,18 @@ async def _put_key(api: Api, request: Request) -> Response:
 async def _delete_key(api: Api, request: Request) -> Response:
     key = read_key(request, api.limits)
     await api.read_no_body(request)
-    return await _write(api, request, Delete(key), [b"DEL", key])
-
-
-async def _write(api: Api, request: Request, op: Put | Delete, command: list[bytes]) -> Response:
-    """Run `command`; or, if the request has preconditions, a batch of them and `op`."""
-    checks = [Check(op.key, None, exists) for exists in request.preconditions()]
-    reply, position = await api.run(request, *(commitif([*checks, op]) if checks else command))
-    if checks and not reply:
-        message = "If-Match needs the key to exist, and If-None-Match needs it to be missing"
-        raise Refused(412, "check_failed", f"{message}; nothing was changed")
+    must_exist = request.preconditions()
+    # With If-None-Match, there is either nothing to delete, or nothing may be deleted.
+    found, position = await api.run(request, b"DEL" if all(must_exist) else b"EXISTS", key)
+    if any(each != bool(found) for each in must_exist):
+        raise _precondition_failed()
     # DEL of a missing key writes nothing: name the newest committed position.
     return JsonResponse({"ok": True}, headers=api.position_header(position or api.store.committed))
+
+
+def _precondition_failed() -> Refused:
+    message = "If-Match needs the key to exist, and If-None-Match needs it to be missing"
+    return Refused(412, "check_failed", f"{message}; nothing was changed")
 
 
 # -- a range of keys -------------------------------------------------------------------------------
