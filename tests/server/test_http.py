@@ -279,6 +279,7 @@ NO_OPS = b'{"ops": []}'
         ("POST", BATCH, NO_OPS, {"Origin": "https://evil.example"}, 403, "cross_site"),
         ("POST", BATCH, NO_OPS, {"Origin": "null"}, 403, "cross_site"),
         ("POST", BATCH, NO_OPS, {"Sec-Fetch-Site": "cross-site"}, 403, "cross_site"),
+        ("POST", BATCH, NO_OPS, {"Sec-Fetch-Site": ""}, 403, "cross_site"),
         ("DELETE", "/v1/kv/k", None, {"Sec-Fetch-Site": "same-site"}, 403, "cross_site"),
         ("POST", BATCH, NO_OPS, {"If-Match": "*"}, 412, "check_failed"),
         ("POST", "/v1/command", b'{"command": ["PING"]}', {"If-None-Match": "*"}, 412, None),

@@ -49,9 +49,9 @@ class Access:
     def check_origin(self, request: Request) -> None:
         """Raise Refused if a page of another site caused the request."""
         origin = request.header("origin")
-        site = request.header("sec-fetch-site") or "none"
+        site = request.header("sec-fetch-site")
         foreign = origin is not None and origin.partition("://")[2] != request.header("host")
-        if site != "same-origin" and (foreign or site != "none"):
+        if site != "same-origin" and (foreign or site not in (None, "none")):
             message = "writes from other sites' pages are refused; a proxy must not change Host"
             raise Refused(403, "cross_site", message)
 
