@@ -81,7 +81,8 @@ class Located:
 class Duplicate:
     """Another running process has the receiver's node id. address: that one's frame port.
 
-    is_refused: the receiver is the second of the two.
+    is_refused: the receiver is the second of the two. Without an address, it is refused for the
+    present, and the other process may have ended.
     """
 
     is_refused: bool

@@ -5,11 +5,12 @@ answers. Both would vote and acknowledge as that member, each from its own disk,
 need not share a disk.
 
 Nothing is stored, and the refused process keeps trying. It may be the same node after a reboot or a
-move, whose old connections have not ended yet. So a refusal is silent at first. Only if the first
-process still answers a second later do both run, and then both are notified (Duplicate).
+move, whose old connections have not ended yet. So a refusal is not reported at first. Only if the
+first process still answers a second later do both run, and then each gets the other's address.
 
-A process that was so notified takes no part in elections, and drops its other connections too.
-Otherwise a member that restarts might meet it first, and make a majority with it.
+A member that restarts may meet the second process first, and could make a majority with it. So a
+process neither gives nor counts votes from its first refusal on. Once it has the other's address,
+it also stops leading and following, and drops its other connections.
 
 Not here: the handshake, which has the run ids (peers.py); the advice (problems.py).
 Threading: the thread that owns the node.
@@ -45,6 +46,7 @@ class Duplicates:
         self._refused: dict[bytes, tuple[Peer, int]] = {}
         self._sightings: dict[bytes, Sighting] = {}  # by node id
         self._first: Sighting | None = None  # the process that keeps this one out
+        self._abstains_until_ns = self._now()
 
     def second_of(self, member: bytes) -> str:
         """Where a second process runs with a member's id; "" if none does."""
@@ -54,6 +56,11 @@ class Duplicates:
     def first(self) -> str:
         """If this process is refused, where the first one with its id runs; otherwise ""."""
         return self._if_fresh(self._first)
+
+    @property
+    def abstains(self) -> bool:
+        """Whether a member has just refused this process, with or without an address."""
+        return self._now() < self._abstains_until_ns
 
     def admits(self, peer: Peer) -> bool:
         """After a handshake: whether the other process may use its id. If not, it is closed."""
@@ -81,13 +88,16 @@ class Duplicates:
     def heard(self, message: Duplicate) -> None:
         """A member reports another process with this node's id."""
         sighting = Sighting(message.address, self._now())
-        if message.is_refused:
+        if not message.address:
+            self._abstains_until_ns = self._now() + _PROOF_NS
+        elif message.is_refused:
             self._first = sighting
         else:
             self._sightings[self._state.node_id] = sighting
 
     def _refuse(self, second: Peer, first: Peer, heard_ns: int) -> None:
         """heard_ns: when the first process last sent anything."""
+        second.send_if_known(Duplicate(True, ""))
         before, since_ns = self._refused.get(second.run_id, (None, 0))
         if before is not first:
             self._refused[second.run_id] = first, self._now()

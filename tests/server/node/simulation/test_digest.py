@@ -56,6 +56,10 @@ def test_nodes_agree_whatever_their_engines_restarts_and_compactions(seed: int) 
         for source in (*(Generator(seed, group) for group in GROUPS), deadlines, deadlines) * 2:
             for _ in range(60):
                 server.run(lambda source=source: server.world.client()(*source.command()))
+            numbers = [str(number) for number in rng.sample(range(300), 200)]
+            for add, remove in (("ZADD", "ZREM"), ("HSET", "HDEL"), ("SADD", "SREM")):
+                shard.ask(leader, add, add, *numbers)  # large ones are stored in another order
+                shard.ask(leader, remove, add, *numbers[: rng.randrange(1, 150)])
             assert shard.ask(leader, "SET", rng.randbytes(2).hex(), "v", "PX", "500") == OK
             host = rng.choice(others)
             shard.ask(host, "COMPACT")

@@ -114,6 +114,27 @@ def test_a_refused_process_makes_no_majority_with_a_node_that_meets_it_first(sha
     assert shard.leader is a and len(shard.rules.leaders) == 1
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 4 + deep(10)))
+def test_a_clone_elects_no_leader_with_a_node_that_starts_at_the_same_time(seed: int) -> None:
+    """As when their hypervisor boots. The original is farther away, so the clone is met first."""
+    with Shard(seed, election_timeout_ms=1000) as shard:
+        shard.found(3)
+        shard.add_writers(1, pause_ms=100)
+        a, b, _ = shard.hosts.values()
+        clone = a.clone()
+        b.kill()
+        shard.network.cut("b", "a")
+        shard.time.later(50, shard.network.heal)
+        b.start()
+        clone.start()
+        shard.time.advance(6000)
+        clone.wipe()
+        clone.cluster, clone.is_clone = "c", False
+        calm(shard)
+        assert shard.counters.outcomes["INCR", "OK"] > 30
+
+
 def test_a_moved_machine_takes_the_place_of_its_frozen_original(shard: Shard) -> None:
     original = shard.hosts["b"]
     assert original.server is not None
