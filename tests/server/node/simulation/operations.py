@@ -67,7 +67,7 @@ class Operator:
             if mistake is a_file_is_damaged:
                 marram(sound, "verify")
             said = refusal + marram(sound, "cluster", "status").out
-            if host.server:  # the operator looks at the server that was just started, too
+            if host.server and host not in shard.members:  # `status` cannot know of it
                 said += "\n".join(map(str, host.server.replication.problems.present()))
             if said.endswith("All is well.\n") and not refusal:
                 self._check_any_node_may_fail(host)
