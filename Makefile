@@ -123,7 +123,8 @@ test-console: install $(VENV)/.has-page-tests
 # process has written a report, also one whose end no test has looked at.
 SANITIZED := $(abspath build/sanitized)
 SANITIZE  := -fsanitize=address,undefined -fno-omit-frame-pointer
-FUZZERS   := tests/foundation/protocol tests/foundation/coding tests/server/test_grpc_fuzz.py
+FUZZERS   := tests/foundation/protocol tests/foundation/coding tests/server/test_grpc_fuzz.py \
+             tests/storage/engines/memory/test_freeing.py
 CONFIGURED = $(shell $(BIN)/python -c 'import sysconfig; print("$(1)".format_map(sysconfig.get_config_vars()))')
 
 # It runs with the runtime of conda-forge's GCC, if that is there. GCC 12's does not lock its allocator

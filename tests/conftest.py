@@ -21,6 +21,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from marram import compiled
+from marram.foundation.native.freeing import BACKLOG
 from tests import quick
 from tests.audited import sitecustomize as audit
 from tests.depth import DEPTH, SEED, deep
@@ -156,3 +157,16 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             seconds = own.args[0] if own else default
             seconds = seconds and max(seconds, config.getoption("timeout") or 0)  # 0: no limit
             item.add_marker(pytest.mark.timeout(seconds * max(1, DEPTH)), append=False)
+
+
+@pytest.fixture
+def deferred_freeing() -> Iterator[None]:
+    """As in a server's own process, large objects wait for BACKLOG.free_some()."""
+    gc.collect()  # or the maps of earlier tests could enter the backlog
+    while BACKLOG.free_some():
+        pass
+    BACKLOG.defer(True)
+    yield
+    BACKLOG.defer(False)
+    while BACKLOG.free_some():
+        pass

@@ -102,6 +102,7 @@ MODULES: Final = (
     "marram.foundation.native.elements",
     "marram.foundation.native.entries",
     "marram.foundation.native.fork_mark",
+    "marram.foundation.native.freeing",
     "marram.foundation.native.gate",
     "marram.foundation.native.guard",
     "marram.foundation.native.json_text",

@@ -6,13 +6,15 @@ and the history that is left is one.
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
 from marram.api.embedded.db import DB
+from marram.errors import Behind, Error
 from marram.foundation.coding.batch import put_of
 from marram.storage.store.history import Mark
 from marram.storage.store.replica.diverged import save_diverged
@@ -22,6 +24,7 @@ from marram.storage.store.store import Store
 from tests.crash.history import VARIANTS
 from tests.depth import SEED
 from tests.simulated.disk import MemoryEnv
+from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.store.replicas import (
     DIRECTORY,
     batches_of,
@@ -324,3 +327,37 @@ def test_a_crash_during_a_rollback_leaves_the_state_before_or_after_it(engine: s
 
     assert crash_at_every_call(env, lambda: truncate(store, after), check) > 10
     store.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_copy", [True, False], ids=["copy", "rollback"])
+def test_the_old_map_is_dropped_only_when_a_crash_would_leave_the_new_state(is_copy: bool) -> None:
+    """Rule one-map. Each call fails in turn, the reads of the load too, and then the power."""
+    source = open_store(MemoryEnv(seed=3))
+    put(source, *(b"k%d" % number for number in range(20)))
+    new, unloaded = state_of(source), 0
+    for nth in itertools.count(1):
+        disk = MemoryEnv(seed=SEED)
+        env = FaultyEnv(disk)
+        store = open_store(env)
+        copy_all(store, source)
+        put(store, b"diverged")
+        old, fault = state_of(store), env.add(Fault("*", nth=nth))
+        with suppress(Error, OSError):
+            copy_all(store, source) if is_copy else truncate(store, source.last)
+        env.clear()
+        if store.engine.is_loaded:
+            assert store.engine.spaces[0].get(b"k1") == b"v"
+        else:
+            unloaded += 1
+            assert store.failure is not None
+            with pytest.raises(Behind):
+                store.engine.snapshot(store.last)
+        for survival in SURVIVALS:
+            with closing(open_store(disk.crash_clone(survival, nth))) as again:
+                assert state_of(again) in ([old, new] if store.engine.is_loaded else [new])
+        store.close()
+        if not fault.fired:
+            break
+    assert unloaded > 2
+    source.close()

@@ -27,7 +27,7 @@ from marram.foundation.env.control_group import ControlGroups
 from marram.foundation.env.current import system
 from marram.foundation.env.installation import pip_command
 from marram.foundation.env.layout import TABLES
-from marram.foundation.native.elements import defer_freeing
+from marram.foundation.native.freeing import BACKLOG
 from marram.foundation.options import AUTO
 from marram.server import banner, logs, systemd
 from marram.server.app import Server, StartFailed
@@ -113,11 +113,11 @@ def memory_tuned() -> Iterator[None]:
     # 65 ms. With these it takes 4 %, and 25 ms.
     before = gc.get_threshold()
     gc.set_threshold(*_GC_THRESHOLDS)
-    defer_freeing(True)  # the node's ticks free large collections in the background
+    BACKLOG.defer(True)  # the node's ticks free large objects in the background
     try:
         yield
     finally:
-        defer_freeing(False)
+        BACKLOG.defer(False)
         gc.set_threshold(*before)
         gc.unfreeze()
 

@@ -218,6 +218,19 @@ def in_a_servers_process() -> Iterator[None]:
     defer_freeing(False)
 
 
+@pytest.mark.usefixtures("deferred_freeing")
+def test_a_cleared_map_is_freed_in_the_background() -> None:
+    world = World(engine="memory")
+    client = world.client()
+    client("MSET", *(word for key in range(1500) for word in (key, bytes(1024))))
+    assert client("FLUSHALL", "ASYNC") == OK
+    assert "lazyfree_pending_objects:1" in str(client("INFO", "memory"))
+    world.node.tick()
+    world.settle()
+    assert "lazyfree_pending_objects:0" in str(client("INFO", "memory"))
+    world.close()
+
+
 def test_a_node_inside_a_program_frees_at_once(world: World, client: Client) -> None:
     world.node.tick()
     world.settle()

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import errno
 import threading
+from contextlib import suppress
 
 import pytest
 
 import marram
 from marram.api.embedded.db import DB
 from marram.errors import (
+    Behind,
     Closed,
     Conflict,
+    Corruption,
     InvalidArgument,
     LogGone,
     OutcomeUnknown,
@@ -348,6 +351,18 @@ def test_p4_a_switch_that_fails_leaves_a_store_that_is_reopened_whole(engine: st
     assert True in seen
 
 
+def test_a_copy_that_would_not_load_never_replaces_the_old_state() -> None:
+    source = source_store()
+    store, env = follower_of(source, "memory")
+    names, before = names_of(env), state_of(store)
+    installation = Installation(store, rows_of(source)[0])
+    installation.add([(0, b"of an unknown type", b"", 0, 99)])
+    with pytest.raises(Corruption):
+        installation.finish()
+    assert (names_of(env), state_of(store)) == (names, before)
+    store.close()
+
+
 def test_no_write_is_accepted_while_the_state_is_switched() -> None:
     source = source_store()
     env = MemoryEnv(seed=6)
@@ -454,12 +469,14 @@ def test_readers_beside_installations_see_the_one_state_or_the_other(engine: str
     def read() -> None:
         try:
             while not is_over.is_set():
-                assert state_of(store) in states
-                value = db.get(b"key-0003")
-                assert value == states[0][0, b"key-0003"][0] == states[1][0, b"key-0003"][0]
-                assert db.get(b"key-0171") in (None, states[1][0, b"key-0171"][0])
-                with db.snapshot() as snapshot:
-                    assert len(list(snapshot.scan())) in (60, 90)
+                # While the memory engine loads, it refuses snapshots, and a server holds back gets.
+                with suppress(*([Behind] if engine == "memory" else [])):
+                    assert state_of(store) in states
+                    with db.snapshot() as snapshot:
+                        assert len(list(snapshot.scan())) in (60, 90)
+                        get = snapshot.get if engine == "memory" else db.get
+                        assert get(b"key-0003") == states[0][0, b"key-0003"][0]
+                        assert get(b"key-0171") in (None, states[1][0, b"key-0171"][0])
         except BaseException as error:
             failures.append(error)
 

@@ -215,6 +215,8 @@ class Election:
         """The number of the newest heartbeat that a majority has answered."""
         self.slack_ns: int = 0
         """How much longer an election may take, because syncs are slow. The shell sets it."""
+        self.is_loading: bool = False
+        """Whether its log is being replaced, so that it does not campaign. The shell sets it."""
         self._me = me
         self._sets: tuple[Collection[bytes], ...] = ()  # see quorum.reached()
         self._voters: list[bytes] = []  # without this member
@@ -267,6 +269,8 @@ class Election:
         is_urgent = self._is_alone and not is_leased
         if due_ns is None or (now_ns < due_ns and not is_urgent) or tip == _NO_HISTORY:
             return []
+        if self.is_loading:
+            return self._become_follower(now_ns)
         return self._become_pre_candidate(tip, now_ns)
 
     @property
@@ -365,7 +369,8 @@ class Election:
             return self._handle_heartbeat(sender, message, now_ns)
         if isinstance(message, TimeoutNow):
             is_valid = message.epoch == self.epoch and sender == self.leader and self._is_voter
-            return self._become_candidate(tip, now_ns, is_transfer=True) if is_valid else []
+            is_able = is_valid and not self.is_loading
+            return self._become_candidate(tip, now_ns, is_transfer=True) if is_able else []
         # A granted pre-vote carries the epoch that we asked for, which no member is in yet.
         if message.epoch > self.epoch and not (
             isinstance(message, VoteReply) and message.is_granted

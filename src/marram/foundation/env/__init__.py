@@ -19,6 +19,7 @@
     limits.py         how many more files the process may open
     control_group.py  how much memory its control groups have left
     descriptors.py    keeping files and sockets off the numbers of the standard streams
+    heap.py           giving free memory back to the kernel
     tcp.py            the options of TCP sockets
     file_users.py     which user new files belong to
     forks.py          noticing a fork, and resetting what the child has inherited

@@ -22,6 +22,7 @@ holds both to the same contract.
     queue.py     the storage of lists
     entries.py   the storage of streams
     lua.py       the Lua interpreter that runs scripts
+    freeing.py   freeing large objects in slices; it is compiled as it is, and has no .pyx
 
 Five of the .pyx files are built from parts. Each part is a .pxd of inline C, without a fallback:
 

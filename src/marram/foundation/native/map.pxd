@@ -17,17 +17,21 @@ from libc.string cimport memcmp
 from marram.foundation.native.heap cimport Heap, change_due
 from marram.foundation.native.items cimport (
     AHEAD, HAS_DEADLINE, IS_EXTERNAL, IS_HIDDEN, Item, external_of, fetch, fetch_line, key_of,
-    key_size_of,
+    key_size_of, size_of,
 )
 from marram.foundation.native.slabs cimport (
-    Slab, Slabs, close_slab, free_item, free_slabs, give_back, moved,
+    Slab, Slabs, close_slab, free_item, free_region, free_slabs, give_back, moved,
 )
 from marram.foundation.native.table cimport (
     Table, begin_table, free_table, hash_of, hash_of_key, item_of, slot_of, with_item,
 )
 from marram.foundation.native.tree cimport (
-    Node, Tree, begin_tree, descend, find, free_nodes, outermost,
+    Node, Tree, begin_tree, descend, find, free_last_leaf, outermost,
 )
+
+cdef enum:  # the work of freeing, counted in bytes of values
+    _SLICE_WORK = 1 << 20  # a few milliseconds
+    _BLOCK_WORK = 256  # of an item or a leaf itself
 
 
 cdef struct Map:
@@ -49,30 +53,47 @@ cdef inline Map* new_map() except NULL:
     return map
 
 
-cdef inline void free_map(Map* map) noexcept:
-    """Free the map and its items, and release the objects that they refer to."""
-    cdef Py_ssize_t at
+cdef inline bint free_slice(Map* map) noexcept:
+    """Free a part of a map that has no other use any more. Returns whether more is left."""
+    cdef Tree* tree = &map.tree
+    cdef int64_t work = 0
     cdef Node* leaf
-    cdef Item* item
-    cdef PyObject* stored
-    if map.slabs.external:  # otherwise unmapping the slabs frees all items
-        leaf = outermost(&map.tree, False)
-        while leaf != NULL:
-            for at in range(leaf.count):
-                if at + AHEAD < leaf.count:
-                    fetch(leaf.items[at + AHEAD])
-                item = <Item*>leaf.items[at]
-                stored = external_of(item).value if item.flags & IS_EXTERNAL else NULL
-                free_item(&map.slabs, item)  # the result is ignored, so no item moves
-                if stored != NULL:
-                    Py_DECREF(<object>stored)
-            leaf = leaf.after
-    free_nodes(map.tree.root)
-    PyMem_Free(map.tree.late)
+    # Items are visited only while any is external: unmapping the slabs frees the others.
+    while tree.late_count and map.slabs.external:
+        if work > _SLICE_WORK:
+            return True
+        tree.late_count -= 1
+        work += _free_unindexed(map, tree.late[tree.late_count].item)
+    tree.late_count = 0
+    while tree.root != NULL:
+        leaf = outermost(tree, True)
+        while leaf.count and map.slabs.external and work <= _SLICE_WORK:
+            leaf.count -= 1
+            if leaf.count >= AHEAD:
+                fetch(leaf.items[leaf.count - AHEAD])
+            work += _free_unindexed(map, <Item*>leaf.items[leaf.count])
+        if work > _SLICE_WORK:
+            return True
+        free_last_leaf(tree)
+        work += _BLOCK_WORK
+    if free_region(&map.slabs):
+        return True
+    PyMem_Free(tree.late)
     free_table(&map.table)
     PyMem_Free(map.heap.entries)
     free_slabs(&map.slabs)
     PyMem_Free(map)
+    return False
+
+
+cdef inline int64_t _free_unindexed(Map* map, Item* item) noexcept:
+    """Like give(), but no other item moves. Returns the work that it took."""
+    cdef int64_t work = _BLOCK_WORK + size_of(item)
+    cdef PyObject* stored = external_of(item).value if item.flags & IS_EXTERNAL else NULL
+    free_item(&map.slabs, item)
+    if stored != NULL:
+        Py_DECREF(<object>stored)
+    return work
 
 
 cdef inline Item* find_item(Map* map, bytes key) noexcept:

@@ -15,7 +15,8 @@ Two special states of a key serve readers of older states:
   no other bookkeeping to leave out the keys that were added after it began.
 
 Threading: one thread at a time changes the map. get() needs no lock, because it sees each change
-as atomic: it finds the value either before the change or after it. All other calls need the lock.
+as atomic: it finds the value either before the change or after it. All other calls need the lock,
+except that the only writer may read without it while another thread removes tombstones.
 """
 
 from __future__ import annotations
@@ -25,6 +26,9 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import accumulate, islice, pairwise
 from typing import Any, Final
+from weakref import finalize
+
+from marram.foundation.native.freeing import BACKLOG
 
 KEY_BYTES: Final = 160
 """Roughly the memory that a key needs beyond its own bytes and its value's.
@@ -43,6 +47,7 @@ class Packed:
     """The map."""
 
     __slots__ = (
+        "__weakref__",
         "_due",
         "_hidden",
         "_kind",
@@ -65,6 +70,16 @@ class Packed:
         self._hidden: set[bytes] = set()
         self._since = 0
         self.count = self.data_bytes = 0
+
+    def retire(self) -> None:
+        """Have a large map freed in slices (freeing.py) after its last reference.
+
+        Compiled, every map is freed so. The fallback needs a finalizer, in which a program would
+        lose a KeyboardInterrupt. So it has one only in a server, and only after this call.
+        """
+        if len(self._stored) > _BLOCK_KEYS and BACKLOG.freers:
+            slices = _emptying(self._order, self._stored, self._hidden, self._due)
+            finalize(self, BACKLOG.free, slices).atexit = False
 
     def __len__(self) -> int:
         return self.count
@@ -176,8 +191,8 @@ class Packed:
         """Remove a key, if it exists."""
         self._count(key, -1)
         if key in self._stored:
+            self._order.remove(key)  # first, because keys() counts the tombstones in _stored
             del self._stored[key]
-            self._order.remove(key)
             self._hidden.discard(key)
 
     def remove_range(self, start: bytes, stop: bytes | None) -> None:
@@ -255,7 +270,7 @@ class Packed:
         """
         keys = self._order.between(start, stop, reverse)
         if not gone and self.count != len(self._stored):
-            keys = (key for key in keys if self._stored[key] is not None)
+            keys = (key for key in keys if self._stored.get(key) is not None)
         return list(islice(keys, max(0, limit)))
 
     def rows(
@@ -266,7 +281,7 @@ class Packed:
 
     def count_between(self, start: bytes, stop: bytes, now_ms: int) -> int:
         """The number of keys in [start, stop) that have not expired."""
-        values = map(self._stored.__getitem__, self._order.between(start, stop, False))
+        values = map(self._stored.get, self._order.between(start, stop, False))
         return sum(
             type(stored) is bytes or not (stored is None or 0 < self._parts(stored)[1] <= now_ms)
             for stored in values
@@ -331,7 +346,7 @@ class Packed:
 
         Raises IndexError if there is no key.
         """
-        start = self._order.at(int(part * len(self._stored)))
+        start = self._order.near(part)
         found = self.keys(start, None, 1, False) or self.keys(b"", None, 1, True)
         return found[0]
 
@@ -437,18 +452,32 @@ class Packed:
             del self._due[bisect_left(self._due, (deadline_ms, key))]
 
 
+def _emptying(
+    order: _SortedKeys,
+    stored: dict[bytes, object],
+    hidden: set[bytes],
+    due: list[tuple[int, bytes]],
+) -> Iterator[bool]:
+    """Empty the parts of a fallback, a block of keys at a time."""
+    while order.blocks:
+        for key in order.blocks.pop():
+            del stored[key], due[-1:]
+            hidden.discard(key)
+        yield True
+
+
 class _SortedKeys:
     """The fallback's keys in order, in blocks, none of them empty. lasts: each block's last key."""
 
-    __slots__ = ("_blocks", "lasts")
+    __slots__ = ("blocks", "lasts")
 
     def __init__(self) -> None:
-        self._blocks: list[list[bytes]] = []
+        self.blocks: list[list[bytes]] = []
         self.lasts: list[bytes] = []
 
     def add(self, key: bytes) -> None:
         """Add a key that is not there."""
-        blocks, lasts = self._blocks, self.lasts
+        blocks, lasts = self.blocks, self.lasts
         if not blocks:
             blocks.append([])
             lasts.append(key)
@@ -464,27 +493,29 @@ class _SortedKeys:
     def remove(self, key: bytes) -> None:
         """Remove a key that is there."""
         at = bisect_left(self.lasts, key)
-        block = self._blocks[at]
+        block = self.blocks[at]
         del block[bisect_left(block, key)]
         if block:
             self.lasts[at] = block[-1]
-        else:
-            del self._blocks[at], self.lasts[at]
+        else:  # new lists, because between() may be reading the old ones
+            blocks, lasts = self.blocks, self.lasts
+            self.blocks, self.lasts = blocks[:at] + blocks[at + 1 :], lasts[:at] + lasts[at + 1 :]
 
     def between(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[bytes]:
-        """Yield the keys of [start, stop). There must be no change meanwhile."""
-        end = len(self.lasts)
-        if stop is not None:
-            end = min(end, bisect_left(self.lasts, stop) + 1)
-        numbers = range(bisect_left(self.lasts, start), end)
+        """Yield the keys of [start, stop). Keys may be removed meanwhile, but not added."""
+        blocks, lasts = self.blocks, self.lasts
+        end = len(lasts) if stop is None else min(len(lasts), bisect_left(lasts, stop) + 1)
+        numbers = range(bisect_left(lasts, start), end)
         for at in reversed(numbers) if reverse else numbers:
-            block = self._blocks[at]
+            block = blocks[at].copy()
             last = len(block) if stop is None else bisect_left(block, stop)
             places = range(bisect_left(block, start), last)
             yield from map(block.__getitem__, reversed(places) if reverse else places)
 
-    def at(self, index: int) -> bytes:
-        """Return the key with that rank. Raises IndexError."""
-        ends = list(accumulate(map(len, self._blocks)))
-        at = bisect_right(ends, index)
-        return self._blocks[at][index - ends[at]]
+    def near(self, part: float) -> bytes:
+        """Return the key at that fraction of the order; b"" if a removal has interfered."""
+        blocks = self.blocks
+        ends = [0, *accumulate(map(len, blocks))]
+        index = int(part * ends[-1])
+        at = bisect_right(ends, index) - 1
+        return next(islice(blocks[at], index - ends[at], None), b"")

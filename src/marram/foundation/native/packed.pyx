@@ -28,7 +28,7 @@ from marram.foundation.native.items cimport (
     value_of, words, words_of,
 )
 from marram.foundation.native.map cimport (
-    Map, empty_slab, find_again, find_item, free_map, give, new_map, show,
+    Map, empty_slab, find_again, find_item, free_slice, give, new_map, show,
 )
 from marram.foundation.native.slabs cimport Slab, free_item, is_sparse, made
 from marram.foundation.native.table cimport (
@@ -36,9 +36,11 @@ from marram.foundation.native.table cimport (
     item_of, leave, likely, room_in, slot_of, slots_in, with_item,
 )
 from marram.foundation.native.tree cimport (
-    Node, add_late, count_less, descend, fetch_entries, find, insert, insert_late, outermost,
+    Node, add_late, count_less, descend, fetch_ahead, find, insert, insert_late, outermost,
     take_out, take_out_many,
 )
+
+from marram.foundation.native.freeing import BACKLOG
 
 cdef extern from *:
     """
@@ -83,18 +85,6 @@ cdef inline Item* _find(void* map, bytes key) noexcept:
     return find_item(<Map*>map, key)
 
 
-cdef inline void _fetch_ahead(Node* leaf, Py_ssize_t at, Py_ssize_t step) noexcept:
-    """Prefetch the first items of a walk through a leaf, and the leaf that it will come to next."""
-    cdef Node* following = leaf.after if step > 0 else leaf.before
-    for _ in range(AHEAD):
-        if 0 <= at < leaf.count:
-            fetch(leaf.items[at])
-            fetch_line(<char*>leaf.items[at] + 128)
-        at += step
-    if following != NULL:
-        fetch_entries(following)
-
-
 cdef Py_ssize_t _take_first(Map* map, bytes start, bytes stop, Item** items) noexcept:
     """Move up to _TURN of the first items of a range from the tree to `items`; return how many."""
     cdef bint is_there
@@ -109,10 +99,19 @@ cdef Py_ssize_t _take_first(Map* map, bytes start, bytes stop, Item** items) noe
     if count <= 0:
         return 0
     memcpy(items, leaf.items + at, count * sizeof(Item*))
-    _fetch_ahead(leaf, at, 1)
+    fetch_ahead(leaf, at, 1)
     descend(&map.tree, key_of(items[0]), key_size_of(items[0]))  # for the path to this leaf
     take_out_many(&map.tree, at, count)
     return count
+
+
+def _slices(size_t map):
+    while free_slice(<Map*>map):
+        yield True
+
+
+# Not globals of the module, because a map may outlive those when the interpreter ends.
+cdef object _slices_of = _slices, _free = BACKLOG.free
 
 
 cdef class Packed:
@@ -121,8 +120,11 @@ cdef class Packed:
         self._map = new_map()
 
     def __dealloc__(self):
-        if self._map != NULL:
-            free_map(<Map*>self._map)
+        if self._map != NULL and free_slice(<Map*>self._map):
+            _free(_slices_of(<size_t>self._map))
+
+    def retire(self):
+        pass
 
     def __len__(self):
         return self.count
@@ -467,7 +469,7 @@ cdef class Packed:
         cdef Node* leaf = descend(&map.tree, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start))
         at = find(leaf, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start), &is_there)
         while leaf != NULL:
-            _fetch_ahead(leaf, at, 1)
+            fetch_ahead(leaf, at, 1)
             end = count_less(leaf, stop)
             while at < end:
                 if at + AHEAD < leaf.count:
@@ -568,7 +570,7 @@ cdef class Packed:
                 leaf = descend(&map.tree, PyBytes_AS_STRING(stop), PyBytes_GET_SIZE(stop))
                 at = find(leaf, PyBytes_AS_STRING(stop), PyBytes_GET_SIZE(stop), &is_there) - 1
             while leaf != NULL and limit > 0:
-                _fetch_ahead(leaf, at, step)
+                fetch_ahead(leaf, at, step)
                 end = count_less(leaf, bound) - reverse
                 while (at > end if reverse else at < end) and limit > 0:
                     if 0 <= at + AHEAD * step < leaf.count:

@@ -104,7 +104,7 @@ cdef struct Slabs:  # all zeros is a valid empty allocator
     Py_ssize_t spare_count, spare_room
     Py_ssize_t external  # items that must be freed one by one: outside a slab, or with an object
     void** regions  # the address ranges that slabs are cut from
-    Py_ssize_t region_count
+    Py_ssize_t region_count, freed_count
     size_t fresh, fresh_stop  # the unused part of the last region
 
 
@@ -190,11 +190,17 @@ cdef inline void give_back(Slabs* slabs, Slab* slab) noexcept:
     _give_back(slab, _SLAB)
 
 
-cdef inline void free_slabs(Slabs* slabs) noexcept:
-    """Free all slabs, with any items that are still in them."""
-    cdef Py_ssize_t at
-    for at in range(slabs.region_count):
+cdef inline bint free_region(Slabs* slabs) noexcept:
+    """Free one region, with any items that are still in it. Returns whether others are left."""
+    cdef Py_ssize_t at = slabs.freed_count
+    if at < slabs.region_count:
         _unmap(slabs.regions[at], _REGION if at else _FIRST)
+        slabs.freed_count += 1
+    return slabs.freed_count < slabs.region_count
+
+
+cdef inline void free_slabs(Slabs* slabs) noexcept:
+    """Free the allocator, after all its regions."""
     PyMem_Free(slabs.regions)
     PyMem_Free(slabs.spare)
     PyMem_Free(slabs.sizes)

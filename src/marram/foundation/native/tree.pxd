@@ -201,13 +201,20 @@ cdef inline void _free_node(Node* node) noexcept:
     PyMem_Free(node)
 
 
-cdef inline void free_nodes(Node* node) noexcept:
-    """Free a node and its descendants."""
-    cdef Py_ssize_t at
-    if not node.is_leaf:
-        for at in range(node.count):
-            free_nodes(<Node*>node.items[at])
-    _free_node(node)
+cdef inline void free_last_leaf(Tree* tree) noexcept:
+    """After outermost(tree, True): free that leaf, and the nodes that it leaves without a child.
+
+    Such a tree is only good for being freed further. In the end its root is NULL.
+    """
+    cdef int level = tree.depth
+    while level:
+        _free_node(tree.path[level])
+        level -= 1
+        tree.path[level].count -= 1
+        if tree.path[level].count:
+            return
+    _free_node(tree.root)
+    tree.root = NULL
 
 
 cdef inline Item* _bound(const char* key, Py_ssize_t size) noexcept:
@@ -232,6 +239,18 @@ cdef inline Node* descend(Tree* tree, const char* key, Py_ssize_t size) noexcept
         tree.path[level] = node
     tree.depth = level
     return node
+
+
+cdef inline void fetch_ahead(Node* leaf, Py_ssize_t at, Py_ssize_t step) noexcept:
+    """Prefetch the first items of a walk through a leaf, and the leaf that it will come to next."""
+    cdef Node* following = leaf.after if step > 0 else leaf.before
+    for _ in range(AHEAD):
+        if 0 <= at < leaf.count:
+            fetch(leaf.items[at])
+            fetch_line(<char*>leaf.items[at] + 128)
+        at += step
+    if following != NULL:
+        fetch_entries(following)
 
 
 cdef inline Node* outermost(Tree* tree, bint last) noexcept:

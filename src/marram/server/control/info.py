@@ -19,7 +19,7 @@ from itertools import accumulate
 from typing import Any, Final
 
 from marram.foundation.coding.batch import DATABASES
-from marram.foundation.native.elements import unfreed
+from marram.foundation.native.freeing import BACKLOG
 from marram.server.assembly import Node
 from marram.server.node.parameters import policy_name
 from marram.server.node.reports.problems import Problem
@@ -174,7 +174,7 @@ def _memory(node: Node) -> Fields:
         "mem_clients_normal": _clients_bytes(node),
         "mem_allocator": "python",
         "active_defrag_running": 0,
-        "lazyfree_pending_objects": unfreed(),
+        "lazyfree_pending_objects": len(BACKLOG),
     }
 
 
@@ -185,7 +185,7 @@ def _persistence(node: Node) -> Fields:
     checkpoint = stats["checkpoint"]
     failed = store.failure is not None
     return {
-        "loading": 0,
+        "loading": int(node.clients.is_loading),
         "async_loading": 0,
         "rdb_changes_since_last_save": stats["log"]["batches"],
         "rdb_bgsave_in_progress": int(checkpoint["running"]),

@@ -1,11 +1,12 @@
 """The connected clients, and commands that are held back: CLIENT PAUSE and CLIENT UNBLOCK.
 
-Five independent conditions hold a command back:
+Six independent conditions hold a command back:
 
     pause         CLIENT PAUSE, until its timeout or CLIENT UNPAUSE
     write stall   while the storage engine can't keep up (stalls.py)
     write lock    while another session holds it (SNAPSHOT LOCK); after a timeout the write fails
     no leader     while this node's shard has none, or hands over (server/shard/member.py)
+    loading       while a full copy or a rollback replaces the map (rule one-map)
     slot move     while the command's keys are moving to another shard (server/shard/own_slots.py)
 
 Held commands run in their order of arrival once no condition applies to them. A session has one at
@@ -23,7 +24,7 @@ Threading: the node's thread.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import starmap
 from typing import Final
@@ -89,6 +90,7 @@ class Clients:
         self._is_passing_lock = False  # it is free, but only for the commands that are held
         self._stalled = False
         self._is_leaderless = False
+        self.is_loading = False
         self.is_moving: Callable[[Session, Row, list[bytes]], bool] | None = None
         """Whether a command must wait for a slot move to end. None while no slots are moving."""
         self._is_paused = False
@@ -153,9 +155,10 @@ class Clients:
 
     @property
     def paused(self) -> bool:
-        """Whether there is a pause, a write stall or a write lock, or the shard has no leader."""
+        """Whether any condition but a slot move may hold commands back."""
         is_locked = self.lock_holder is not None or self._is_passing_lock
-        return self._is_paused or self._stalled or self._is_leaderless or is_locked
+        is_waiting = self._stalled or self._is_leaderless or self.is_loading
+        return self._is_paused or is_waiting or is_locked
 
     @property
     def stalled(self) -> bool:
@@ -206,6 +209,12 @@ class Clients:
             if not is_leaderless:
                 self.release()
 
+    def await_load(self, is_loading: bool) -> None:
+        """Begin or end holding the commands that use data, because the map is being loaded."""
+        self.is_loading = is_loading
+        self._on_change()
+        self.release()
+
     def lock_writes(self, holder: Session | None) -> None:
         """Hold back the writes of all sessions but this one; None ends that."""
         self.lock_holder, self._locked_ns = holder, self._env.monotonic_ns()
@@ -232,6 +241,8 @@ class Clients:
                 return True
             if row.name == "exec" and any(starmap(self._may_write, session.queue or ())):
                 return True
+        if self.is_loading and reads_keys(row, session.queue or ()):
+            return True
         if self._is_leaderless:
             needs_leader = row.reveals or row.may_write or row.name in _CHANGE_USERS
             if row.name == "exec" or (session.queue is None and needs_leader):
@@ -330,6 +341,13 @@ class Clients:
             self._arm()  # the loop's clock and ours need not agree to the last millisecond
         else:
             self.unpause()
+
+
+def reads_keys(row: Row, queue: Iterable[tuple[Row, list[bytes]]] = ()) -> bool:
+    """Whether a command uses the map. queue: the commands that an EXEC would run."""
+    if row.name == "exec":
+        return any(reads_keys(queued) for queued, _ in queue)
+    return row.reveals or row.name in ("cluster|countkeysinslot", "cluster|getkeysinslot")
 
 
 def _is_renewal(session: Session, args: list[bytes]) -> bool:

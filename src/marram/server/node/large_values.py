@@ -12,7 +12,7 @@ with all checks.
   command waits _TRIES times for the same work, and then does it itself. So does, at once, a command
   inside EXEC or a script.
 
-In a server's own process, large collections are freed in the background, too (native/elements.py).
+In a server's own process, large objects are freed in the background, too (rule loop-frees-little).
 
 Not here: checkpoints, flushes and copies for replicas, which have threads of their own.
 Threading: the node's thread; the work in the threads of its Works.
@@ -26,7 +26,7 @@ from typing import Final
 
 from marram.commands.spec import CommandError
 from marram.foundation.coding.batch import Batch
-from marram.foundation.native.elements import free_some, unfreed
+from marram.foundation.native.freeing import BACKLOG
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.node.clients import NOT_RUN, Resume
 from marram.server.node.deferred import Answer, Deferred
@@ -156,8 +156,8 @@ class LargeValues:
         )
 
     def tick(self) -> None:
-        """Start freeing the collections that were dropped since the last tick."""
-        if unfreed() and not self._is_freeing:
+        """Start freeing what was dropped since the last tick."""
+        if BACKLOG and not self._is_freeing:
             self._is_freeing = True
             self._frees.do(self._free, self._freed)
 
@@ -203,7 +203,7 @@ class LargeValues:
             self._resumed = None
 
     def _free(self) -> None:
-        while free_some():
+        while BACKLOG.free_some():
             self._node.env.pause()
 
     def _freed(self, outcome: object) -> None:

@@ -41,6 +41,7 @@ from marram.commands.spec import CommandError, Support
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.env.api import Env
 from marram.foundation.protocol.replies import NO_REPLY, ErrorReply, Reply
+from marram.server.node.clients import reads_keys
 from marram.server.node.deferred import Answer, Deferred
 from marram.server.node.features.feeds import Feeds
 from marram.server.node.features.logins import Logins
@@ -273,7 +274,7 @@ class Pipeline(Runner):
         if not refusal and not self.clients.is_leaderless:
             if self.role.write_refusal and self.is_write(session, row):
                 refusal = self.role.write_refusal
-            elif row.reveals:
+            elif self.role.read_refusal and reads_keys(row, session.queue or ()):
                 refusal = self.role.read_refusal
         if refusal:
             return refusal

@@ -61,6 +61,8 @@ def _refusal(role: ServerRole, known: int) -> Refusal | None:
     epoch = role.node.store.epoch
     if not role.is_steady:
         return Refusal(Code.RESTART, epoch, "the role is being changed")
+    if role.node.clients.is_loading:
+        return Refusal(Code.RESTART, epoch, "the data is being loaded")
     if role.why_no_data:
         return Refusal(Code.BEHIND, epoch, role.why_no_data)
     if known >= role.node.settings.replication.max_replicas:

@@ -110,6 +110,11 @@ class MemberReplication(Replication):
         """Another server knows of an epoch above ours. The election handles that."""
         self.membership.observe_epoch(epoch)
 
+    def set_loading(self, is_loading: bool) -> None:
+        """A node does not campaign meanwhile, because it could not serve."""
+        self.membership.election.is_loading = is_loading
+        super().set_loading(is_loading)
+
     def admit(self, link: ReplicaConnection) -> None:
         """A replica has logged in."""
         self.membership.linked(link)

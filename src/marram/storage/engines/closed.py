@@ -14,6 +14,8 @@ from marram.storage.engines.memory.engine import MemoryEngine
 class ClosedEngine(MemoryEngine):
     """Gives a late reader an error, and never an answer."""
 
+    is_loaded = True  # so that the reader gets as far as the error
+
     def __init__(self, error: Closed) -> None:
         self._error = error
 

@@ -34,6 +34,7 @@ from marram.foundation.coding.entry import (
 from marram.foundation.coding.live import decoded
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.knobs import knob
+from marram.foundation.native.freeing import BACKLOG
 from marram.foundation.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from marram.storage.engines.contract import COUNTED_KEYS, SLICE_KEYS, Lock, Range
 from marram.storage.engines.engine import Engine
@@ -485,7 +486,8 @@ def _from_snapshot(
         return make(slices(), partial(pin.get, where[0]))
     finally:
         with writer.lock:
-            engine.release(pin)
+            for rest in engine.release(pin):
+                BACKLOG.free(rest, writer.lock)
 
 
 def _load(space: Any, key: bytes, pause: Pause) -> None:

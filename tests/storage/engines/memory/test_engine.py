@@ -81,6 +81,11 @@ def own(change: Change) -> Change:
     return (kind, keyspace, key, value, *rest)  # type: ignore[return-value]
 
 
+def release(engine: MemoryEngine, pin: Snapshot) -> None:
+    for slices in engine.release(pin):
+        all(slices)
+
+
 def state_of(engine: MemoryEngine) -> Model:
     return [
         {k: (entry_of(v).value, deadline_of(v)) for k, v in space.rows(b"", None, 100, False)}
@@ -157,7 +162,7 @@ class EngineMachine(RuleBasedStateMachine):
                     self.apply([meanwhile.pop()])
                     self.matches_the_model()
         assert found == then
-        self.engine.release(pin)
+        release(self.engine, pin)
 
     @rule(count=st.integers(1, 5))
     def show_what_was_hidden(self, count: int) -> None:
@@ -175,7 +180,7 @@ class EngineMachine(RuleBasedStateMachine):
 
     @rule(pinned=consumes(snapshots))
     def release(self, pinned: Any) -> None:
-        self.engine.release(pinned[0])
+        release(self.engine, pinned[0])
 
     @rule(now=st.sampled_from([0, 499, 500, 1000, 1500, 9000]))
     def due_keys_are_past_their_deadline(self, now: int) -> None:
@@ -207,7 +212,7 @@ def test_old_versions_are_trimmed_while_newer_snapshots_live() -> None:
         engine.apply(put_of(None, 0, b"k", b"%d" % sequence), sequence)
         if sequence % 1000 == 0:
             pins.append(engine.snapshot(sequence))
-            engine.release(pins.pop(0))
+            release(engine, pins.pop(0))
 
     assert len(engine.spaces[0].history) < 10_000
     assert pins[0].get(0, b"k") == b"%d" % pins[0].position
@@ -225,8 +230,8 @@ def test_a_chain_of_old_versions_is_trimmed_however_long_it_is() -> None:
         engine.apply(put_of(None, 0, b"0", b"%d" % sequence), sequence)
         kept.append(engine.snapshot(sequence))
         if len(kept) > 4:
-            engine.release(kept.pop(-2))
-    engine.release(oldest)
+            release(engine, kept.pop(-2))
+    release(engine, oldest)
 
     assert list(engine.spaces[0].history) == [b"0"]
     assert [pin.get(0, b"0") for pin in kept] == [b"%d" % pin.position for pin in kept]
@@ -310,7 +315,7 @@ def test_trimming_forgets_only_the_deleted_keys_that_no_snapshot_sees() -> None:
     engine.apply(Batch(None, [delete(0, name) for name in names]), 2)
     newer = engine.snapshot(2)
     engine.apply(Batch(None, [delete(0, b"seen")]), 3)
-    engine.release(older)
+    release(engine, older)
 
     assert engine.spaces[0].ghosts == {b"seen"}
     assert newer.chunk(0, b"", None, 10, 0)[0] == [(b"seen", b"v")]

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, closing, nullcontext, suppress
-from typing import Any
 
 from marram.compiled import state
 from marram.errors import Closed, Corruption, Error, UnsupportedFormat
@@ -24,7 +23,6 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.layout import checkpoint_path, open_required
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS, EngineContext, Lock, Origin, Progress
-from marram.storage.engines.memory.old_versions import Link
 from marram.storage.engines.memory.pins import RowColumns, Snapshot
 from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.block import Row, stored_key
@@ -57,7 +55,7 @@ class MemoryGeneration:
         context: EngineContext,
         number: int,
         pin: Snapshot,
-        release: Callable[[Snapshot], list[dict[bytes, Link]]],
+        release: Callable[[Snapshot], list[Iterator[bool]]],
     ) -> None:
         """pin: the state to write; release: unpins it."""
         self.position: int = pin.position
@@ -89,7 +87,11 @@ class MemoryGeneration:
         env, lock = self._context.env, self._context.lock
         with lock:
             retired = self._release(self._pin)
-        _free(env, retired)
+        while retired:
+            with lock:
+                if not next(retired[-1], False):
+                    retired.pop()
+            env.pause()
         for space in self._pin.spaces:
             start: bytes | None = b""
             # Unhide the keys that were added meanwhile (space.py), for the next checkpoint.
@@ -132,8 +134,13 @@ class MemoryReplacement:
         self._writer.add(rows)
 
     def finish(self) -> None:
-        """Make the checkpoint durable, and read the map from it. Raises OSError, Corruption."""
+        """Make the checkpoint durable, and check that it loads. Raises OSError, Corruption."""
         self._writer.finish()
+        context = self._context
+        load_checkpoint(context.env, context.directory, self._number, self._origin.store_id, None)
+
+    def load(self) -> None:
+        """Read the map from the checkpoint. Raises OSError, Corruption."""
         context, origin = self._context, self._origin
         load_checkpoint(context.env, context.directory, self._number, origin.store_id, self._into)
         for space in self._into:
@@ -253,9 +260,12 @@ def _slices_of(
 
 
 def load_checkpoint(
-    env: Env, directory: str, generation: int, store_id: bytes, spaces: list[Space]
+    env: Env, directory: str, generation: int, store_id: bytes, spaces: list[Space] | None
 ) -> Origin:
-    """Fill empty spaces from checkpoint.N. Raises Corruption, UnsupportedFormat."""
+    """Fill empty spaces from checkpoint.N. Raises Corruption, UnsupportedFormat.
+
+    spaces: None for a trial, which drops each block's rows as soon as they are loaded.
+    """
     path = checkpoint_path(directory, generation)
     file = open_required(env, path)
     try:
@@ -265,9 +275,10 @@ def load_checkpoint(
             raise Corruption(f"keyspace {table.largest[0]} out of range", path)
         for keyspace in range(KEYSPACES):
             start, stop = stored_key(keyspace, b""), stored_key(keyspace + 1, b"")
-            space = spaces[keyspace]
-            space.map.begin_loading(table.most_rows(start, stop))
+            if spaces is not None:
+                spaces[keyspace].map.begin_loading(table.most_rows(start, stop))
             for block, first, end in table.stretches(start, stop):
+                space = Space() if spaces is None else spaces[keyspace]
                 try:
                     space.load(block, first, end)
                 except ValueError as error:
@@ -289,12 +300,3 @@ def origin_of(table: Table, path: str, store_id: bytes) -> Origin:
     epoch, sequence, time_ms = numbers
     chain = properties.get("chain", 0)  # none in the checkpoints of older versions
     return Origin(store_id, epoch, sequence, time_ms, chain)  # type: ignore[arg-type]
-
-
-def _free(env: Env, retired: list[dict[bytes, Any]]) -> None:
-    """Free old versions in small steps: freeing all at once would stall every thread."""
-    for links in retired:
-        while links:
-            for _ in range(min(1000, len(links))):
-                links.popitem()
-            env.pause()

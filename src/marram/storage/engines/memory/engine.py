@@ -11,10 +11,12 @@ Threading: changes, snapshot() and release() under the store's lock; Snapshot.ge
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 
 from marram.compiled import state
+from marram.errors import Behind
 from marram.foundation.coding.batch import (
+    DATABASES,
     DELETE,
     DELETE_RANGE,
     EDIT,
@@ -46,7 +48,6 @@ from marram.storage.engines.contract import (
 )
 from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, Engine
 from marram.storage.engines.memory.checkpoint import MemoryGeneration, MemoryReplacement
-from marram.storage.engines.memory.old_versions import Link
 from marram.storage.engines.memory.pins import Pins, Snapshot
 from marram.storage.engines.memory.space import Space
 from marram.storage.log.writer import GROW_MAX
@@ -75,7 +76,7 @@ class MemoryEngine(Engine):
 
     def __init__(self) -> None:
         self.spaces: list[Space] = [Space() for _ in range(KEYSPACES)]
-        self._pins = Pins()
+        self._pins: Pins | None = Pins()  # None while it is not loaded
         self.pinned: int = -1
         self._sized_bytes = 0  # what the log is sized for; 0 without a limit
 
@@ -170,6 +171,7 @@ class MemoryEngine(Engine):
         space: Space = self.spaces[keyspace]
         if start == b"" and stop is None:
             # Snapshots hold the old Space itself, so clearing costs nothing.
+            space.retire()
             self.spaces[keyspace] = Space()
             return
         if self.pinned < 0 and not space.ghosts:  # no snapshot needs the old values
@@ -185,15 +187,17 @@ class MemoryEngine(Engine):
     # -- snapshots -------------------------------------------------------------------------------
 
     def snapshot(self, position: int) -> Snapshot:
-        """Pin the current state, which is the state at `position`."""
+        """Pin the current state, which is the state at `position`. Raises Behind."""
+        if self._pins is None:
+            raise Behind("the data is being loaded, after a full copy or a rollback; try again")
         self._pins.add(position)
         self.pinned = position
         for space in self.spaces:
             space.streamed_to = b""
         return Snapshot(self._pins, position, tuple(self.spaces))
 
-    def release(self, snapshot: Pin) -> list[dict[bytes, Link]]:
-        """Unpin a snapshot. Returns old versions of values, so the caller can free them later."""
+    def release(self, snapshot: Pin) -> list[Iterator[bool]]:
+        """Unpin a snapshot; see Engine."""
         assert isinstance(snapshot, Snapshot)
         pins = snapshot.pins
         spaces: Collection[Space] = snapshot.spaces
@@ -229,6 +233,10 @@ class MemoryEngine(Engine):
             for keyspace, start, stop in ranges
         )
 
+    def counts_at_once(self, keyspace: int, now_ms: int) -> bool:
+        """See Engine. A count that gets False takes a snapshot, and so gets its error."""
+        return self.is_loaded
+
     # -- generations -----------------------------------------------------------------------------
 
     def begin_generation(
@@ -247,6 +255,17 @@ class MemoryEngine(Engine):
         return MemoryReplacement(
             context, number, origin, into.spaces, lambda: self.roll_back_to(into)
         )
+
+    def unload(self) -> None:
+        """See Engine."""
+        self._pins, self.pinned = None, -1
+        for keyspace in range(DATABASES):
+            self._delete_range(keyspace, b"", None, 0)
+
+    @property
+    def is_loaded(self) -> bool:
+        """See Engine."""
+        return self._pins is not None
 
     def roll_back_to(self, earlier: Engine) -> None:
         """Take over another engine's keyspaces. Existing snapshots keep the old ones."""

@@ -50,6 +50,10 @@ class Hashes:
         """Record that the keys of [start, stop) were deleted."""
         self._due.remove_range(start, stop)
 
+    def retire(self) -> None:
+        """See Packed.retire()."""
+        self._due.retire()
+
     def due_fields(self, now_ms: int, limit: int) -> list[DueFields]:
         """Return up to `limit` expired fields, grouped by hash. It does not remove them."""
         found = []

@@ -14,6 +14,8 @@ No reader can tell that from their true sequence numbers, and it saves memory wh
 during a checkpoint. No link's sequence is above `kept_at`, so a reader at that position or later
 can ignore `history`.
 
+Old versions are dropped in slices, between which keys may change (rule loop-frees-little).
+
 Threading: changes are made under the store's lock. get_at() needs no lock, because a change enters
 `history` before the map, and a reader looks in the map before `history`. So it finds either the old
 value or the link that leads to it.
@@ -25,8 +27,11 @@ from collections.abc import Iterator
 from typing import Any
 
 from marram.foundation.coding.entry import Stored
+from marram.foundation.knobs import knob
 
 Link = tuple[int, Stored | None, "Link | None"]
+
+_SLICE_KEYS = knob("memory.old_versions.slice_keys", 1024)
 
 
 class Keyspace:
@@ -52,7 +57,7 @@ class Keyspace:
         return None
 
     def _vanish(self, ghost: bytes) -> None:
-        """Remove a ghost from the key order: no snapshot sees it any more."""
+        """Remove a former ghost from the key order, unless the key is in use again."""
 
     # -- older versions --------------------------------------------------------------------------
 
@@ -74,25 +79,34 @@ class Keyspace:
                 if link[0] > position and key >= start and (stop is None or key < stop):
                     yield key
 
-    def forget_history(self) -> dict[bytes, Link]:
-        """Drop all old versions, once no snapshot is live. Returns them, to be freed later."""
-        for key in self.ghosts:
-            self._vanish(key)
-        self.ghosts = set()
-        retired, self.history = self.history, {}
-        return retired
+    def forget_history(self) -> Iterator[bool]:
+        """Drop all old versions, which no snapshot reads. Run the first slice at once.
 
-    def trim_history(self, oldest: int) -> None:
-        """Drop the links that no snapshot at `oldest` or later can reach."""
-        kept: dict[bytes, Link] = {}
-        for key, link in self.history.items():
-            short = _trimmed(link, oldest)
+        Until its slice, a former ghost stays in the key order, where every reader skips it.
+        """
+        retired, ghosts = self.history, self.ghosts
+        self.history, self.ghosts = {}, set()
+        while retired:
+            key = retired.popitem()[0]
+            if key in ghosts:
+                ghosts.discard(key)
+                self._vanish(key)
+            if retired and len(retired) % _SLICE_KEYS == 0:
+                yield True
+
+    def trim_history(self, oldest: int) -> Iterator[bool]:
+        """Drop the links that no snapshot at `oldest` or later can reach, in slices."""
+        keys = list(self.history)
+        while keys:
+            key = keys.pop()
+            short = _trimmed(self.history.get(key), oldest)
             if short is not None:
-                kept[key] = short
-            elif key in self.ghosts:
+                self.history[key] = short
+            elif self.history.pop(key, None) and key in self.ghosts:
                 self.ghosts.discard(key)
                 self._vanish(key)
-        self.history = kept
+            if keys and len(keys) % _SLICE_KEYS == 0:
+                yield True
 
     def _remember(self, key: bytes, sequence: int, pinned: int) -> None:
         """Save a key's current value before it changes, if a snapshot may need it.

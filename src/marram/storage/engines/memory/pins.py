@@ -1,8 +1,8 @@
 """Snapshots of the memory engine, the positions they pin, and when old versions are dropped.
 
-When the last snapshot is released, all old versions are dropped. When the oldest of several is
-released, those that the others cannot reach are dropped, but only if the number of changed keys has
-doubled since the last time: finding them takes a pass over all.
+When no snapshot reads any of a keyspace's old versions, all are dropped. Otherwise, when the oldest
+snapshot is released, those that the others cannot reach are dropped, but only if the number of
+changed keys has doubled since the last time: finding them takes a pass over all.
 
 Not here: the old versions themselves (old_versions.py).
 Threading: everything under the store's lock, except Snapshot.get() and Snapshot.scan().
@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterator, Sequence
 from marram.foundation.coding.entry import Stored, entry_of, is_expired
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import Lock, Rows
-from marram.storage.engines.memory.old_versions import Keyspace, Link
+from marram.storage.engines.memory.old_versions import Keyspace
 from marram.storage.engines.memory.rows import SpaceRows
 from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.frozen import FrozenRows, frozen_copies
@@ -51,26 +51,30 @@ class Pins:
         insort(self._positions, position)
         self.newest = self._positions[-1]
 
-    def remove(self, position: int, spaces: Collection[Keyspace]) -> list[dict[bytes, Link]]:
-        """Unpin a position. spaces: all that a snapshot may read. Returns old versions to free."""
+    def remove(self, position: int, spaces: Collection[Keyspace]) -> list[Iterator[bool]]:
+        """Unpin a position; see Engine.release(). spaces: all that a snapshot may read."""
         positions = self._positions
         positions.remove(position)
         self.newest = positions[-1] if positions else -1
-        retired: list[dict[bytes, Link]] = []
+        retired: list[Iterator[bool]] = []
         size = 0
         for space in spaces:
             if space.history:
-                if positions:
+                if positions and positions[0] < space.kept_at:
                     size += len(space.history)
-                else:
-                    retired.append(space.forget_history())
-        if not positions:
+                elif next(slices := space.forget_history(), False):
+                    retired.append(slices)
+        if not size:
             self._trimmed_size = 0
         elif position < positions[0] and size > 2 * self._trimmed_size + _TRIM_MIN:
-            for space in spaces:
-                space.trim_history(positions[0])
-            self._trimmed_size = sum([len(space.history) for space in spaces])
+            self._trimmed_size = size  # so that no second pass begins meanwhile
+            retired.append(self._trim(spaces, positions[0]))
         return retired
+
+    def _trim(self, spaces: Collection[Keyspace], oldest: int) -> Iterator[bool]:
+        for space in spaces:
+            yield from space.trim_history(oldest)
+        self._trimmed_size = sum([len(space.history) for space in spaces])
 
 
 class Snapshot:

@@ -423,6 +423,12 @@ class Space(Keyspace):
         """See contract.Space."""
         return [] if self.hashes is None else self.hashes.due_fields(now_ms, limit)
 
+    def retire(self) -> None:
+        """Call it when the engine drops this keyspace; see Packed.retire()."""
+        self.map.retire()
+        if self.hashes is not None:
+            self.hashes.retire()
+
     # -- private ---------------------------------------------------------------------------------
 
     def _track_fields(self, key: bytes, first_ms: int) -> None:
@@ -455,7 +461,8 @@ class Space(Keyspace):
         self._remember(key, sequence, pinned)
 
     def _vanish(self, ghost: bytes) -> None:
-        self.map.remove(ghost)
+        if self.map.deadline(ghost) < 0 and ghost not in self.ghosts:
+            self.map.remove(ghost)
 
     def _check(self) -> None:
         """Check the ghosts, the history and the counters; tests call it after every step."""

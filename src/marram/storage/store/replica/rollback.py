@@ -7,14 +7,14 @@ may lie within a frame, so the log that has it is not changed. Instead:
        continues the old one, and it has the batches of that frame that stay
     2. the later logs are removed, the newest first
     3. the new log is renamed into place: this is the moment of the rollback
-    4. the map is loaded from the files, as at an opening, and replaces the present one in one step
+    4. the map is dropped, and loaded from the files as at an opening (rule one-map)
 
 A crash before step 3 leaves the old history, or a prefix of it that is longer than was asked for.
 
 A checkpoint cannot be rolled back. To get before it, a replica needs a full copy (install.py).
 
 Not here: the decision to roll back (cluster/replication/replica.py).
-Threading: any thread. Readers go on; writes are refused meanwhile.
+Threading: any thread. Snapshots go on; writes are refused meanwhile.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from marram.storage.log.tail import Frame
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.recovery import continue_log, log_headers, replay_logs
 from marram.storage.store.replica.diverged import save_diverged
+from marram.storage.store.replica.unloading import unload
 from marram.storage.store.store import Store
 from marram.storage.store.write.invalidation import invalidating_all
 
@@ -113,6 +114,7 @@ def _reload(store: Store, header: LogHeader, after: int, is_committed: bool) -> 
     """Step 4. Raises OSError, Corruption."""
     env, directory, engine = store.env, store.directory, store.engine
     number, store_id = store.generations.number, store.generations.store_id
+    unload(store)
     with engine.hold_files():
         earlier, origin = engines.load(env, directory, number, store_id, store.options)
         numbers = layout.numbered(env.list_dir(directory))["logfile"]

@@ -78,6 +78,9 @@ class LsmReplacement:
             if old is not None:
                 old.close()
 
+    def load(self) -> None:
+        """Nothing: the tables are read when they are used."""
+
     def files(self) -> frozenset[str]:
         """Return the names of the files that were begun."""
         return self._files.names()

@@ -1,0 +1,20 @@
+"""Giving the memory that malloc() holds free back to the kernel. Only glibc needs that.
+
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+_malloc_trim = None
+with suppress(ImportError, AttributeError, OSError, TypeError):  # Windows has no CDLL(None)
+    import ctypes
+
+    _malloc_trim = ctypes.CDLL(None).malloc_trim
+
+
+def trim_heap() -> None:
+    """Each thread allocates from an arena of its own, and cannot use what is free in another."""
+    if _malloc_trim is not None:
+        _malloc_trim(ctypes.c_size_t(0))

@@ -1,0 +1,157 @@
+"""Rule loop-frees-little: dropped maps and old versions are freed in slices."""
+
+from __future__ import annotations
+
+import random
+import sys
+from collections.abc import Iterator
+
+import pytest
+
+import marram
+from marram.foundation.coding.entry import Entry
+from marram.foundation.native.freeing import BACKLOG, Backlog
+from marram.foundation.native.packed import Packed
+from tests.depth import SEED, deep
+from tests.simulated.disk import MemoryEnv
+
+KEYS = [b"%05d" % number for number in range(6000)]
+
+
+@pytest.fixture
+def db() -> Iterator[marram.DB]:
+    with marram.open("/data", env=MemoryEnv(), checkpoint_log_bytes=0) as opened:
+        yield opened
+
+
+def delete(db: marram.DB, keys: list[bytes]) -> None:
+    with db.batch() as batch:
+        for key in keys:
+            batch.delete(key)
+
+
+def check_freed_in_slices(value: bytes, left: int) -> None:
+    """A map had `value` under each of KEYS, and `left` references to it are still to be freed."""
+    assert left > len(KEYS) // 2
+    before = sys.getrefcount(value)
+    while BACKLOG.free_some():
+        freed = before - sys.getrefcount(value)
+        assert freed <= 1024
+        before, left = before - freed, left - freed
+    assert left == 0
+
+
+@pytest.mark.usefixtures("deferred_freeing")
+@pytest.mark.parametrize("how", ["clear", "clear under a snapshot", "delete", "two snapshots"])
+def test_values_are_freed_a_slice_at_a_time(db: marram.DB, how: str) -> None:
+    value = bytes(1024)  # the map refers to a value of this size
+    unused = sys.getrefcount(value)
+    for key in KEYS:
+        db.store.engine.spaces[0].put(key, value, 0, -1)
+    snapshot = db.snapshot()
+    if how == "clear":
+        snapshot.close()
+    if how.startswith("clear"):
+        db.clear()
+    else:
+        delete(db, KEYS)
+    with db.snapshot() as newer:
+        if how == "two snapshots":
+            db.put(b"later", b"")
+        assert how == "clear" or (snapshot.get(KEYS[0]) == value and not BACKLOG)
+        snapshot.close()
+        del snapshot
+
+        left = sys.getrefcount(value) - unused
+        check_freed_in_slices(value, left)
+        assert list(newer.scan()) == []
+    db.store.engine.spaces[0]._check()
+
+
+def test_a_program_frees_at_once(db: marram.DB) -> None:
+    db.put_many(dict.fromkeys(KEYS, b""))
+    with db.snapshot():
+        delete(db, KEYS)
+    assert db.store.engine.spaces[0].map.keys(b"", None, 1, False, True) == []
+
+
+def test_a_full_backlog_leaves_the_work_to_its_caller() -> None:
+    backlog, work = Backlog(2), [iter([True] * 3) for _ in range(3)]
+    backlog.freers = 1
+    for slices in work:
+        backlog.free(slices)
+    assert [len(list(slices)) for slices in work] == [3, 3, 0]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("deferred_freeing")
+@pytest.mark.parametrize("count", [0, 1, 121, 5000, 40_000])
+def test_a_map_of_any_shape_releases_all_its_values(count: int) -> None:
+    """With tombstones, deadlines, several regions, and long keys that are not in the tree yet."""
+    rng, value, packed = random.Random(SEED), bytes(1024), Packed(Entry)
+    unused = sys.getrefcount(value)
+    for _ in range(count):
+        packed.put(rng.randbytes(8), rng.choice([value, Entry(value, 5, 0), bytes(900), None]))
+    late = [rng.randbytes(rng.choice([9, 2100])) for _ in range(min(count, 5000))]
+    packed.put_many(late, [b""] * len(late), 0)
+
+    packed.retire()
+    del packed
+
+    assert bool(BACKLOG) == (count >= 5000)
+    while BACKLOG.free_some():
+        pass
+    assert sys.getrefcount(value) == unused
+
+
+def test_a_walk_in_the_fallback_misses_no_key_while_tombstones_are_removed() -> None:
+    packed = Packed(Entry)
+    if not hasattr(packed, "_order"):
+        pytest.skip("no other thread runs during a compiled walk")
+    kept = KEYS[3000::2]
+    for key in KEYS:
+        packed.put(key, None)
+    seen, gone = set(), sorted(set(KEYS) - set(kept), reverse=True)
+    for key in packed._order.between(b"", None, False):
+        seen.add(key)
+        if gone:
+            packed.remove(gone.pop())
+    assert seen >= set(kept)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("deferred_freeing")
+@pytest.mark.parametrize("engine", ["memory", "lsm"])
+def test_anything_may_happen_between_two_slices(engine: str) -> None:
+    rng, env, model = random.Random(SEED), MemoryEnv(), dict[bytes, bytes]()
+    snapshots, slices = [], 0
+    with marram.open("/data", env=env, engine=engine) as db:
+        for step in range(100 + deep(300)):
+            some = rng.sample(KEYS, rng.choice([3, 3000, 5000]))
+            match rng.choice(["put", "delete", "open", "close", "free"] * 3 + ["checkpoint"]):
+                case "put":
+                    db.put_many(dict.fromkeys(some, b"%d" % step))
+                    model = model | dict.fromkeys(some, b"%d" % step)
+                case "delete":
+                    delete(db, some)
+                    model = {key: model[key] for key in model.keys() - set(some)}
+                case "open" if len(snapshots) < 3:
+                    snapshots.append((db.snapshot(), model))
+                case "close" if snapshots:
+                    snapshot, then = snapshots.pop(rng.randrange(len(snapshots)))
+                    assert dict(snapshot.scan()) == then
+                    snapshot.close()
+                case "free":
+                    slices += BACKLOG.free_some()
+                    assert (len(db), dict(db.scan())) == (len(model), model)
+                case "checkpoint":
+                    db.checkpoint()
+        for snapshot, _ in snapshots:
+            snapshot.close()
+        while BACKLOG.free_some():
+            slices += 1
+        assert slices
+        if engine == "memory":
+            db.store.engine.spaces[0]._check()
+    with marram.open("/data", env=env) as db:
+        assert dict(db.scan()) == model
