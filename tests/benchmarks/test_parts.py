@@ -24,7 +24,7 @@ from marram.lab.bench.comparisons.peers import peers
 from marram.lab.prove.others import postgres_programs
 from tests.network.hosts import lacking
 
-PROGRAMS = dict.fromkeys(("server", "everyday", "workers", "failover"), "redis-server")
+PROGRAMS = dict.fromkeys(("server", "pauses", "everyday", "workers", "failover"), "redis-server")
 PROGRAMS |= {"cluster": "etcd", "network": "etcd", "protocols": "etcd"}
 
 
