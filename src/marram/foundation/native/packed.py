@@ -223,9 +223,7 @@ class Packed:
         for key, value in zip(keys, values, strict=True):
             if self._order.lasts and key <= self._order.lasts[-1]:
                 raise ValueError("keys do not ascend")
-            self._order.add(key)
-            self._stored[key] = value
-            self._count(key, 1)
+            self.put(key, value)
 
     def begin_loading(self, count: int) -> None:
         """Prepare for about `count` keys or more. The map uses extra memory until end_loading()."""
