@@ -38,7 +38,9 @@ def group(tmp_path: Path, engine: str, disks_mb: tuple[int, ...]) -> Iterator[Gr
             stack.callback(umount, tmp_path / name)
         # On a busy machine, shorter timeouts would leave outcomes unknown.
         timeouts = ("--election-timeout-ms", "5000", "--ack-timeout-s", "30")
-        yield stack.enter_context(Group(tmp_path, "--engine", engine, *timeouts, is_relayed=False))
+        group = Group(tmp_path, "--engine", engine, *timeouts, is_relayed=False)
+        group.program = {"pipesize": 1 << 20}  # a server blocks when its unread log fills the pipe
+        yield stack.enter_context(group)
 
 
 def send(group: Group, name: str, commands: list[tuple[bytes, ...]]) -> list[Any]:
