@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Set
 from dataclasses import dataclass, field
+from errno import EMFILE, ENFILE, ENOMEM
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -77,7 +78,8 @@ def verify_store(store: Store, progress: Progress | None = None) -> Report:
             verifier.run()
         verifier.tables()
         check_not_closed()  # or files that are out of reach would be reported as problems
-        store.damage = next(iter(verifier.report.problems), "")
+        damage = (each for each in verifier.report.problems if each not in verifier.not_damage)
+        store.damage = "" if verifier.report.ok else next(damage, store.damage)
     finally:
         if pin is not None:
             store.release(pin)
@@ -130,6 +132,7 @@ class _Verifier:
         self._note = note
         self._known = known  # files in use that the manifest does not list
         self.report = Report()
+        self.not_damage: set[str] = set()  # the problems that a sound store may have
         self.before_read: Callable[[], None] = lambda: None
         self._listed: list[tuple[str, Callable[[File], None]]] = []
         self._origin: Origin | None = None  # the position that the checkpoint claims to have
@@ -184,20 +187,27 @@ class _Verifier:
                 path,
                 lambda file, h=header, f=following, live=is_live: self._log(file, h, f, live),  # type: ignore[misc]
             )
+        count = len(report.problems)
         for name in names:
             if layout.is_diverged(name):
                 self._check(f"{self._directory}/{name}", _read_diverged)
+        self.not_damage.update(report.problems[count:])  # the store never reads these files
 
     def tables(self) -> None:
         """Check the tables and blobs that run() found in the manifest, if any."""
         for path, read in self._listed:
             self._check(path, read)
 
+    def _failed(self, problem: str, error: Exception) -> None:
+        self.report.problems.append(problem)
+        if isinstance(error, OSError) and error.errno in (EMFILE, ENFILE, ENOMEM):
+            self.not_damage.add(problem)
+
     def _check(self, path: str, check: Callable[[File], None]) -> None:
         try:
             file = self._env.open(path)
         except OSError as error:
-            self.report.problems.append(f"{path}: {error.strerror or error}")
+            self._failed(f"{path}: {error.strerror or error}", error)
             return
         size = 0
         try:
@@ -208,7 +218,7 @@ class _Verifier:
         except (Corruption, UnsupportedFormat) as error:
             self.report.problems.append(str(error))
         except (OSError, Error) as error:
-            self.report.problems.append(f"{path}: {error}")
+            self._failed(f"{path}: {error}", error)
         finally:
             file.close()
         self.report.checked.append((path.rpartition("/")[2], size))
@@ -227,7 +237,7 @@ class _Verifier:
         try:
             is_listing = engines.engine_of(self._env, self._directory, generation) == engines.LSM
         except (OSError, Error) as error:
-            self.report.problems.append(str(error))
+            self._failed(str(error), error)
             return
         if is_listing:
             self._check(checkpoint, lambda _: self._listing(generation, store_id))
@@ -320,7 +330,7 @@ class _Verifier:
             finally:
                 file.close()
         except (OSError, Error) as error:
-            self.report.problems.append(str(error))
+            self._failed(str(error), error)
             return None
         if header is not None and header.number != number:
             self.report.problems.append(f"{path}: it is logfile.{header.number} by its header")
