@@ -367,7 +367,8 @@ class OrphanSweeper:
                 swept, self._slots = self._slots, NO_SLOTS
                 shard.write(moves=replace(shard.moves, orphaned=shard.moves.orphaned - swept))
                 return
-        except (Error, OSError):  # such as a full disk; the next tick begins another pass
+        except (Error, OSError) as error:  # such as a full disk; the next tick begins another pass
+            store.note_damage(error)
             self._slots = NO_SLOTS
             return
         shard.later(_PAUSE_S, lambda: self._slice(keys[-1] + b"\0"))

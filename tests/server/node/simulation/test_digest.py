@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from marram.foundation.protocol.replies import OK
+from marram.storage.store.replica.unloading import unload
 from tests.depth import SEED, deep
 from tests.differential.elements import GROUPS, Generator
 from tests.differential.test_hash_deadlines import Draw
@@ -72,3 +73,12 @@ def test_nodes_agree_whatever_their_engines_restarts_and_compactions(seed: int) 
             first = shard.ask(leader, "VERIFY", "DIGEST")
             for host in others:
                 assert shard.ask(host, "VERIFY", "DIGEST", *map(bytes.decode, first[1:])) == first
+
+
+def test_a_server_has_no_digest_between_dropping_its_map_and_loading_the_next() -> None:
+    world = World(engine="memory")
+    client = world.client()
+    assert client("SET", "k", "v") == OK
+    unload(world.store)
+    assert "being loaded" in client("VERIFY", "DIGEST").text
+    world.store.close()

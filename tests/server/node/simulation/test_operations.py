@@ -7,8 +7,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from marram.cluster.sharding.moves import Moves
 from marram.errors import Corruption
 from marram.foundation.coding.batch import Batch, put
+from marram.foundation.coding.slots import Slots
 from marram.foundation.protocol.replies import OK
 from tests.depth import SEED, deep
 from tests.server.node.simulation.hosts import Host
@@ -115,6 +117,42 @@ def test_without_a_sound_majority_a_damaged_leader_stays_and_all_are_ready(shard
     shard.time.advance(5000)
     assert [list(found_at(host)) for host in shard.members] == [["damaged"]] * 3
     assert shard.ask(shard.hosts["a"], "SET", "new", "v") == OK
+
+
+def test_a_damaged_successor_does_not_hand_over_again(shard: Shard) -> None:
+    leaders = []
+    for _ in range(2):
+        damage_table(shard.leader)
+        a_verification(shard.leader)
+        shard.time.advance(6000)
+        assert shard.leader.server is not None
+        leaders.append((shard.leader.name, shard.leader.server.store.epoch))
+    assert leaders[0] == leaders[1] and shard.leader.name != "a"
+
+
+def test_a_follower_reports_the_damage_that_a_leaders_write_meets(shard: Shard) -> None:
+    a, _, c = shard.members
+    assert shard.ask(a, "DEL", *KEYS) == len(KEYS)
+    assert shard.ask(a, "HSET", "hash", "long", VALUE * 10) == 1
+    assert marram(a, "compact").code == 0
+    damage_table(c)
+    c.kill()  # so that the hash is not cached
+    c.start()
+    shard.time.advance(2000)
+    assert not found_at(c)
+    assert shard.ask(a, "HSET", "hash", "new", "v") == 1
+    shard.time.advance(2000)
+    assert "c:7379 has a damaged file" in marram(a, "cluster", "status").out
+
+
+def test_deleting_the_keys_of_moved_slots_reports_the_damage_that_it_meets(shard: Shard) -> None:
+    a = shard.hosts["a"]
+    assert a.server is not None
+    damage_table(a)
+    slots = a.server.membership.shard
+    a.server.run(lambda: slots.write(moves=Moves(orphaned=Slots.read("1"))))
+    shard.time.advance(1000)
+    assert "damaged" in found_at(a)
 
 
 def test_a_lone_server_goes_on_serving_and_a_checkpoint_ends_its_damage() -> None:
