@@ -464,7 +464,7 @@ def test_readers_beside_installations_see_the_one_state_or_the_other(engine: str
     install(sources[0], store)
     db = DB(store)
     failures: list[BaseException] = []
-    is_over = threading.Event()
+    is_over, has_read = threading.Event(), threading.Event()
 
     def read() -> None:
         try:
@@ -475,8 +475,9 @@ def test_readers_beside_installations_see_the_one_state_or_the_other(engine: str
                     with db.snapshot() as snapshot:
                         assert len(list(snapshot.scan())) in (60, 90)
                         get = snapshot.get if engine == "memory" else db.get
-                        assert get(b"key-0003") == states[0][0, b"key-0003"][0]
+                        assert {get(b"key-0003")} == {each[0, b"key-0003"][0] for each in states}
                         assert get(b"key-0171") in (None, states[1][0, b"key-0171"][0])
+                    has_read.set()
         except BaseException as error:
             failures.append(error)
 
@@ -493,10 +494,13 @@ def test_readers_beside_installations_see_the_one_state_or_the_other(engine: str
         thread.start()
     for number in range(12):
         install(sources[(number + 1) % 2], store)
+    has_read.clear()
+    reads_again = has_read.wait(60)
     is_over.set()
     for thread in threads:
         thread.join(60)
     assert not failures, failures
+    assert reads_again
     assert state_of(store) == states[0]
     assert db.verify().ok
     db.close()
