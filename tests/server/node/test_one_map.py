@@ -5,12 +5,14 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager
 from typing import Any
 
 import pytest
 
 from marram.cluster.replication.election import Role, TimeoutNow
 from marram.errors import Behind
+from marram.foundation.coding.slots import slot_of
 from marram.foundation.native.freeing import BACKLOG
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import Deferred
@@ -142,16 +144,63 @@ def test_reads_go_on_if_the_link_ends_before_the_load_begins(net: Net, replica: 
     assert held.reply == b"old"
 
 
-def test_a_member_votes_but_does_not_campaign_while_it_loads(net: Net, watch: Watch) -> None:
+@pytest.mark.parametrize("replica", ["copy"], indirect=True)
+def test_reads_go_on_while_a_copy_waits_for_a_checkpoint_or_a_verification(
+    net: Net, replica: World, watch: Watch, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    generations, replies = replica.store.generations, []
+    held = generations.held
+
+    def wait() -> AbstractContextManager[None]:
+        replies.append(send(replica.client(), b"GET", b"k"))
+        return held()
+
+    watch(lambda: monkeypatch.setattr(generations, "held", wait), lambda: None)
+    net.settle()
+
+    assert replies[0] == b"old"
+
+
+@pytest.fixture
+def late(net: Net) -> World:
+    """The third node of a shard, after "a" and "b". It takes a full copy once the net runs."""
     first = net.world("a", cluster="new", options=OPTIONS)
-    other, _ = (net.world(name, cluster="a", options=OPTIONS) for name in "bc")
+    for name in "bc":
+        net.world(name, cluster="a", options=OPTIONS)
     net.advance(5000)
     net.stop("c")
     for _ in range(2):
         first.client()("SET", "k", "new")
         net.advance(100)
         first.client()("CHECKPOINT")
-    late = net.world("c", machine=net.worlds["c"].machine, options=OPTIONS)
+    return net.world("c", machine=net.worlds["c"].machine, options=OPTIONS)
+
+
+def test_a_member_whose_load_has_failed_shows_no_empty_slot(
+    net: Net, late: World, watch: Watch
+) -> None:
+    held = list[Deferred]()
+
+    def fail_without_a_leader() -> None:
+        for name in "ab":
+            net.cut(late, net.worlds[name])
+        while not late.node.clients.is_leaderless:
+            net.advance(100)
+        held.append(send(late.client(), b"CLUSTER", b"COUNTKEYSINSLOT", b"%d" % slot_of(b"k")))
+        late.env.add(Fault("read", "*checkpoint*"))
+
+    watch(lambda: None, fail_without_a_leader)
+    net.advance(5000)
+    net.advance(10_000)
+
+    assert late.store.failure is not None
+    assert isinstance(held[0].reply, ErrorReply)
+
+
+def test_a_member_votes_but_does_not_campaign_while_it_loads(
+    net: Net, late: World, watch: Watch
+) -> None:
+    first, other = net.worlds["a"], net.worlds["b"]
     member = late.node.replication.membership
 
     def check_load() -> None:

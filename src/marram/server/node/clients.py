@@ -244,7 +244,7 @@ class Clients:
         if self.is_loading and reads_keys(row, session.queue or ()):
             return True
         if self._is_leaderless:
-            needs_leader = row.reveals or row.may_write or row.name in _CHANGE_USERS
+            needs_leader = reads_keys(row) or row.may_write or row.name in _CHANGE_USERS
             if row.name == "exec" or (session.queue is None and needs_leader):
                 return True
         if self._stalled:
