@@ -176,7 +176,7 @@ def test_clients_that_read_during_the_switch_to_a_full_sync_are_answered(
         assert env.is_in_place.wait(DEADLINE_S)
         with replica.connect() as reader:
             reader.command(b"GET", b"k")
-            until(lambda: replica.call(lambda s: s.node.rows.total_calls()))
+            until(lambda: replica.call(lambda s: any(each.blocked for each in s.node.clients)))
             env.may_go_on.set()
             assert reader.reply() == b"v"
         client.ask(b"SET", b"k", b"w")

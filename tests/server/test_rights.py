@@ -84,6 +84,7 @@ REQUESTS = {
     "batch": ("write", "/v1/batch", '{"ops": [{"op": "delete", "key": "k"}]}'),
     "watch": ("read", "/v1/watch", None),
     "stats": ("dangerous", "/v1/stats", None),
+    "node_stats": ("dangerous", f"/v1/nodes/{40 * '0'}/stats", None),
     "recent": ("dangerous", "/v1/recent", None),
     "metrics": ("dangerous", "/metrics", None),
     "checkpoint": ("admin", "/v1/checkpoint", "{}"),
