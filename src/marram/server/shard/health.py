@@ -132,6 +132,7 @@ class HealthReports:
             if each.reason == "no_majority":
                 trouble = trouble or f"{NO_MAJORITY}. {each.advice}"
         spare_bytes = problems.spare_bytes
-        memory_bytes = self._state.replication.room.memory.spare_bytes
-        could_lead = min(spare_bytes, memory_bytes) >= AMPLE_BYTES and not problems.syncs.is_slow
+        memory = self._state.replication.room.memory
+        has_memory = memory.spare_bytes >= min(AMPLE_BYTES, memory.limit_bytes // 20)
+        could_lead = spare_bytes >= AMPLE_BYTES and has_memory and not problems.syncs.is_slow
         return Health(could_lead, trouble), spare_bytes < _SHORT_BYTES
