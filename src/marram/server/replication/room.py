@@ -5,7 +5,8 @@ for it. Otherwise it could never be committed, and all later reads and deletions
 
 This is credit-based flow control. Each replica sends an Offer: how many bytes of log it has room
 for, after a given batch. The leader lets its log grow for new data only as far as a quorum has
-offered, so no writer can outrun the offers. A replica of release 0.7 counts as having room.
+offered, so no writer can outrun the offers. Once half of that is in flight, writers wait for the
+next offers, because overwrites use up no room. A replica of release 0.7 counts as having room.
 
 An offer is an estimate, and another program may take the room. A replica that then has none drops
 its link, and tries again later. But if the other links are no quorum, the leader says so in a
@@ -33,12 +34,15 @@ if TYPE_CHECKING:
 
 _DISK_COPIES: Final = 3  # a batch takes room in the log, in a flush, and in the reserve
 _MEMORY_COPIES: Final = 2  # in the map, and in its frame
+_ARRIVING_COPIES: Final = 3  # at a replica, in the link's buffer too
+_WINDOW_BYTES: Final = 1 << 20  # a replica that offers less is nearly full: no writer waits for it
 
 
 class ServerRoom:
     """The OuterLimits of a node's store (store/room/room.py).
 
     is_needed: this is a replica, without which its upstream cannot commit.
+    arrived_bytes: the size of the upstream's frame that is being written. It is in memory already.
     """
 
     def __init__(
@@ -47,6 +51,7 @@ class ServerRoom:
         """links: the caller keeps it up to date."""
         self.memory: MemoryLimit = MemoryLimit(node.store)
         self.is_needed: bool = False
+        self.arrived_bytes: int = 0
         self._node = node
         self._links = links
         self._levels = levels
@@ -65,7 +70,8 @@ class ServerRoom:
         if memory.limit_bytes and (memory.spare_bytes or may_refuse):
             memory.measure()
         spare_bytes = memory.utmost_bytes if self.is_needed else memory.spare_bytes
-        here, there = spare_bytes // _MEMORY_COPIES - size_bytes, self.offered_bytes - pending
+        here = spare_bytes // _MEMORY_COPIES + self.arrived_bytes - size_bytes
+        there = self.offered_bytes - pending
         if may_refuse and here < 0:
             raise OutOfMemory(
                 f"not enough memory for {size_bytes} more bytes: this server's control group is "
@@ -76,7 +82,24 @@ class ServerRoom:
             if self._offer is not None and self._offer.is_memory:
                 raise OutOfMemory(f"not enough memory {what}; delete keys, or raise their limits")
             raise StoreFull(f"no room {what}: No space left on device; delete keys, or add space")
-        return min(here, there)
+        window_bytes = there - self._kept_bytes(self._offer)
+        if window_bytes < 0 <= there:
+            self._node.loop.call_soon_threadsafe(self.count_offers)
+        return min(here, there, max(0, window_bytes))
+
+    @staticmethod
+    def _kept_bytes(offer: Offer | None) -> int:
+        """Return the part of an offer that is kept for writes that come before a stall begins."""
+        return offer.size_bytes // 2 if offer and offer.size_bytes >= _WINDOW_BYTES else 0
+
+    def _is_outrun(self, link: ReplicaConnection) -> bool:
+        """Whether so much is in flight to a replica that writers should wait for its next offer."""
+        store, kept_bytes = self._node.store, self._kept_bytes(link.offer)
+        if not kept_bytes or link.offer is None or link.offer.received >= store.last:
+            return False  # no better offer is due
+        groups = (store.positions.in_flight, store.positions.open)
+        pending = sum(group.size_bytes for group in groups if group is not None)
+        return store.logs.written_bytes() + pending > link.offered_until - kept_bytes
 
     def tick(self) -> None:
         """Measure the memory, free a memtable if it is short, and count the offers."""
@@ -95,8 +118,10 @@ class ServerRoom:
             self._until = min(until, NUMBER_MAX)
             self._offer = next((link.offer for link in links if link.offered_until == until), None)
         is_freeing = self._offer is not None and self._offer.is_freeing
-        self._node.upkeep.stalls.awaits_replica = until > 0 and is_freeing
-        self._node.store.room.narrow(min(self.offered_bytes, self.memory.spare_bytes))
+        keeps_up = reached({link.feed.node_id: 1 for link in links if not self._is_outrun(link)})
+        self._node.upkeep.stalls.await_replica(until > 0 and (is_freeing or not keeps_up))
+        window_bytes = self.offered_bytes - self._kept_bytes(self._offer)
+        self._node.store.room.narrow(min(window_bytes, self.memory.spare_bytes))
 
     def offer(self) -> Offer:
         """Return what this replica has room for, without its reserves."""
@@ -106,6 +131,6 @@ class ServerRoom:
         if disk_bytes < PIECE_BYTES or store.why_full(PIECE_BYTES) or store.room.pace.flush_error():
             disk_bytes = 0
         self.memory.measure()
-        on_disk, in_memory = disk_bytes // _DISK_COPIES, self.memory.spare_bytes // _MEMORY_COPIES
+        on_disk, in_memory = disk_bytes // _DISK_COPIES, self.memory.spare_bytes // _ARRIVING_COPIES
         is_freeing = store.room.pace.is_making_room()
         return Offer(store.last, min(on_disk, in_memory), in_memory < on_disk, is_freeing)

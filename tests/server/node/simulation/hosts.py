@@ -252,7 +252,8 @@ class Server:
         if not (limit := self.host.memory_bytes):
             return []
         assert self.used_bytes() <= limit, f"{self} is killed at its memory limit"
-        return [(limit - self.used_bytes(), limit)]
+        frame_bytes = 2 * self.replication.room.arrived_bytes  # as received, and decoded
+        return [(limit - self.used_bytes() - frame_bytes, limit)]
 
     def _make_committer(self) -> Committer:
         """Its thread runs when a job's sync would end, and returns when there is no job left."""

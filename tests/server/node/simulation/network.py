@@ -75,6 +75,8 @@ class Wire:
 
     get_write_buffer_size = unsent_bytes
     abort = close
+    pause_reading = pause
+    resume_reading = resume
 
     def is_closing(self) -> bool:
         return not self.is_open

@@ -179,6 +179,26 @@ def test_a_full_copy_that_would_not_fit_in_memory_is_not_loaded() -> None:
         data.check_at(*shard.hosts.values())
 
 
+@pytest.mark.parametrize("size_mb", [2, 2.5, 3.5])
+def test_followers_take_every_long_value_that_their_leader_admits(size_mb: float) -> None:
+    with shard_of("memory", "memory", 100, 16, 16) as shard:
+        data = Data(shard, 1, int(size_mb * MB))
+        assert (data.add() is None) == (size_mb < 8 / 3)
+        data.check_at(*shard.hosts.values())
+
+
+def test_a_writer_that_outruns_the_offers_waits_for_them() -> None:
+    with shard_of("memory", "memory", 8, 8, 8) as shard:
+        replies: list[Any] = []
+        connection = Connection(shard.hosts["a"])
+        shard.network.delay_ms = lambda: 30
+        for _ in range(24):
+            connection.send((("SET", "k", "v" * 100_000), replies.append))
+            shard.time.advance(2)
+        assert shard.time.until(lambda: len(replies) == 24, 5000)
+        assert replies == [OK] * 24
+
+
 def test_a_memtable_is_flushed_when_memory_is_short() -> None:
     with shard_of("memory", "lsm", 50, 4, 4) as shard:
         data = Data(shard, 4, 40_000)  # values in blobs, which fill no cache
@@ -188,8 +208,9 @@ def test_a_memtable_is_flushed_when_memory_is_short() -> None:
         assert len(data.values) * 40_000 > 5 * MB
 
 
-def test_a_leader_without_memory_hands_over() -> None:
-    with shard_of("memory", "memory", 2, 100, 100) as shard:
+@pytest.mark.parametrize("others_mb", [20, 100])
+def test_a_leader_without_memory_hands_over(others_mb: int) -> None:
+    with shard_of("memory", "memory", 2, others_mb, others_mb) as shard:
         data, a = Data(shard), shard.hosts["a"]
         assert "control group" in data.fill().text
         shard.time.advance(4000)

@@ -24,7 +24,7 @@ from marram.storage.store.store import Store
 _logger = logging.getLogger("marram.server.node")
 
 LOOK_S: Final = 0.01
-"""How often a stall checks whether it is over. Only ticks begin one."""
+"""How often a stall checks whether it is over."""
 _LONG_MS: Final = 1000  # a stall this long is logged
 
 
@@ -41,8 +41,7 @@ class Stalls:
 
     def __init__(self, store: Store, env: Env, loop: Loop, gate: Gate) -> None:
         self.count: int = 0
-        self.awaits_replica: bool = False
-        """A replica that writes need is making room on its disk (replication/room.py)."""
+        self._awaits_replica = False
         self._store = store
         self._env = env
         self._loop = loop
@@ -65,9 +64,15 @@ class Stalls:
         """Return the count and the total duration, in the format of a store's stats()."""
         return {"count": self.count, "ms": self.total_ms}
 
+    def await_replica(self, is_awaited: bool) -> None:
+        """Begin or end waiting for a replica to offer more room (replication/room.py)."""
+        self._awaits_replica = is_awaited
+        if is_awaited:
+            self._begin()
+
     def look(self) -> None:
         """Check the engine, and begin or end a stall."""
-        if self._store.room.must_wait() or self.awaits_replica:
+        if self._store.room.must_wait() or self._awaits_replica:
             self._begin()
         else:
             self.end()
@@ -80,7 +85,7 @@ class Stalls:
         self._began_ns = None
         self._ended_ms += took_ms
         if took_ms >= _LONG_MS:
-            _logger.warning("writers waited %d ms for flushes or compactions", took_ms)
+            _logger.warning("writers waited %d ms for flushes, compactions or replicas", took_ms)
         self._gate.stall(False)
 
     def reset(self) -> None:
