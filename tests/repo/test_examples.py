@@ -204,6 +204,8 @@ def test_no_example_of_the_manual_escapes_the_tests() -> None:
         prose = re.sub(r"(?ms)^```.*?^```$", "", (ROOT / page).read_text())
         if page not in (
             "docs/buckets.md",
+            "docs/cluster.md",
+            "docs/kubernetes.md",
             "docs/runbooks.md",
         ):  # other tests read their indented steps
             escaping += [f"{page}: {line}" for line in re.findall(r"\n\n {4}(.*)", prose)]

@@ -22,7 +22,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from marram.cluster.replication.messages import NUMBER_MAX, Offer
 from marram.errors import OutOfMemory, StoreFull
 from marram.server.node.pipeline import Pipeline
 from marram.server.node.reports.memory_limit import MemoryLimit
@@ -30,8 +29,10 @@ from marram.server.replication.ack_levels import AckLevels
 from marram.storage.store.disk.shares import PIECE_BYTES
 
 if TYPE_CHECKING:
+    from marram.cluster.replication.messages import Offer
     from marram.server.replication.replica_connection import ReplicaConnection
 
+_UNLIMITED: Final = (1 << 63) - 1
 _DISK_COPIES: Final = 3  # a batch takes room in the log, in a flush, and in the reserve
 _MEMORY_COPIES: Final = 2  # in the map, and in its frame
 _ARRIVING_COPIES: Final = 3  # at a replica, in the link's buffer too
@@ -55,7 +56,7 @@ class ServerRoom:
         self._node = node
         self._links = links
         self._levels = levels
-        self._until = NUMBER_MAX  # the LogFiles.written_bytes() for which a quorum has room
+        self._until = _UNLIMITED  # the LogFiles.written_bytes() for which a quorum has room
         self._offer: Offer | None = None  # of the last replica in that quorum
         node.store.room.limits = self
 
@@ -115,7 +116,7 @@ class ServerRoom:
             link.demand(not reached({each.feed.node_id: 1 for each in links if each is not link}))
         until = reached({link.feed.node_id: link.offered_until for link in links})
         if until:  # else the last offers hold: their replicas may have left because they are full
-            self._until = min(until, NUMBER_MAX)
+            self._until = min(until, _UNLIMITED)
             self._offer = next((link.offer for link in links if link.offered_until == until), None)
         is_freeing = self._offer is not None and self._offer.is_freeing
         keeps_up = reached({link.feed.node_id: 1 for link in links if not self._is_outrun(link)})
@@ -125,7 +126,9 @@ class ServerRoom:
 
     def offer(self) -> Offer:
         """Return what this replica has room for, without its reserves."""
-        store, disk_bytes = self._node.store, NUMBER_MAX
+        from marram.cluster.replication.messages import Offer  # a lone server starts without it
+
+        store, disk_bytes = self._node.store, _UNLIMITED
         with suppress(OSError):  # then only the log finds out
             disk_bytes = store.reserve.disk().spare_bytes() + store.history.stats()["kept_bytes"]
         if disk_bytes < PIECE_BYTES or store.why_full(PIECE_BYTES) or store.room.pace.flush_error():
