@@ -44,7 +44,6 @@ ABOUT_ALL_PARTS = (  # so these pages have no status of their own
     "how-it-works.md",
     "install.md",
     "limits.md",
-    "memory-and-disk.md",
     "server-tutorial.md",
     "symptoms.md",
     "tuning.md",
@@ -89,7 +88,6 @@ ONLY_NAMED = re.compile(  # their notes repeat what Redis does, or a row of devi
 def manual() -> list[str]:
     """The pages that are written for users, except generated ones, reports and contents."""
     names = {page.name for page in DOCS.glob("*.md")} - {*GENERATED, *REPORTS, *BOOKS}
-    names |= {f"details/{page.name}" for page in DOCS.glob("details/*.md")}
     return ["README.md", *(f"docs/{name}" for name in sorted(names))]
 
 
@@ -277,7 +275,6 @@ def test_each_page_has_the_status_that_the_table_of_labels_gives_it() -> None:
     }
     assert sorted(labels.items()) == sorted(labelled_pages())
     unlabelled = {page.removeprefix("docs/") for page in manual() if page not in labels}
-    unlabelled = {page for page in unlabelled if not page.startswith("details/")}  # see its guide
     assert unlabelled == set(ABOUT_ALL_PARTS), "put a label below the title, as in docs/locks.md"
 
 
