@@ -17,7 +17,7 @@ from marram.storage.engines.lsm.read import tables
 from marram.storage.store.opening import open_store
 from tests.depth import DEPTH
 from tests.simulated.disk import MemoryEnv, _MemoryFile
-from tests.storage.engines.lsm.stores import DIRECTORY, engine_of, open_lsm
+from tests.storage.engines.lsm.stores import DIRECTORY, engine_of, open_lsm, tables_with_keys
 
 pytestmark = pytest.mark.parametrize("times", [1, 10] if DEPTH >= 1 else [1])
 
@@ -91,7 +91,9 @@ def test_a_quiet_store_frees_the_space_of_expired_keys(times, situation, size):
         assert file_bytes(db) < before / 20
         assert len(db) == (10 * times if situation == "some last long" else 0)
         rest(env, 30 * DAY)
-        assert (file_bytes(db), env.timers) == (0, [])
+        version = engine_of(db).map.tree.version
+        assert (len(version), tables_with_keys(db.store), version.blob_bytes) == (1, 0, 0)
+        assert env.timers == []
 
 
 def test_expired_tables_are_dropped_unread_and_the_count_stays_right(times, reads):
