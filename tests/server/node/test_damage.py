@@ -69,6 +69,7 @@ def test_upkeep_records_the_damage_that_it_meets(
 def test_a_file_that_verify_cannot_open_is_damaged_unless_descriptors_are_short(
     world: World, files: str, code: int
 ) -> None:
+    world.machine.run_background()  # a flush or a compaction would fail the store instead
     world.env.add(Fault("open", files, error=code, times=None))
     assert world.client(3)("VERIFY")[b"problems"]
     assert bool(world.store.damage) == (code in (errno.EIO, errno.ENOENT))
