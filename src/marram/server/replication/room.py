@@ -84,13 +84,14 @@ class ServerRoom:
                 raise OutOfMemory(f"not enough memory {what}; delete keys, or raise their limits")
             raise StoreFull(f"no room {what}: No space left on device; delete keys, or add space")
         window_bytes = there - self._kept_bytes(self._offer)
-        if window_bytes < 0 <= there:
+        if may_refuse and window_bytes < 0:  # only the node's thread adds data
+            self._node.upkeep.stalls.await_replica(True)  # at once, for the rest of this turn
             self._node.loop.call_soon_threadsafe(self.count_offers)
-        return min(here, there, max(0, window_bytes))
+        return min(here, window_bytes)
 
     @staticmethod
     def _kept_bytes(offer: Offer | None) -> int:
-        """Return the part of an offer that is kept for writes that come before a stall begins."""
+        """Return the part of an offer that is kept for the write at which a stall begins."""
         return offer.size_bytes // 2 if offer and offer.size_bytes >= _WINDOW_BYTES else 0
 
     def _is_outrun(self, link: ReplicaConnection) -> bool:

@@ -187,14 +187,15 @@ def test_followers_take_every_long_value_that_their_leader_admits(size_mb: float
         data.check_at(*shard.hosts.values())
 
 
-def test_a_writer_that_outruns_the_offers_waits_for_them() -> None:
+@pytest.mark.parametrize("apart_ms", [0, 2])
+def test_a_writer_that_outruns_the_offers_waits_for_them(apart_ms: int) -> None:
     with shard_of("memory", "memory", 8, 8, 8) as shard:
         replies: list[Any] = []
         connection = Connection(shard.hosts["a"])
         shard.network.delay_ms = lambda: 30
         for _ in range(24):
             connection.send((("SET", "k", "v" * 100_000), replies.append))
-            shard.time.advance(2)
+            shard.time.advance(apart_ms)
         assert shard.time.until(lambda: len(replies) == 24, 5000)
         assert replies == [OK] * 24
 
