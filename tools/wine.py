@@ -50,6 +50,17 @@ def wine() -> str:
     return find("wine64", "wine") or sys.exit("Wine is missing: apt install wine wine64")
 
 
+def fixed_addresses() -> list[str]:
+    """Return the prefix that runs a command without address randomization, if that is allowed.
+
+    Debian's Wine has no preloader. So a random heap may cover 0x7ffe0000, which Wine needs for
+    Windows' shared data, and that process fails to start.
+    """
+    prefix = ["setarch", "--addr-no-randomize"]
+    is_allowed = find("setarch") and subprocess.call([*prefix, "true"]) == 0
+    return prefix if is_allowed else []
+
+
 def quietly(*command: str, check: bool = True) -> None:
     """Run a program of Wine's without pipes, which the services that it starts would keep open."""
     streams = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
@@ -64,7 +75,7 @@ def end_processes() -> None:
 
 def python(*arguments: str) -> int:
     """Run python.exe; return its exit code. It gets pipes, because it cannot use a Linux file."""
-    command = [wine(), str(PYTHON / "python.exe"), *arguments]
+    command = [*fixed_addresses(), wine(), str(PYTHON / "python.exe"), *arguments]
     quietly(wine(), "cmd", "/c", "exit")  # starts the services
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as copier:
         try:
