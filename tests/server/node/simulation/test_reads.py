@@ -1,4 +1,4 @@
-"""A leader that is cut off answers no read, on paths that the steady clients do not take."""
+"""Reads at nodes that are cut off, on paths that the steady clients rarely or never take."""
 
 from __future__ import annotations
 
@@ -9,6 +9,9 @@ from itertools import islice
 import pytest
 
 from marram.errors import OutcomeUnknown
+from marram.foundation.protocol.replies import OK, ErrorReply
+from marram.server.commit import STILL_REPLICATING
+from tests.server.node.simulation.clients import Connection
 from tests.server.node.simulation.events import isolate
 from tests.server.node.simulation.shard import Shard
 
@@ -29,3 +32,27 @@ def test_a_read_by_http_or_grpc_waits_for_a_majority(is_cut_off: bool) -> None:
         shard.time.advance(1000)
         with pytest.raises(OutcomeUnknown if is_cut_off else StopIteration):
             waiting.send(None)
+
+
+@pytest.mark.parametrize("needs_copy", [False, True])
+def test_a_follower_never_shows_a_write_that_it_has_undone(needs_copy: bool) -> None:
+    with Shard(1, election_timeout_ms=300, ack_timeout_ms=60_000) as shard:
+        if needs_copy:
+            shard.options = {"replica_log_bytes": 1, "checkpoint_log_bytes": 4096}
+        shard.found(5)
+        former, follower, *others = shard.hosts.values()
+        assert shard.leader is former and follower.server is not None
+        isolate(shard, [former, follower])
+        shard.tell(former, "SET", "k", "undone")
+        shard.time.advance(50)
+        replies = []
+        Connection(follower).send((("READONLY",), lambda _: None), (("GET", "k"), replies.append))
+        assert shard.time.until(lambda: shard.leader in others, 5000)
+        for _ in range(20):
+            assert shard.ask(shard.leader, "SET", "filler", shard.rng.randbytes(1000).hex()) == OK
+        assert not replies
+        copies = shard.leader.server.replication.full_syncs
+        shard.network.heal()
+        assert shard.time.until(shard.is_settled, 10_000)
+        assert (shard.leader.server.replication.full_syncs > copies) == needs_copy
+        assert replies == [ErrorReply(f"OUTCOMEUNKNOWN {STILL_REPLICATING}")]
