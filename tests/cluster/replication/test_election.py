@@ -237,6 +237,7 @@ def test_a_learner_campaigns_after_a_long_while() -> None:
 
 def test_a_lease_holds_while_all_who_answer_have_one() -> None:
     election = leader(lease_ns=SECOND // 2)
+    assert election.leased_until_ns <= LATE, "a voter may vote again at once"
     election.receive(B, HeartbeatReply(4, 1, has_lease=True), TIP, LATE)
     assert election.leased_until_ns == LATE + SECOND // 2
     assert election.lost(B, LATE) == []

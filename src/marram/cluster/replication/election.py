@@ -236,7 +236,7 @@ class Election:
         self._granted: dict[bytes, int] = {}  # 1 for each member that voted for this one
         self._answered: dict[bytes, int] = {}  # by member, the newest heartbeat it answered
         self._sent: deque[tuple[int, int]] = deque()  # unconfirmed heartbeats: (number, when)
-        self._confirmed_ns = 0  # when heartbeat `confirmed` was sent; at first, when we won
+        self._confirmed_ns = 0  # when heartbeat `confirmed` was sent
         self._has_lease = False
         self._ticked_ns = self._grace_from_ns = now_ns
         self._reset_election_timer(now_ns)
@@ -521,7 +521,8 @@ class Election:
             return []
         self.role = Role.LEADER
         self.leader = self._me
-        self._confirmed_ns, self._candidacies, self._has_voted = now_ns, 0, False
+        self._candidacies, self._has_voted = 0, False
+        self._confirmed_ns = now_ns - self._options.lease_ns  # votes give no lease; heartbeats do
         self._grace_from_ns = now_ns + self.slack_ns  # the shell syncs before it sends heartbeats
         self._has_lease = self._options.lease_ns > 0
         self._answered = {}
