@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import errno
 from random import Random
 
 import pytest
 
+import marram
 from marram.errors import StoreFull
 from marram.foundation.coding.batch import DELETE, PUT, Batch
 from marram.foundation.options import Options
 from marram.storage.store.opening import open_store
 from tests.simulated.disk import MemoryEnv
+from tests.simulated.faulty import Fault, FaultyEnv
 
 pytestmark = pytest.mark.slow
 
@@ -40,3 +43,12 @@ def test_deleted_keys_make_room_without_a_requested_compaction(is_one_value: boo
     env.advance(10_000 if is_one_value else 0)
     assert fill(b"new") > count // 3
     store.close()
+
+
+def test_a_store_opens_without_room_for_the_name_of_its_owner() -> None:
+    env = FaultyEnv(MemoryEnv())
+    with marram.open("/data", env=env) as db:
+        db.put(b"k", b"v")
+    full = env.add(Fault("write", "*/LOCK", error=errno.ENOSPC))
+    with marram.open("/data", env=env) as db:
+        assert full.fired and db.get(b"k") == b"v"

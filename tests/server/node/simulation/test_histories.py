@@ -30,6 +30,12 @@ def test_a_shard_keeps_the_rules_and_its_writes_under_any_faults(part: int) -> N
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("seed", [5895, 6587, 6746, 6921, 6971])
+def test_a_history_that_once_failed(seed: int) -> None:
+    check_history(seed)
+
+
+@pytest.mark.slow
 def test_a_seed_gives_the_same_history_again() -> None:
     assert check_history(SEED) == check_history(SEED)
 
