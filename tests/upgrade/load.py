@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.e2e.cluster import until
+from tests.e2e.process import Replies, ServerProcess, command
 from tests.upgrade.releases import NEW, Release
 
 NAMES = ("old1", "old2", "new1", "new2")
@@ -92,6 +93,21 @@ class Load:
         )
         # Writes may be in doubt: 0.2.0 closes connections on which a request is on its way.
         assert not (lost or stale or errors), (lost, stale[:3], errors[:3])
+
+    def check_renewed(self, server: ServerProcess) -> None:
+        """After check(): this server's own copy has each key that was renewed in time."""
+        keys = [key.encode() for found in self._seen.values() for key in found["renewed"]]
+        assert keys
+
+        def has_all() -> bool:
+            with server.connect() as connection:
+                replies = Replies(connection)
+                connection.sendall(command(b"READONLY"))
+                replies.read()
+                connection.sendall(b"".join(command(b"GET", key) for key in keys))
+                return all(replies.read() == b"renewed" for _ in keys)
+
+        until(has_all, f"all {len(keys)} renewed keys")
 
     def kill(self) -> None:
         """End those that are left."""

@@ -48,6 +48,8 @@ def test_a_cluster_is_upgraded_node_by_node(tmp_path: Path, old: Release, engine
         group.program = release.program
         group.start(name)
         until(lambda: group.status()["healthy"], f"the cluster to be healthy with {name}")
+        for server in group.servers.values():
+            ask(server, b"COMPACT")
 
     group.program = old.program
     with group:
@@ -63,6 +65,8 @@ def test_a_cluster_is_upgraded_node_by_node(tmp_path: Path, old: Release, engine
                 assert REFUSED in str(error), error
                 restart(NAMES[0], NEW)
             workers.check(db, f"cluster, {engine}")
+            for server in group.servers.values():
+                workers.check_renewed(server)
 
 
 @pytest.mark.parametrize("engine", ENGINES)
@@ -93,6 +97,8 @@ def test_a_primary_and_its_replica_are_upgraded_in_turn(
             second = "primary" if first == "replica" else "replica"
             for name, release in ((first, NEW), (second, NEW), (first, old)):
                 restart(name, release)
+                for server in servers.values():
+                    ask(server, b"COMPACT")
                 workers.go_on()
                 at = b"%d-%d" % tuple(ask(servers["primary"], b"POSITION"))
                 until(
@@ -100,6 +106,8 @@ def test_a_primary_and_its_replica_are_upgraded_in_turn(
                     f"the replica to follow, after the {name}",
                 )
             workers.check(db, f"{first} first, {engine}")
+            for server in servers.values():
+                workers.check_renewed(server)
 
 
 @pytest.mark.parametrize("engine", ENGINES)
