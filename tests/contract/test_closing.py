@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -202,6 +204,40 @@ def test_a_cancelled_close_goes_on_without_the_default_executor(handle, face, tm
             with pytest.raises(marram.BackupFailed):  # no caller has got it yet
                 handle.close()
         handle.close()
+
+
+CANCELS_AND_RETURNS = """
+import asyncio, sys, threading, marram
+
+async def serve(has_written):
+    async with marram.open_async(sys.argv[1], backup_to=sys.argv[2]) as db:
+        release = db._resource._release
+
+        def release_during_the_exit():
+            threading.main_thread().join()
+            release()
+            print("closed", flush=True)
+
+        db._resource._release = release_during_the_exit
+        await db.put(b"k", b"v")
+        has_written.set()
+        await asyncio.Future()
+
+async def main():
+    task = asyncio.create_task(serve(has_written := asyncio.Event()))
+    await has_written.wait()
+    task.cancel()  # asyncio.run() cancels it once more, while it closes
+
+asyncio.run(main())
+"""
+
+
+def test_the_exit_waits_for_a_cancelled_close(tmp_path):
+    (bucket := tmp_path / "bucket").mkdir()
+    command = [sys.executable, "-c", CANCELS_AND_RETURNS, tmp_path / "data", bucket]
+    assert subprocess.check_output(command, text=True, timeout=DEADLINE_S) == "closed\n"
+    with marram.open(tmp_path / "restored", restore_from=str(bucket)) as db:
+        assert dict(db) == {b"k": b"v"}
 
 
 @not_on_windows("it sends a signal")

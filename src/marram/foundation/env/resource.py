@@ -10,7 +10,7 @@ Rule close-is-a-state: a resource is open, closing or closed.
 
 Neither a signal handler nor a task's cancellation stops the job, and every close() returns only
 after it has ended. Its error goes to all callers that wait for it; if they were all cancelled, to
-the next one.
+the next one. The interpreter's exit waits for the job, too.
 
 Threading: any thread. A forked child does not wait for its parent's job.
 """
@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 
 from marram.errors import Closed
 from marram.foundation.env.api import Env
@@ -62,17 +63,23 @@ class Resource:
 
         Returns the function to call after that, which raises what close() does.
         """
-        errors, thread = self._unreported, None
+        errors, thread, ended = self._unreported, None, threading.Event()
+        # The caller may be cancelled, and an Env's threads are daemons. atexit would not hold up
+        # a forked child of multiprocessing.
+        exit_guard = threading.Thread(target=ended.wait, name="marram-exit", daemon=False)  # noqa: TID251 - no daemon
 
         def work() -> None:
             try:
                 self._job(errors)
             finally:
+                ended.set()
                 on_end()
 
         def finish() -> None:
             if thread is not None:
                 thread.join()
+            if exit_guard.is_alive():
+                exit_guard.join()
             self._report(errors)
 
         self.shut()
@@ -80,6 +87,8 @@ class Resource:
             thread = self._env.start("marram-close", work)
         except RuntimeError:  # no more threads
             work()
+        with suppress(RuntimeError):
+            self._env.uninterrupted(exit_guard.start)
         return finish
 
     def _refuse_calls(self) -> None:
