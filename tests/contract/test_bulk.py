@@ -144,3 +144,21 @@ def test_an_asynchronous_load_reads_an_asynchronous_iterable_and_lets_other_task
             assert await loader == await db.count() == 2 * ROWS
 
     asyncio.run(main())
+
+
+def test_other_tasks_run_between_the_chunks_of_a_scan_in_this_process(tmp_path):
+    async def check(reader):
+        turns = []
+        async for ((key, _),) in reader.scan_chunks(chunk=1):
+            assert len(turns) == int(key)
+            asyncio.get_running_loop().call_soon(turns.append, key)
+        assert len(turns) == 2  # a scan does not suspend at its end, so a short one never does
+
+    async def main():
+        async with marram.open_async(tmp_path, durability="none") as db:
+            await db.put_many({b"0": b"", b"1": b"", b"2": b""})
+            async with db.snapshot() as snapshot, db.transaction() as transaction:
+                for reader in (db, snapshot, transaction):
+                    await check(reader)
+
+    asyncio.run(main())

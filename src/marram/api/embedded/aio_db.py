@@ -198,15 +198,20 @@ async def _acquire(lock: WriteLock, ticket: Ticket, timeout_s: float) -> None:
 class _LocalChunks(_AsyncWrapper):
     """The chunks of a scan. Dropping this releases the scan's snapshot at once."""
 
-    __slots__ = ("_lists",)
+    __slots__ = ("_has_begun", "_lists")
 
     def __init__(self, store: Store, committer: LoopCommitter, lists: Chunks) -> None:
         super().__init__(store, committer)
         self._lists = lists
+        self._has_begun = False
 
     async def fetch(self) -> list[Pair] | None:
-        """Return the next chunk; None at the end. It suspends only to await a commit."""
-        return await self._read(next, self._lists, None)
+        """Return the next chunk; None at the end. Other tasks run between any two chunks."""
+        chunk = await self._read(next, self._lists, None)
+        if chunk and self._has_begun:
+            await asyncio.sleep(0)
+        self._has_begun = True
+        return chunk
 
 
 class AsyncDB(_AsyncWrapper, AsyncHandle):
