@@ -130,6 +130,30 @@ def test_tasks_that_change_one_key_need_two_attempts_each(tmp_path, monkeypatch,
     assert len(attempts) <= 100
 
 
+@pytest.mark.parametrize("method", ["increment", "update"])
+def test_a_task_that_keeps_changing_a_key_does_not_starve_another(tmp_path, monkeypatch, method):
+    async def main():
+        async with marram.open_async(tmp_path, durability="none") as db:
+            change = getattr(db.dict("hits"), method)
+            by = 1 if method == "increment" else lambda old: old + 1
+
+            async def as_over_a_connection(_, *args, **options):
+                await asyncio.sleep(0)
+                return db.blocking.compare_and_set(*args, **options)
+
+            async def keep_changing():
+                for _ in range(100):
+                    await change("a", by)
+
+            monkeypatch.setattr(type(db), "compare_and_set", as_over_a_connection)
+            await db.dict("hits").put("a", 0)
+            _, rank = await asyncio.gather(keep_changing(), change("a", by))
+            assert rank <= 3
+            assert await db.dict("hits").get("a") == 101
+
+    asyncio.run(main())
+
+
 def test_tasks_that_wait_for_their_turn_do_not_time_out_one_after_another(tmp_path, monkeypatch):
     calls, in_flight, peaks = [], [], []
 

@@ -139,6 +139,7 @@ class AsyncTypedMethods(TypedBase[K, V]):
         if self._has_values_of(int):  # stored as the handle's increment() does
             return cast(V, await self._db.increment(stored_key, cast(int, by), ttl=ttl))  # V is int
         with Turn() as turn:
+            await turn.async_join(self._db, stored_key)
             while True:
                 data = await self._db.get(stored_key)
                 new = self._sum(key, data, by)
@@ -276,6 +277,7 @@ class AsyncTypedMethods(TypedBase[K, V]):
         stored_key, keep_ttl = self._key_to_write(key), keep_ttl and ttl is None
         apply, attempts = self._edited if is_edit else self._updated, None
         with Turn() as turn:
+            await turn.async_join(self._db, stored_key)
             while True:
                 data = await self._db.get(stored_key)
                 if data is None and default is MISSING:

@@ -1,6 +1,8 @@
 """After a conflict on a key, the tasks of a handle retry one at a time.
 
 Otherwise they would all read the same value again, and n tasks would need n * n / 2 attempts.
+New calls wait behind them. The loop runs its tasks in the same order each time, so a task that
+changes the key again and again would otherwise win every round.
 
 Not here: atomicity, which compare_and_set() alone provides (aio_methods.py).
 Threading: each object by one thread or task.
@@ -30,8 +32,18 @@ class Turn:
     def take(self, db: object, key: bytes) -> None:
         """Threads are too few to need turns."""
 
+    join = take
+
+    async def async_join(self, db: object, key: bytes) -> None:
+        """Before the first attempt: take a turn if other calls do."""
+        if _turns:
+            import asyncio
+
+            if (asyncio.get_running_loop(), id(db), key) in _turns:
+                await self.async_take(db, key)
+
     async def async_take(self, db: object, key: bytes) -> None:
-        """Wait for the calls that had their conflict earlier; idempotent."""
+        """Wait for the calls that have asked for their turn earlier; idempotent."""
         import asyncio
 
         if self._held is None:
