@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 import marram
+from marram.api.client import aio_transport
 from marram.api.client.aio_connection import Stream
 from marram.api.client.target import Target
 from marram.foundation.protocol.resp_client import encode_command
@@ -353,6 +354,29 @@ def test_snapshots_that_are_dropped_or_cancelled_are_closed(tmp_path):
 
     async def opened(db: Any) -> Any:
         return await db.snapshot()
+
+    with serving(tmp_path) as running:
+        run(lambda: main(running))
+
+
+@pytest.mark.parametrize("exclusive", [False, True])
+def test_the_connections_of_a_burst_of_transactions_are_closed(tmp_path, monkeypatch, exclusive):
+    for name, value in {"_SNAPSHOTS": 1, "_SPARE": 2, "_TRIM_S": 0.001}.items():
+        monkeypatch.setattr(aio_transport, name, value)
+
+    async def main(running: Running) -> None:
+        async def write(number: int) -> None:
+            async with db.transaction(exclusive=exclusive) as t:
+                if not exclusive:
+                    await everyone.wait()
+                t.put(b"%d" % number, b"")
+
+        everyone = asyncio.Barrier(20)
+        async with marram.connect_async(url_of(running)) as db, asyncio.timeout(DEADLINE_S):
+            await asyncio.gather(*map(write, range(20)))
+            while (await db.stats())["server"]["clients"] > 4:  # with the two for other calls
+                pass
+            assert await db.count() == 20
 
     with serving(tmp_path) as running:
         run(lambda: main(running))

@@ -51,6 +51,8 @@ T = TypeVar("T")
 
 _SNAPSHOTS = 16  # the default limit of a server for one connection
 _PARKING = 64  # the most idle streams that are kept for parked calls
+_SPARE = 16  # the most idle streams that are kept for snapshots
+_TRIM_S = 1.0  # how often the others are closed
 
 
 class SharedConnection:
@@ -72,6 +74,7 @@ class SharedConnection:
         "_retired",
         "_stream",
         "_streams",
+        "_trimming",
         "closed",
         "keyspace",
         "near",
@@ -96,6 +99,7 @@ class SharedConnection:
         self._parking: list[Stream] = []  # those that no parked call uses at present
         self._reading: SharedConnection | None = None  # see _for_reads()
         self._retired: list[Stream] = []
+        self._trimming: asyncio.TimerHandle | None = None
         self._on_loss = partial(_note_loss, weakref.ref(self))
         self._connecting: asyncio.Task[Stream] | None = None  # of the shared stream
         # All that shut() ends. It may run on another thread, so these are replaced, not changed.
@@ -163,6 +167,7 @@ class SharedConnection:
     def _connected_more(self, task: asyncio.Task[Stream]) -> None:
         if _has_succeeded(task):
             self._more.append(task.result())
+            self._trim_later()
 
     async def _stream_for_lock(self) -> Stream:
         """Return an unused stream for a snapshot with the write lock. Raises as stream()."""
@@ -174,6 +179,7 @@ class SharedConnection:
         else:
             stream = await self._connect()
             self._locking.append(stream)
+            self._trim_later()
         stream.snapshots = 1
         return stream
 
@@ -357,6 +363,21 @@ class SharedConnection:
         task.add_done_callback(register)
         self._connects |= {task}
         return task
+
+    def _surplus(self) -> list[Stream]:
+        return [stream for stream in (*self._locking, *self._more) if not stream.closed][_SPARE:]
+
+    def _trim_later(self) -> None:
+        if self._trimming is None and self._surplus():
+            self._trimming = asyncio.get_running_loop().call_later(_TRIM_S, self._trim)
+
+    def _trim(self) -> None:
+        """Close the streams that a burst of snapshots has left idle, to free their descriptors."""
+        for stream in self._surplus():
+            if stream.is_idle:
+                stream.close()
+        self._trimming = None
+        self._trim_later()
 
     def _close_retired(self) -> None:
         """Close the retired streams that are no longer in use."""
