@@ -88,7 +88,7 @@ class HealthReports:
         # It must be short twice, so that the others' reports are up to date.
         if was_short and self._is_short and self._can_others_write():
             why = self.own.trouble or "is short of disk space"
-            self._resign(f"to a node that has room for writes: this one {why}")
+            self._resign(f"to a node that can store writes: this one {why}")
 
     def why_give_way(self, leadership: Leadership, now_ns: int) -> str:
         """At each tick of a leader: why rule stalled-leader-gives-way applies; "" if not."""
