@@ -32,7 +32,7 @@ if TYPE_CHECKING:  # a server outside a cluster has these commands too, and does
 
 _SLICE: Final = knob("commands.cluster.slice", 1000)
 MASTER_NAME: Final = b"mymaster"
-"""The name that Sentinel clients ask for by default. Any other name works too."""
+"""The name that Sentinel clients ask for by default. Any other is answered, but has no events."""
 
 
 def _member(context: Context) -> MemberReplication:

@@ -100,8 +100,13 @@ class Channels:
         self.tell_others(channel, message, position)
         return self.deliver(channel, message, position)
 
-    def deliver(self, channel: bytes, message: bytes, position: int) -> int:
-        """Deliver a message to the subscribers on this node; return the number of deliveries."""
+    def deliver(
+        self, channel: bytes, message: bytes, position: int, *, wildcards: bool = True
+    ) -> int:
+        """Deliver a message to the subscribers on this node; return the number of deliveries.
+
+        wildcards: if false, a pattern matches only if it is the channel's name.
+        """
         found = 0
         listeners = self._channels.get(channel)
         if listeners:
@@ -110,7 +115,7 @@ class Channels:
                 session.push(push, position)
                 found += 1
         for pattern, (glob, sessions) in list(self._patterns.items()):
-            if glob.matches(channel):
+            if glob.matches(channel) and (wildcards or pattern == channel):
                 push = Push([b"pmessage", pattern, channel, message])
                 for session in list(sessions):
                     session.push(push, position)

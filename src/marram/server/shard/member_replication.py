@@ -25,6 +25,7 @@ from marram.server.shard import routing
 from marram.server.shard.figures import Figures
 from marram.server.shard.membership import Membership
 from marram.server.shard.problems import find_problems
+from marram.server.shard.sentinel import Sentinel
 
 
 class MemberReplication(Replication):
@@ -42,6 +43,7 @@ class MemberReplication(Replication):
         super().__init__(node, count_rejected)
         self.membership: Membership = Membership(self, self.problems, ballot, contact, other_shard)
         self.figures: Figures = Figures(self.membership)
+        self._sentinel = Sentinel(node)
         self.node_id = self.membership.node_id
         node.is_member = True
 
@@ -65,6 +67,7 @@ class MemberReplication(Replication):
         if has_checked:
             self.membership.health.report()
         self.membership.tick(now_ns)
+        self._sentinel.announce(self.primary.get("resp", ""))
 
     def _find_problems(self) -> Iterator[Problem]:
         return find_problems(self.membership, self.problems.own())
@@ -78,7 +81,10 @@ class MemberReplication(Replication):
 
     def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
         """The error that sends a command to another node of the cluster; "" if it may run here."""
-        return routing.refusal(self.membership, session, row, args)
+        refusal = routing.refusal(self.membership, session, row, args)
+        if refusal and self.redirects_clients and not self.membership.shard.is_divided:
+            self._sentinel.refused(session)
+        return refusal
 
     def uses_foreign_key(self, row: Row, args: list[bytes]) -> bool:
         """Whether a command in a script uses a key of another shard."""
