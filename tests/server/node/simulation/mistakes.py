@@ -77,9 +77,12 @@ def a_followers_disk_is_put_back(host: Host) -> Host:
 @mistake
 def a_file_is_damaged(host: Host) -> None:
     rng = host.shard.rng
-    host.damage(rng.choice(host.files("logfile.", "checkpoint.", "tables/")), rng.random())
+    path = rng.choice(host.files("logfile.", "checkpoint.", "tables/"))
+    host.damage(path, rng.random())
     if rng.random() < 0.3:
         host.kill()
+        if "logfile." in path:  # damage to its last group looks like a torn tail (formats/log.md)
+            host.shard.rules.forget(host)
 
 
 mistake(a_file_is_damaged)  # twice as likely, because there are many places
