@@ -100,8 +100,10 @@ def test_a_memory_replica_that_has_copied_a_former_primary_gets_the_renewed_key(
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_promoted_memory_copy_makes_a_new_collection_where_its_replica_has_an_expired_one(
-    restarts: bool,
+    restarts: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # As in 0.7, whose memory engine ignores a logged time.
+    monkeypatch.setattr("marram.storage.engines.memory.engine.logged_time", lambda change: 0)
     net, memory = Net(), {"engine": "memory"}
     primary, early = net.world("a", options=LSM), net.world("b", of="a", options=memory)
     write_list_that_expires(net, primary)
@@ -171,6 +173,23 @@ def test_a_replica_drops_what_its_idle_primary_drops_and_a_feed_reports_nothing(
     net.advance(90_000)
     assert (tables(primary), tables(replica), replica.store.last) == (0, 0, before.sequence + 1)
     assert primary.client()("CHANGES", str(before))[1] == []
+    close(net)
+
+
+def test_a_memory_replica_frees_what_its_lsm_primary_drops() -> None:
+    net = Net()
+    primary = net.world("a", options=LSM)
+    replica = net.world("b", of="a", options={"engine": "memory"})
+    primary.client()("SET", "later", "v", "EX", 1000)
+    write_list_that_expires(net, primary)
+    pin = replica.store.snapshot()
+    net.advance(30_000)
+    primary.store.compact()
+    net.advance(1000)
+    assert (primary.client()("DBSIZE"), replica.client()("DBSIZE")) == (1, 1)
+    assert b"list" in [row[1] for rows in replica.store.rows(pin, 0) for row in rows]
+    replica.store.release(pin)
+    assert net.restart("b").client()("DBSIZE") == 1
     close(net)
 
 

@@ -46,7 +46,7 @@ from marram.storage.engines.contract import (
     Range,
     Sizes,
 )
-from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, Engine
+from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, Engine, logged_time
 from marram.storage.engines.memory.checkpoint import MemoryGeneration, MemoryReplacement
 from marram.storage.engines.memory.pins import Pins, Snapshot
 from marram.storage.engines.memory.space import Space
@@ -166,6 +166,15 @@ class MemoryEngine(Engine):
             else:
                 assert kind == DELETE_RANGE
                 self._delete_range(keyspace, key, value, sequence)
+                if time_ms := logged_time((kind, keyspace, key, value, number, type_)):
+                    self._drop_expired(time_ms, sequence)
+
+    def _drop_expired(self, time_ms: int, sequence: int) -> None:
+        """Apply an lsm primary's logged time: no deletions follow (rule time-is-in-the-log)."""
+        for space in self.spaces:
+            while keys := space.due(time_ms, 1000):
+                for key in keys:
+                    space.delete(key, sequence, self.pinned)
 
     def _delete_range(self, keyspace: int, start: bytes, stop: bytes | None, sequence: int) -> None:
         space: Space = self.spaces[keyspace]
