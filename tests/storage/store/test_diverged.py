@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from marram.errors import Corruption
+from marram.errors import Corruption, StoreFull
 from marram.foundation.coding.batch import put_of
 from marram.foundation.env import layout
 from marram.storage.log.reader import LogReader, read_header
 from marram.storage.store.replica.diverged import save_diverged
+from marram.storage.store.store import Store
 from marram.storage.tools.verify import verify_directory
 from tests.simulated.disk import MemoryEnv
 from tests.storage.store.replicas import (
@@ -99,3 +100,33 @@ def test_diverged_batches_are_checked_while_they_are_copied() -> None:
     env.mutate(f"{DIRECTORY}/logfile.0", data.index(last[0][2]), b"\xff")
     with pytest.raises(Corruption):
         save_diverged(store, 0)
+
+
+def filled_by_kept_logs(env: MemoryEnv, engine: str) -> Store:
+    store = open_store(env, engine, replica_log_bytes=1 << 30)
+    put(store, *[b"old"] * 80, value=bytes(100_000))
+    store.checkpoint()
+    put(store, b"mine")
+    env.capacity = env.used_bytes() + 500_000
+    return store
+
+
+def test_kept_logs_give_way_to_the_diverged_batches_after_the_checkpoint() -> None:
+    env = MemoryEnv()
+    path = save_diverged(filled_by_kept_logs(env, "memory"), 0)
+    assert path and read_aside(env, path) == [(81, 1, b"mine")]
+    assert sum(map(layout.is_diverged, env.list_dir(DIRECTORY))) == 1
+
+
+@pytest.mark.parametrize("engine", ["memory", "lsm"])
+def test_kept_logs_give_way_to_a_full_copy(engine: str) -> None:
+    env = MemoryEnv()
+    store = filled_by_kept_logs(env, engine)
+    elsewhere = env.crash_clone(1.0, 1)
+    elsewhere.capacity = 0
+    source = open_store(elsewhere, engine)
+    put(source, *(b"%d" % number for number in range(50)), value=bytes(100_000))
+    with pytest.raises(StoreFull):
+        install(source, store)
+    install(source, store)
+    assert state_of(store) == state_of(source)

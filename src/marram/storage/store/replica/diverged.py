@@ -11,13 +11,14 @@ Threading: any thread; the log is read while it is being written.
 from __future__ import annotations
 
 import logging
-from contextlib import closing
+from contextlib import closing, suppress
 
 from marram.foundation.coding.batch import changes_of
 from marram.foundation.env import layout
 from marram.storage.engines.engine import only_logs_time
 from marram.storage.log.format import LogHeader
 from marram.storage.log.writer import LogWriter
+from marram.storage.store.disk.reserve import NO_SPACE
 from marram.storage.store.store import Store
 from marram.storage.store.write.frames import batches_of
 
@@ -28,11 +29,21 @@ def save_diverged(store: Store, after: int) -> str | None:
     """Write the batches after position `after` to a file, durably; return its path.
 
     Returns None if they change nothing. Those that the log no longer has are skipped, with a
-    warning.
+    warning. If the disk has no room for the file, the logs before the checkpoint are removed.
     Raises OSError, Corruption, OutcomeUnknown, StoreFailed, Closed.
     """
     store.check_open()
     store.wait_durable(store.last)
+    with store.reserve.lent(store.logs.live_bytes() + store.history.stats()["kept_bytes"]):
+        while True:
+            try:
+                return _save(store, after)
+            except OSError as error:
+                if error.errno not in NO_SPACE or not store.room.pace.remove_kept_logs():
+                    raise
+
+
+def _save(store: Store, after: int) -> str | None:
     history = store.history
     first_after = max(after, history.oldest)
     base, newest = history.mark(first_after), history.newest()
@@ -56,20 +67,24 @@ def save_diverged(store: Store, after: int) -> str | None:
     env = store.env
     if env.exists(path):  # from an earlier try: the same batches, maybe not all of them
         env.remove(path)
-    log = LogWriter.create_at(env, store.directory, path, header, 0)
     try:
-        history.copy(base.sequence, newest.sequence, log)
-        log.sync()
-        log.mark(newest.sequence, newest.epoch, now_ms)
-        log.sync()
-        log.trim()
-    finally:
-        log.close()
+        with closing(LogWriter.create_at(env, store.directory, path, header, 0)) as log:
+            history.copy(base.sequence, newest.sequence, log)
+            log.sync()
+            log.mark(newest.sequence, newest.epoch, now_ms)
+            log.sync()
+            log.trim()
+    except OSError:
+        with suppress(OSError):
+            env.remove(path)  # or it would keep the disk full
+        raise
     missing = "" if first_after == after else f" (those up to {first_after} are not in the log)"
     _logger.warning(
-        "batches %d to %d are not in the history of the primary and were saved%s: %s",
+        "batches %d to %d %s in the history of the primary and were saved%s: %s",
         after + 1,
         newest.sequence,
+        # The upstream also names the start of our log if its own is too short for a comparison.
+        "may or may not be" if after <= history.oldest else "are not",
         missing,
         path,
     )
