@@ -231,6 +231,23 @@ def test_a_replica_hides_what_expired_by_the_primarys_clock_and_deletes_nothing(
     assert replica.store.engine.spaces[0].get(b"k") is not None, "hidden, not deleted"
 
 
+@pytest.mark.parametrize("upstream", ["a", "b"])
+def test_a_promoted_replica_of_a_replica_counts_the_time_without_a_primary(
+    net: Net, upstream: str
+) -> None:
+    net.world("a").client()("SET", "k", "v", "EX", 100)
+    net.world("b", "a")
+    client = net.world("c", upstream).client()
+    net.advance(5000)
+    net.stop("a")
+    net.advance(5000)
+    client("REPLICAOF", "b", port_of("b"))
+    net.advance(10_000)
+    client("REPLICAOF", "NO", "ONE")
+    net.settle()
+    assert 79 <= told(client, "TTL", "k") <= 82
+
+
 def test_a_replica_hides_fields_that_are_due_and_waits_for_their_removal(net: Net) -> None:
     primary = net.world("a")
     primary.client()("HSET", "h", "a", 1, "b", 2)
@@ -562,6 +579,22 @@ def test_acks_that_are_not_met_in_time_are_in_doubt_before_anybody_reads_the_wri
     net.settle()
     assert order == ["given up 1 1", "committed"]
     assert primary.store.committed == 1
+
+
+def test_a_repeated_write_that_changes_nothing_waits_for_its_level_too(net: Net) -> None:
+    primary = net.world("a")
+    replica = net.world("b", "a")
+    client = primary.client()
+    client("SET", "k", "v")
+    net.settle()
+    net.cut(primary, replica)
+    for deleted in (1, 0):
+        client("ACKS", "1", "TIMEOUT", "250")
+        assert client("DEL", "k") == deleted
+        net.settle()
+        assert client.reply_position > primary.store.committed
+        net.advance(300)
+        assert given_up(primary).pop() == (client.reply_position, client.reply_position)
 
 
 def test_a_group_committed_right_after_a_write_does_not_bypass_its_ack_level(

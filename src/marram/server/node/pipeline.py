@@ -38,6 +38,7 @@ from collections.abc import Callable
 from typing import Final
 
 from marram.commands.spec import CommandError, Support
+from marram.errors import Error
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.env.api import Env
 from marram.foundation.protocol.replies import NO_REPLY, ErrorReply, Reply
@@ -237,11 +238,18 @@ class Pipeline(Runner):
         )
 
     def _run_with_acks(self, session: Session, row: Row, args: list[bytes]) -> Answer:
+        last = self.store.last
         try:
             with self.role.level_of(session):
-                return self.run(session, row, args)
+                reply = self.run(session, row, args)
+                if self.store.last == last and not isinstance(reply, Deferred | ErrorReply):
+                    # It may repeat a write that no replica has, so an empty batch gets its level.
+                    self.append(session, [])
+                return reply
         except CommandError as error:
             return self._reject(session, row, str(error))
+        except Error as error:
+            return self._reject(session, row, self.refusal(error))
 
     def _check(self, session: Session, row: Row, args: list[bytes]) -> str | None:
         """Return the error that refuses a command, or None. The checks are in Redis's order."""
