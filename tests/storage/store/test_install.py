@@ -314,7 +314,8 @@ def test_a_full_disk_leaves_the_old_state_going_on(engine: str, where: str, oper
     except StoreFull:
         assert fault.fired
         assert state_of(store) == before
-        assert names_of(inner) == names, "the room it had taken is given back"
+        kept = {f"logfile.{store.generations.number - 1}"}
+        assert names_of(inner) == names - kept, "its room is given back, and that of kept logs"
     else:
         assert not fault.fired
     env.clear()
