@@ -299,6 +299,24 @@ def test_acks_of_one_write_over_http_and_resp(servers: Servers) -> None:
         env.open_gate()
 
 
+@pytest.mark.parametrize("then", ["BLPOP replies 0.2", "WAIT 1 200", "LLEN requests"])
+def test_a_missed_ack_level_is_reported_whatever_follows_the_write(
+    servers: Servers, then: str
+) -> None:
+    """Rule wait-from-the-start. LLEN depends on a later batch: the consumer's pop."""
+    primary, env = gated(servers)
+    with Web(primary) as web, primary.connect() as consumer:
+        consumer.command(b"BLPOP", b"requests", b"0")
+        until(lambda: primary.call(lambda server: bool(server.node.waiting.by_key)))
+        env.close_gate()
+        body = {"commands": [["RPUSH", "requests", 1, 2], then.split()]}
+        headers = {"X-Marram-Acks": "1", "X-Marram-Wait-Ms": "20"}
+        answer = web.ask("POST", "/v1/command", body, headers)
+        env.open_gate()
+    assert answer.status == 500
+    assert answer.code == "outcome_unknown"
+
+
 def test_what_a_slow_disk_has_not_taken_is_bounded(
     servers: Servers, monkeypatch: pytest.MonkeyPatch
 ) -> None:

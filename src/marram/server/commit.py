@@ -272,16 +272,17 @@ class Committer:
             # since the caller checked, and only write() would notice that.
             self._arm()
 
-    async def wait(self, position: int) -> None:
-        """Wait until `position` is committed, and everything read so far may be shown.
+    def wait(self, position: int) -> asyncio.Future[None]:
+        """Begin to wait until `position` is committed, and everything read so far may be shown.
 
-        Raises OutcomeUnknown.
+        The future may be awaited later, or never. It raises OutcomeUnknown.
         """
-        heartbeat = self.heartbeat_to_wait_for()
+        heartbeat, future = self.heartbeat_to_wait_for(), self._loop.create_future()
         if position > self.positions.committed or heartbeat:
-            pending = _PendingResponse(self, position, heartbeat, self._loop.create_future())
-            self.hold(pending)
-            await pending.future
+            self.hold(_PendingResponse(self, position, heartbeat, future))
+        else:
+            future.set_result(None)
+        return future
 
     def close(self) -> None:
         """Stop the sync thread, after its current job."""
@@ -387,19 +388,21 @@ class _PendingResponse(PendingReplies):
             self.future.set_result(None)
 
     def fail(self) -> None:
-        if not self.future.done():
-            self.future.set_exception(
-                OutcomeUnknown("the log failed before this was known to be durable")
-            )
+        self._doubt("the log failed before this was known to be durable")
 
     def give_up(self, first: int, last: int) -> None:
         in_doubt = (
             first <= self.waits_for_position or self.waits_for_heartbeat > self.committer.confirmed
         )
-        if in_doubt and self.waits_for_position <= last and not self.future.done():
-            self.future.set_exception(OutcomeUnknown(STILL_REPLICATING))
+        if in_doubt and self.waits_for_position <= last:
+            self._doubt(STILL_REPLICATING)
         elif not self.future.done():
             self.committer.hold(self)
+
+    def _doubt(self, why: str) -> None:
+        if not self.future.done():
+            self.future.set_exception(OutcomeUnknown(why))
+            self.future.exception()  # or asyncio would log it if the request has ended
 
 
 def _do_nothing() -> None:

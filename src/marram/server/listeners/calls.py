@@ -10,6 +10,10 @@ Unlike a RESP client, a request has no session that lasts. It gets one for its o
 
 A reply may show uncommitted data, so none may reach the client before wait_committed() returns.
 
+Rule wait-from-the-start: a request's replies wait at the committer before the request gives way to
+the loop. A missed ack level or a rollback is reported only to the replies that wait at that time,
+and afterwards their position counts as committed.
+
 Not here: parsing headers (ack_headers.py), and the form of a response (http/, listeners/grpc.py).
 Threading: the event loop's thread. A request is a coroutine.
 """
@@ -78,6 +82,8 @@ class Call:
         """client: identifies the request's connection. acks: applies to each of its writes."""
         self.position: int = 0
         self.has_waited: bool = False  # a command was deferred, so other clients ran in between
+        self.commits: list[asyncio.Future[None]] = []  # what wait_committed() has yet to await
+        self._acked = 0  # the position of its last write with an ack level, until that waits
         self._node = node
         self._committer = committer
         self._session = session
@@ -123,20 +129,36 @@ class Call:
                 raise _half_done() if replies else _ended()
             if self._acks is not None:
                 session.modify_next(session.next_request._replace(acks=self._acks))
+            before = self._committer.positions.last
             reply = node.execute(session, args)
-            self.position = max(self.position, node.reply_position)
+            self._depend_on(node.reply_position, before)
             if isinstance(reply, Deferred):
                 later = reply
                 self._committer.wake()
+                if replies:
+                    self._begin_wait()
                 self._awaited = _reply_of(later)
                 self.has_waited = True
                 reply = await self._awaited
-                self.position = max(self.position, later.reply_position)
+                self._depend_on(later.reply_position, before)
                 self._committer.note_client(self._client)
                 node.begin_turn()
             replies.append(reply)
         self._committer.wake()
+        self._begin_wait()
         return replies
+
+    def _depend_on(self, position: int, before: int) -> None:
+        """Record a reply's position. before: the store's last one before the command."""
+        self.position = max(self.position, position)
+        if self._session.request.acks is not None and position > before:
+            self._acked = position
+
+    def _begin_wait(self) -> None:
+        if 0 < self._acked < self.position:  # a missed level is reported for its position only
+            self.commits.append(self._committer.wait(self._acked))
+        self._acked = 0
+        self.commits.append(self._committer.wait(self.position))
 
 
 class Calls:
@@ -235,7 +257,8 @@ class Calls:
         Raises Refused if the outcome is unknown, or if `reply` is an error.
         """
         try:
-            await self._committer.wait(call.position)
+            while call.commits:
+                await call.commits.pop()
         except OutcomeUnknown as error:
             raise Refused(500, "outcome_unknown", str(error)) from None
         self.raise_for(reply)
