@@ -508,7 +508,8 @@ def test_a_slow_reader_of_a_long_answer_is_not_cut_off(tmp_path: Path) -> None:
             assert len(reader.rest()) > 16 << 20
 
 
-def test_too_many_connections_get_a_503(tmp_path: Path) -> None:
+@pytest.mark.slow
+def test_too_many_connections_get_a_503_except_for_probes(tmp_path: Path) -> None:
     with (
         serving(tmp_path, http_port=0, http_max_connections=2) as running,
         Web(running) as one,
@@ -516,6 +517,11 @@ def test_too_many_connections_get_a_503(tmp_path: Path) -> None:
     ):
         assert one.ask("GET", "/v1/health").status == 200
         assert two.ask("GET", "/v1/health").status == 200
+        probe = b"GET %b HTTP/1.1\r\nHost: localhost\r\n\r\n"
+        for path in (b"/livez", b"/v1/health", b"/readyz?leader=true"):
+            assert raw(running, probe % path).startswith(b"HTTP/1.1 200 ")
+        assert raw(running, probe % b"/v1/kv/k").startswith(b"HTTP/1.1 503 ")
+        assert raw(running, probe % b"/livez" + probe % b"/v1/kv/k").count(b"HTTP/1.1 ") == 1
         assert raw(running, b"").startswith(b"HTTP/1.1 503 ")
         assert one.ask("GET", "/v1/health").status == 200
 

@@ -9,6 +9,8 @@ Transfer-Encoding, a malformed length, or a line that ends without CR. This modu
 * A refused client can read why, even while it is still sending. The rest of its request is
   discarded until it closes, or for request_timeout_s. (Closing a socket with unread bytes resets
   the connection, which can destroy the response.)
+* Above the limit of connections, a few more may each ask one health check. Otherwise a proxy would
+  drop a server that has many clients, and a supervisor would restart it.
 * A client that offers an upgrade to another protocol gets its response in HTTP/1.1. Java's client
   offers HTTP/2 with every request.
 
@@ -57,6 +59,10 @@ MAX_HEADER_BYTES: Final = 32 << 10
 _SYNTAX_BYTES: Final = 1024  # of a request's head: its method, its version, colons and line ends
 _PARSED_URL_BYTES: Final = 65_535  # httptools cannot parse longer URLs
 _PACE_BYTES: Final = 16 << 10  # this much progress restarts a request's timeout
+_PROBES_MAX: Final = 32  # connections above the limit
+_PROBE_PATHS: Final = (b"/livez", b"/readyz", b"/v1/health")
+_TOO_MANY: Final = (503, "too_many_connections", "too many HTTP connections; retry later")
+_TOO_LATE: Final = (408, "timeout", "the request did not arrive in time")
 _TOO_LARGE: Final = (
     431,
     "headers_too_large",
@@ -140,8 +146,11 @@ class _Connection(HttpToolsProtocol):
         self._headers_seen = 0
         self._header_bytes = 0
         self._head_bytes = 0  # received since the last complete head or piece of a body
-        if len(self.connections) > self.max_connections:
-            self._refusal = (503, "too_many_connections", "too many HTTP connections; retry later")
+        self._is_surplus = len(self.connections) > self.max_connections
+        if self._is_surplus:
+            self.request_timeout_s = 1
+        if len(self.connections) > self.max_connections + _PROBES_MAX:
+            self._refusal = _TOO_MANY
             self.send_400_response("")
 
     def data_received(self, data: bytes) -> None:
@@ -221,12 +230,16 @@ class _Connection(HttpToolsProtocol):
                 self._refuse(400, "bad_request", "this is not a proxy")
             return  # _Parser feeds the request again, without the offer
         url = self.url
+        if self._is_surplus and url.partition(b"?")[0] not in _PROBE_PATHS:
+            self._refuse(*_TOO_MANY)
         if len(url) > _PARSED_URL_BYTES:
             self.url = b"/"
         super().on_headers_complete()
         if self.url is not url:  # the request's task has not started yet, so it sees this
             path, _, query = url.partition(b"?")
             self.scope |= {"raw_path": path, "query_string": query}
+        if self._is_surplus:
+            self.cycle.keep_alive = False
         self.cycle.transport = self._response_transport
         self._unanswered = [each for each in self._unanswered if not each.response_complete]
         self._unanswered.append(self.cycle)
@@ -309,7 +322,7 @@ class _Connection(HttpToolsProtocol):
         elif self._is_refused():
             self.transport.close()
         else:
-            self._refusal = (408, "timeout", "the request did not arrive in time")
+            self._refusal = _TOO_MANY if self._is_surplus else _TOO_LATE
             self.send_400_response("")
             self.transport.close()
 
