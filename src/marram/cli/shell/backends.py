@@ -8,6 +8,7 @@ position that the reply depends on is committed.
 Remote never resends a command after a connection broke; it reconnects for the next command. In a
 cluster it follows redirects to the shard that owns the key, except inside a transaction, which
 stays on the node that got MULTI. Commands that cover all keys go to every shard (all_shards.py).
+Those that change a single server go to the node that the operator has named.
 
 Not here: reading lines and showing replies (session.py).
 Threading: the shell's thread. The embedded node's background work posts its results to it.
@@ -48,6 +49,7 @@ from marram.storage.store.opening import open_store
 
 CONNECT_TIMEOUT_S = 10.0
 _TICK_S = 0.1
+_GET_USERS_FILE = (b"CONFIG", b"GET", b"aclfile")
 
 
 class Backend(Protocol):
@@ -268,6 +270,8 @@ class Remote:
         self._connection: Connection | None = None
         self._is_queueing = False  # after MULTI
         self._all_shards: AllShards | None = None
+        self._named = target
+        self._to_named: Connection | None = None
         self._connect()
 
     def run(self, args: Sequence[bytes]) -> Reply:
@@ -278,7 +282,31 @@ class Remote:
                     replace(self._route.target, keyspace=self._keyspace), CONNECT_TIMEOUT_S
                 )
             return self._all_shards.run(args)
+        if self._is_for_named_node(args):
+            reply = self._ask_named(args)
+            if not (isinstance(reply, ErrorReply) and reply.code == "READONLY"):
+                return reply
         return self._run(args)
+
+    def _is_for_named_node(self, args: Sequence[bytes]) -> bool:
+        """Whether a command concerns one server, and the shell has left the one that was named."""
+        name = args[0].upper()
+        if name not in (b"ACL", b"CONFIG", b"SHUTDOWN") or self._is_queueing or self._named.others:
+            return False
+        if self._connect().address == self._named.address:
+            return False
+        # Without a users file, the users are data, which the leader has.
+        return name != b"ACL" or self._ask_named(_GET_USERS_FILE) != {b"aclfile": b""}
+
+    def _ask_named(self, args: Sequence[bytes]) -> Reply:
+        if self._to_named is None or not self._to_named.quiet:
+            self._close_others()
+            self._to_named = Connection(self._named, CONNECT_TIMEOUT_S, leads=False)
+        try:
+            return self._to_named.exchange(encode_command(args), 1, extra_s=inf)[0]
+        except BaseException:
+            self._close_others()
+            raise
 
     def _is_sharded(self) -> bool:
         """Whether the server's shard owns only some of the slots."""
@@ -332,7 +360,9 @@ class Remote:
     def _close_others(self) -> None:
         if self._all_shards is not None:
             self._all_shards.close()
-            self._all_shards = None
+        if self._to_named is not None:
+            self._to_named.close()
+        self._all_shards = self._to_named = None
 
     def _connect(self) -> Connection:
         connection = self._connection

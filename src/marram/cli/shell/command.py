@@ -98,6 +98,9 @@ def shell(
 
     PUT GET DELETE SCAN STATS CHECKPOINT HELP QUIT, and every Redis command that marram supports.
 
+    In a cluster, commands run at the leader. CONFIG, SHUTDOWN, and ACL with a users file run at the
+    node that --connect names.
+
     Words are separated by spaces and taken literally; quotes matter at the start of a word only:
     "a b\\n\\xff" or 'a b'. The value of PUT or SET may be JSON with spaces.
 
