@@ -36,7 +36,7 @@ from marram.server.listeners.ack_headers import PRIMARY, AckHeaders
 from marram.server.listeners.refused import Refused
 from marram.server.node.access.rights import User
 from marram.server.node.deferred import Deferred
-from marram.server.node.features.logins import WRONG
+from marram.server.node.features.logins import CATCHING_UP, WRONG
 from marram.server.node.features.users import no_permission
 from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.session import AckRequest, Session
@@ -227,6 +227,8 @@ class Calls:
             raise _unauthorized("this server needs a password (Basic or Bearer)")
         with self._session(*ends()) as session:
             self._node.logins.refuse(session, login[0])
+        if self._node.users.may_be_outdated(login[0]):
+            self.raise_for(ErrorReply(CATCHING_UP))
         raise _unauthorized(WRONG)
 
     def check_permission(

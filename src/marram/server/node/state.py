@@ -62,6 +62,10 @@ class NodeRole(Protocol):
         """Whether any replica is connected."""
 
     @property
+    def is_catching_up(self) -> bool:
+        """Whether this node is in a cluster, and does not have its leader's history yet."""
+
+    @property
     def has_peers(self) -> bool:
         """Whether this node is in a cluster, is a replica, or has one."""
 

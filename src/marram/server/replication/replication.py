@@ -120,6 +120,11 @@ class Replication(ServerRole):
         return bool(self.replica_connections)
 
     @property
+    def is_catching_up(self) -> bool:
+        """Whether this node is in a cluster, and does not have its leader's history yet."""
+        return False
+
+    @property
     def has_peers(self) -> bool:
         """Whether this node is in a cluster, is a replica, or has one."""
         return self.is_member or self.is_replica or self.has_replicas

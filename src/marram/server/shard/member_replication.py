@@ -108,6 +108,11 @@ class MemberReplication(Replication):
         return self.membership.address_of(self.membership.leader)
 
     @property
+    def is_catching_up(self) -> bool:
+        """Whether it joins, takes a full copy, or has no link to a leader."""
+        return self.membership.is_joining or not self.is_verified
+
+    @property
     def why_no_data(self) -> str:
         """A removed node gives replicas nothing either."""
         return self.membership.trouble if self.membership.is_removed else super().why_no_data

@@ -25,6 +25,11 @@ from marram.server.node.loop import Loop
 from marram.server.node.session import Session
 
 WRONG: Final = "WRONGPASS invalid username-password pair or user is disabled."
+CATCHING_UP: Final = (
+    "CLUSTERDOWN this node does not know this login, but has yet to catch up with a leader: ask "
+    "another node"
+)
+"""In place of WRONG, at which a client would give up although the leader accepts its login."""
 
 _FIRST_DELAY_S: Final = 0.1  # doubles with every failure of a session
 _MAX_DELAY_S: Final = 3.0
@@ -72,5 +77,6 @@ class Logins:
         deferred = Deferred()
         delay_s = min(_FIRST_DELAY_S * 2**session.failed_logins, _MAX_DELAY_S)
         session.failed_logins = min(session.failed_logins + 1, 16)
-        self._loop.call_later(delay_s, lambda: self._settle(deferred, ErrorReply(WRONG)))
+        error = ErrorReply(CATCHING_UP if self._users.may_be_outdated(name) else WRONG)
+        self._loop.call_later(delay_s, lambda: self._settle(deferred, error))
         return deferred

@@ -122,6 +122,7 @@ class Users:
         self._seen = b""  # the stored row, as last read or written
         self._lines: dict[str, _Line] = {}  # of that row, by user
         self._blank_bytes = 0  # of that row
+        self._was_behind = False  # the node was catching up at the last look()
         self._default = User(DEFAULT).set(EVERYTHING, self._find)  # unless the row or file has one
         self.member: User = User("(member)").set(EVERYTHING, self._find)
         """The user for requests from other shards. No real user can have this name."""
@@ -158,6 +159,11 @@ class Users:
     def has(self, name: bytes) -> bool:
         """Whether a user with this name exists."""
         return name.decode("utf-8", "surrogateescape") in self._by_name
+
+    def may_be_outdated(self, name: bytes) -> bool:
+        """Whether the shard may have created or changed this user, and this node lacks that."""
+        is_copied = not self._path and name != DEFAULT.encode()
+        return is_copied and (self._was_behind or self._node.role.is_catching_up)
 
     def load(self) -> None:
         """Reload from the file or the store. Raises InvalidArgument, and changes nothing."""
@@ -241,6 +247,7 @@ class Users:
 
     def look(self) -> None:
         """Call every 100 ms. Reloads the users if replication or a rollback has changed the row."""
+        self._was_behind = self._node.role.is_catching_up
         if not self._path and self._row() != self._seen:
             self.load()
 
