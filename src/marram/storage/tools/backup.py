@@ -29,7 +29,7 @@ from errno import ENOSPC
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from marram.errors import Error, LogGone
+from marram.errors import Error, LogGone, OutcomeUnknown
 from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
@@ -81,7 +81,8 @@ def backup(
 
     Returns the position of the backup. Raises InvalidArgument if the target is not empty; Locked;
     OSError, also if the disk would be nearly full; StoreFull or StoreFailed if the flush fails;
-    Corruption if a table is damaged; Closed; Moved. After an error the target is as it was.
+    Corruption if a table is damaged; OutcomeUnknown if the state is not committed; Closed; Moved.
+    After an error the target is as it was.
     """
     store.check_open()
     store.clock.look()  # a program has no timer that notices a step of the wall clock
@@ -174,14 +175,23 @@ def _locked(store: Store, directory: str) -> Iterator[Env]:
         lock.release()
 
 
+def _await_commit(store: Store, origin: Origin) -> None:
+    """Wait until the state to copy is committed. Raises OutcomeUnknown if it was replaced."""
+    store.wait(origin.sequence)
+    if store.clock.is_led:  # a full copy of a later position ends that wait too
+        mark = store.history.mark(origin.sequence)
+        if mark is None or mark.chain != origin.chain:
+            raise OutcomeUnknown("the store has taken over another server's history: back up again")
+
+
 def _write_rows(env: Env, store: Store, target: str, progress: Progress | None) -> Position:
     """Write a snapshot of the store's rows as the first generation of `target`."""
     check_room(env, target, store.engine.sizes().checkpoint_bytes)
     now_ms = store.now_ms()
     snapshot, mark = store.marked_snapshot()
     try:
-        store.wait(snapshot.position)
         origin = Origin(store.store_id, mark.epoch, mark.sequence, now_ms, mark.chain)
+        _await_commit(store, origin)
         # Time 0 includes expired rows: a batch that is appended later may remove a deadline.
         slices = store.rows(snapshot, 0, progress)
         options = replace(store.options, engine=store.engine.name)
@@ -202,6 +212,7 @@ def _write_tables(
     assert isinstance(engine, LsmEngine)
     store.checkpoint()
     with engine.listing() as listing:
+        _await_commit(store, listing.origin)
         try:
             _place_tables(env, store, target, listing.version, progress, previous, links=False)
         except OSError as error:
@@ -218,7 +229,6 @@ def _write_tables(
         write_manifest(env, target, 0, listing).close()
         origin = listing.origin
         del listing  # a reference to it would keep the files from being removed
-    store.wait(origin.sequence)
     # The time is that of the flush: the backup lacks what was written while it was copied.
     start_first_log(env, target, origin, store.epoch, origin.time_ms)
     return store.position_at(origin.sequence)
