@@ -37,6 +37,7 @@ SPECIAL = {
     "env.layout.copy_size": (3000, 20_000),
     "lsm.compaction.unsent_bytes": (20_000,),
     "lsm.descriptors.open_max": (16, 64),
+    "tools.long_log.step_bytes": (20_000, 100_000),
     "client.connection.receive_bytes": (500, 4096),
     # A greeting has to be small: before it, TLS's session tickets would look like a hang-up.
     "client.connection.small_bytes": (500, 3000),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -14,17 +15,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import marram
-from marram.errors import Corruption, InvalidArgument, Locked, LogGone
+from marram.errors import Corruption, InvalidArgument, Locked, LogGone, OutcomeUnknown
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import DirectoryLock
 from marram.foundation.options import Options
+from marram.storage.engines.contract import Origin
 from marram.storage.store.backup_end import Record, read_record
 from marram.storage.store.opening import open_store
+from marram.storage.store.replica.install import Installation
 from marram.storage.store.store import Store
 from marram.storage.tools import backup as backup_module
-from marram.storage.tools import waiting
+from marram.storage.tools import long_log, waiting
 from marram.storage.tools.backup import backup, extend
 from marram.storage.tools.restore import RestorePoint, parse_restore_point, restore, time_text
 from marram.storage.tools.series import (
@@ -730,3 +733,42 @@ def test_a_copy_notices_damage_anywhere_in_a_table_or_a_blob() -> None:
                 with pytest.raises(Corruption, match=path):
                     backup(db._store, "/copy")
                 env.mutate(path, at, data[at : at + 1])
+
+
+def test_a_restored_lsm_store_has_no_long_log_to_read_into_memory(
+    written: Written, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(long_log, "STEP_BYTES", 300)
+    written.write(1)
+    backup(written.store, "/copy")
+    written.store.history.hold("backup", written.store.last)
+    written.write(10)
+    extend(written.store, "/copy")
+    for sequence in (20, 33):
+        target = f"/restored{sequence}"
+        restore(written.machine, "/copy", target, to=RestorePoint(sequence=sequence))
+        machine = written.machine.crash_clone(0, 0)
+        report = verify_directory(machine, target)
+        assert report.ok and not report.orphans
+        assert (report.batches == 0) == (written.store.engine.name == "lsm")
+        assert held(machine, target) == written.states[sequence]
+        with closing(open_store(target, machine, Options())) as store:
+            assert store.history.newest() == written.store.history.mark(sequence)
+            assert store.epoch > written.store.epoch
+
+
+def test_a_backup_fails_if_a_full_copy_replaces_the_writes_that_it_waits_for(
+    written: Written, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    written.write(1)
+    store, wait = written.store, written.store.wait
+
+    def be_deposed(sequence: int) -> None:
+        store.follow()
+        Installation(store, Origin(written.id, 2, 100, store.now_ms(), 7)).finish()
+        wait(sequence)
+
+    monkeypatch.setattr(store, "wait", be_deposed)
+    with pytest.raises(OutcomeUnknown, match="another server's history"):
+        backup(store, "/copy")
+    assert not written.machine.exists("/copy")

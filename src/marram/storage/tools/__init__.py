@@ -4,6 +4,7 @@
     digest.py    sums a store's data, so that two servers can be compared
     backup.py    makes a consistent copy of an open store, and appends later writes to it
     restore.py   turns a backup into a store, optionally as of an earlier point in time
+    long_log.py  flushes the log of an lsm store that is restored, which may not fit in memory
     series.py    a directory of scheduled backups: listing, choosing and pruning them
     waiting.py   the lock of a scheduled backup, for which its writer and its readers wait
     convert.py   copies a store into one with the other engine

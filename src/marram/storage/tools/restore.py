@@ -49,6 +49,7 @@ from marram.storage.store.directory import new_directory
 from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.history import SKIPPED_EPOCHS
 from marram.storage.tools.backup import make_folder
+from marram.storage.tools.long_log import flush_long_log
 from marram.storage.tools.verify import verify_locked
 from marram.storage.tools.waiting import lock_backup
 
@@ -238,6 +239,7 @@ def cut_log(env: Env, directory: str, header: LogHeader, to: RestorePoint, sourc
 def finish_store(env: Env, directory: str, generation: int, last: LogHeader, epoch: int) -> None:
     """Make a store of restored files that are synced. It goes on in `epoch`, in the log `last`."""
     _begin_epoch(env, directory, last, epoch)
+    generation = flush_long_log(env, directory, generation)
     if env.exists(layout.tables_path(directory)):
         env.sync_dir(layout.tables_path(directory))
     env.sync_dir(directory)
