@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import tarfile
 from collections.abc import Callable, Iterator
@@ -21,6 +22,7 @@ from marram.foundation.options import Options
 from marram.storage.bucket import copies, uploader
 from marram.storage.bucket.archive import BLOCK, Archive, block_name, segment_name
 from marram.storage.bucket.bucket import Bucket
+from marram.storage.bucket.continuous import ContinuousBackup
 from marram.storage.bucket.follower import Follower
 from marram.storage.bucket.objects import DirectoryObjects, locate
 from marram.storage.bucket.restore import Purpose, restore, restore_if_empty, verify
@@ -30,7 +32,8 @@ from marram.storage.bucket.uploader import OtherStore, Replaced, Uploader, uploa
 from marram.storage.store.directory import make_directory
 from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
-from marram.storage.tools.backup import backup
+from marram.storage.tools import long_log
+from marram.storage.tools.backup import _RESERVE_BYTES, backup
 from marram.storage.tools.restore import RestorePoint
 from marram.storage.tools.verify import verify_directory
 from tests.depth import SEED, deep, drawn, some
@@ -127,6 +130,20 @@ def world(monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
 
 
 # -- restoring -------------------------------------------------------------------------------------
+
+
+def test_a_store_whose_long_log_was_flushed_by_its_restore_continues_the_series(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(long_log, "STEP_BYTES", 300)
+    old = world.open(engine="lsm")
+    old.write(10)
+    old.upload()
+    new = world.restore(purpose=Purpose.TAKE_OVER)
+    assert (new.state, new.store.recovered.replayed_batches) == (old.state, 0)
+    new.write()
+    new.upload()
+    assert world.restored() == new.state
 
 
 @pytest.mark.parametrize("engine", ENGINES)
@@ -827,6 +844,49 @@ def test_the_frames_of_one_millisecond_are_uploaded_as_one(world: World) -> None
     writer.upload()
     assert [frame.count for frame in world.archive.needed(2).frames] == [9, 3, 3]
     assert world.restored(RestorePoint(0, 0, 5)) == writer.states[5]
+
+
+@pytest.mark.parametrize("is_continuous", [False, True])
+def test_a_full_bucket_gets_room_if_its_own_store_keeps_fewer_days(
+    world: World, is_continuous: bool
+) -> None:
+    writer = world.open()
+    for _ in range(4):
+        writer.write(every_ms=DAY_MS)
+        writer.copy()
+    writer.write()
+    names = set(world.objects.objects)
+
+    def fault(operation: str, name: str) -> None:
+        if operation == "create" and len(world.objects.objects) >= len(names):
+            raise OSError(errno.ENOSPC, "the bucket is full")
+
+    def try_upload(store: Store, days: int) -> None:
+        if is_continuous:
+            ContinuousBackup(store, world.archive, 1, days * 86_400)._round(is_leading=True)
+        else:
+            with contextlib.suppress(OSError):
+                upload_once(store, world.archive, days * 86_400)
+
+    world.objects.fault = fault
+    try_upload(writer.store, 7)
+    try_upload(world.open().store, 1)
+    assert set(world.objects.objects) == names
+    try_upload(writer.store, 1)
+    writer.upload()
+    assert world.restored() == writer.state
+
+
+def test_a_copy_that_does_not_fit_leaves_a_directorys_room_to_the_log(world: World) -> None:
+    make_directory(world.env, "/bucket")
+    world.archive = Archive.open(world.env, "/bucket")
+    writer = world.open()
+    writer.write(3, bytes(1000))
+    writer.upload()
+    world.env.free = _RESERVE_BYTES + 3000
+    with pytest.raises(OSError, match="a backup needs"):
+        writer.copy()
+    assert not world.archive.bucket.objects.sizes("files")
 
 
 def test_small_segments_are_joined_and_deleted_an_hour_later(world: World) -> None:

@@ -24,6 +24,7 @@ import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from errno import ENOSPC
 from typing import Any, ClassVar, Final
 
 from marram.errors import Forked, InvalidArgument
@@ -62,6 +63,7 @@ _CLIENT_OPTIONS: Final = (
 )
 _ONE_WORD: Final = re.compile(r"_(ACCESS_KEY(_ID)?|ACCOUNT_NAME|TOKEN|REGION|ENDPOINT(_URL)?)\Z")
 _NO_BUCKET: Final = re.compile("NoSuchBucket|ContainerNotFound")
+_FULL: Final = re.compile("QuotaExceeded|StorageFull")
 
 
 class CloudObjects:
@@ -176,7 +178,8 @@ class CloudObjects:
         except BaseException as error:
             if not self._is_failure(error):
                 raise
-            raise OSError(f"a request to {self.url} failed: {_reason(error)}{self._hint}") from None
+            text = f"a request to {self.url} failed: {_reason(error)}{self._hint}"
+            raise (OSError(ENOSPC, text) if _FULL.search(text) else OSError(text)) from None
 
     def _is_failure(self, error: BaseException) -> bool:
         """Whether obstore has failed. Its panics are no Exceptions, and their class is private."""

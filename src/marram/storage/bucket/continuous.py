@@ -24,7 +24,7 @@ import math
 import threading
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
@@ -320,7 +320,8 @@ class ContinuousBackup:
     def _attempt(self, kind: str, work: Callable[[], None]) -> bool:
         """Run `work`, and record how it went; return whether it succeeded."""
         try:
-            work()
+            with nullcontext() if kind == "watch" else self._upkeep.making_room(self._store):
+                work()
         except Exception as error:  # nothing above this thread would report it
             self._store.note_damage(error)
             if self._store.closed is None and not self._is_given_up:

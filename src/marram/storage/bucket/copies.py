@@ -22,6 +22,7 @@ from marram.errors import Corruption
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
+from marram.foundation.env.paths import is_url
 from marram.foundation.knobs import knob
 from marram.foundation.options import COMPRESSIONS, ENGINES
 from marram.storage.bucket.archive import FILES, Archive, Copy, numbered
@@ -29,7 +30,7 @@ from marram.storage.bucket.bucket import Bucket
 from marram.storage.bucket.segment import End
 from marram.storage.engines.choice import LSM
 from marram.storage.store.store import Store
-from marram.storage.tools.backup import TableFile, make_folder, table_files
+from marram.storage.tools.backup import TableFile, check_room, make_folder, table_files
 
 PART_BYTES: Final = knob("bucket.copies.part_bytes", 4 << 20)
 
@@ -148,6 +149,9 @@ def upload_files(
         copy = Copy(segment, sequence, store.clock.wall_ms())
         contents = Contents.empty(store)  # now, with the clock's offset at the copy's time
         done, total = 0, size_bytes + sum(each.size_bytes for each in tables)
+        if not is_url(bucket.url):  # a copy that cannot succeed would take the log's room
+            new = [t for t in tables if (f"{layout.TABLES}/{t.name}", t.stamp[1]) not in known]
+            check_room(env, bucket.url, size_bytes + sum(each.size_bytes for each in new))
 
         def upload(file: File, name: str, stamp: int, size: int) -> Stored:
             nonlocal done

@@ -7,18 +7,21 @@ The single segments are deleted an hour later (rule names-stay-taken).
 * Every point of the last `keep_s` seconds stays restorable. A copy is deleted only when a newer one
   is older than that: first its list, then the segments and files that only it needed. One wrong
   date does not move that window.
+* Deleting needs no room, and does not wait for an upload that does.
 * Each step can be interrupted and repeated, by any writer, also by two at once.
 
 Not here: when this runs (continuous.py).
-Threading: one thread at a time, concurrently with the uploader.
+Threading: one run() at a time, concurrently with the uploader and with making_room().
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from itertools import takewhile
 from typing import Final
 
+from marram.errors import Error
 from marram.foundation.knobs import knob
 from marram.storage.bucket.archive import (
     BLOCK,
@@ -32,6 +35,8 @@ from marram.storage.bucket.archive import (
 )
 from marram.storage.bucket.copies import read_contents
 from marram.storage.bucket.segment import End, pack
+from marram.storage.store.disk.reserve import NO_SPACE
+from marram.storage.store.store import Store
 from marram.storage.tools.series import window_start
 
 JOINED_BYTES: Final = knob("bucket.upkeep.joined_bytes", 8 << 20)
@@ -57,11 +62,11 @@ class Upkeep:
 
     def is_due(self, end: End) -> bool:
         """Whether run() may find something to do. end: the newest segment."""
-        return end.number // BLOCK != self._blocks or self._is_pruning_due(end)
+        return end.number // BLOCK != self._blocks or self._is_pruning_due(end.packed_ms)
 
     def run(self, end: End) -> None:
         """Join and delete what is due. Raises what Archive's methods raise."""
-        if self._is_pruning_due(end):
+        if self._is_pruning_due(end.packed_ms):
             self._prune(end.wall_ms)
             self._pruned_ms = end.packed_ms
         if self._first > end.number + 1:  # the bucket was emptied, and the numbers began again
@@ -80,6 +85,20 @@ class Upkeep:
                 self._first = last + 1
         self._blocks = end.number // BLOCK
 
+    @contextmanager
+    def making_room(self, store: Store) -> Iterator[None]:
+        """If the block finds the bucket full, delete old backups for the next attempt."""
+        try:
+            yield
+        except OSError as error:
+            if error.errno in NO_SPACE and self._is_pruning_due(store.now_ms()):
+                with suppress(Error, OSError):  # the first error is the one to report
+                    end = self._archive.end()
+                    if end and end.store_id == store.store_id and end.epoch <= store.epoch:
+                        self._prune(end.wall_ms)
+                    self._pruned_ms = store.now_ms()
+            raise
+
     def _join(self, numbers: list[int], listing: Listing) -> bool:
         """Create the block of these segments, if they are all there and small; return whether."""
         if len(numbers) < BLOCK or sum(listing.singles[each] for each in numbers) > JOINED_BYTES:
@@ -92,8 +111,8 @@ class Upkeep:
         found = self._archive.single(number)
         return found is None or end.packed_ms - found.end.packed_ms >= SINGLES_STAY_MS
 
-    def _is_pruning_due(self, end: End) -> bool:
-        return bool(self._keep_ms) and end.packed_ms - self._pruned_ms >= _PRUNE_EVERY_MS
+    def _is_pruning_due(self, time_ms: int) -> bool:
+        return bool(self._keep_ms) and time_ms - self._pruned_ms >= _PRUNE_EVERY_MS
 
     def _prune(self, now_ms: int) -> None:
         """Delete what the window that ends at this time of the wall clock does not need."""

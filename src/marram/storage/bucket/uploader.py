@@ -301,6 +301,13 @@ class Uploader:
                 store.history.hold(self._holder, end.mark.sequence)
             elif end.epoch == epoch and not is_too_old:
                 raise Replaced(f"{url} has writes that another copy of this directory has made")
+            elif not is_too_old:
+                _logger.warning(
+                    "%s has writes that this store lacks. A restore gives this store from now on; "
+                    "`--to %s` gives the other state",
+                    url,
+                    Position(end.epoch, end.mark.sequence),
+                )
         self._epoch = epoch
 
     def _other_store(self) -> OtherStore:
@@ -471,7 +478,12 @@ def upload_once(
     if store.options.read_only:
         raise ReadOnly(f"{store.read_only}, and a backup to a URL needs a checkpoint")
     check_apart(archive.url, store.directory, "the store's directory")
-    with store.until_closed(), closing(Uploader(store, archive)) as uploader:
+    upkeep = Upkeep(archive, keep_s)
+    with (
+        store.until_closed(),
+        upkeep.making_room(store),
+        closing(Uploader(store, archive)) as uploader,
+    ):
         store.wait(store.last)
         on_part = progress or (lambda done, total: None)
         uploader.upload(even_if_idle=True)
@@ -479,5 +491,5 @@ def upload_once(
             uploader.add_copy(on_part)
         uploader.complete(on_part)
         assert uploader.end is not None
-        Upkeep(archive, keep_s).run(uploader.end)
+        upkeep.run(uploader.end)
         return store.position_at(uploader.end.mark.sequence)
