@@ -130,3 +130,23 @@ def test_a_new_replica_waits_for_its_data_before_its_first_backup() -> None:
     backups.tick()
     figures = backups.figures()
     assert not (figures["running"] or figures["count"] or figures["failures"])
+
+
+def test_scheduled_backups_do_not_move_to_the_stores_disk_unnoticed(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def run(world: World, *, is_mounted: bool) -> str:
+        monkeypatch.setattr(f"{Backups.__module__}.is_on_disk_of", lambda *_: not is_mounted)
+        tick(world, 60_000)
+        return world.node.upkeep.backups.figures()["last_error"]
+
+    settings = Settings(backup_dir=ROOT, backup_every_s=60)
+    world = World(settings=settings)
+    assert not run(world, is_mounted=True)
+    assert "mount its disk again" in run(world, is_mounted=False)
+    assert not run(world, is_mounted=True)
+
+    restarted = World(settings=settings)
+    assert not run(restarted, is_mounted=False)
+    assert not run(restarted, is_mounted=False)
+    assert caplog.text.count("would be lost together") == 1

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from marram.errors import InvalidArgument
 from marram.foundation.env.api import Env
+from marram.foundation.env.paths import is_on_disk_of
 from marram.server.node.settings import Settings
 from marram.storage.bucket.plan import BackupPlan
 from marram.storage.store.store import Store
@@ -90,6 +91,7 @@ class Backups:
         self._began_ns = self._due_ns  # of the last run
         self._is_running = False
         self._newest: Backup | None = None
+        self._was_on_other_disk = False
         self._count = 0
         self._failures = 0
         self._last_error = ""
@@ -218,9 +220,24 @@ class Backups:
         _logger.error("a backup failed, retrying in %d s: %s", pause_s, self._last_error)
         return pause_s
 
+    def _check_disk(self) -> None:
+        """Without its mount, a folder would be made again on the store's disk. Raises OSError."""
+        folder = self._settings.backup_dir
+        if not is_on_disk_of(folder, self._store.directory):
+            self._was_on_other_disk = True
+        elif self._was_on_other_disk:
+            raise OSError(f"{folder} is now on the store's own disk: mount its disk again")
+        elif not self._count:
+            _logger.warning(
+                "%s is on the store's own disk, so both would be lost together: mount another "
+                "disk there, or name another --backup-dir",
+                folder,
+            )
+
     def _run(self) -> None:
         pause_s = self.every_s
         try:
+            self._check_disk()
             settings = self._settings
             series = BackupSeries(self._store, settings.backup_dir, settings.backup_keep_s)
             # After a restart, report the backup on disk while the first run lasts, or if it fails.
