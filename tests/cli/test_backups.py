@@ -270,3 +270,13 @@ def test_without_room_a_copy_links_and_says_so(folder, monkeypatch):
     done = folder.cli("backup", "--dir", folder.data, folder.root / "copy")
     assert done.code == 0 and "shares its tables with the store" in done.error
     assert folder.restore(source=folder.root / "copy") == ("ab", "")
+
+
+def test_add_uses_the_log_that_a_stopped_server_has_kept(folder: Folder) -> None:
+    with marram.open(folder.data, replica_log_bytes=1 << 20) as db:
+        db[b"c"] = b"value"
+        before_mistake = now()
+        db.clear()
+        db.checkpoint()
+    assert not folder.cli("backup", "--dir", folder.data, "--add", folder.backups).err
+    assert folder.restore("--to", before_mistake) == ("abc", "")

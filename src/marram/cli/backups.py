@@ -206,11 +206,12 @@ def _open(location: Location, advice: str) -> closing[Store]:
     from marram.foundation.env import posix_env
     from marram.foundation.options import Options
     from marram.storage.store.opening import open_store
+    from marram.storage.tools.series import HOLDER
 
     assert location.directory is not None
     directory = absolute(location.directory)
     with needing_the_store(directory, advice):
-        return closing(open_store(directory, posix_env(), Options(create=False)))
+        return closing(open_store(directory, posix_env(), Options(create=False), HOLDER))
 
 
 def _add(location: Location, root: str, keep_days: int) -> tuple[str, Position]:
