@@ -73,6 +73,7 @@ class _Seen:
     node_id: bytes = b""
     durable: Tip = _EMPTY
     acked: Tip = _EMPTY
+    last: int = 0
     voted_in: int = 0
     was_removed: bool = False
     row: bytes | None = None
@@ -126,6 +127,7 @@ class Rules:
         tip = _tip(server)
         if not server.store.read_only:
             self._check_leader(server, seen, tip)
+        seen.last = positions.last
         self._check_log(server, seen)
         if not server.store.read_only and not replication.read_refusal:
             self._check_commit(server, seen, self.logs.at(tip, positions.committed))
@@ -226,7 +228,10 @@ class Rules:
             self._left_out |= gone
             self.counts["removed"] += len(gone)
         if not seen.members or members != seen.members[-1][1]:
-            seen.members.append((server.store.last, members))
+            # Clients' batches may have followed the row in this step.
+            leadership, at = server.membership.leadership, server.store.last
+            is_in_step = leadership is not None and seen.last < leadership.row_at <= at
+            seen.members.append((leadership.row_at if is_in_step else at, members))
             self._all_members.append(members)
 
     def _check_commit(self, server: Server, seen: _Seen, batch: Tip) -> None:

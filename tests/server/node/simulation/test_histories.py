@@ -30,7 +30,7 @@ def test_a_shard_keeps_the_rules_and_its_writes_under_any_faults(part: int) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [5895, 6587, 6746, 6921, 6971])
+@pytest.mark.parametrize("seed", [5895, 6587, 6746, 6921, 6971, 10484])
 def test_a_history_that_once_failed(seed: int) -> None:
     check_history(seed)
 
