@@ -70,8 +70,8 @@ def diverged(
 
     A leader that was cut off may have writes that no other node acknowledged, and that the new
     leader lacks. When it rejoins, it rolls them back and saves them as diverged-EPOCH-FROM-TO.log
-    in its directory DIR. Delete the file when you no longer need it. After a long absence it may
-    also have older writes that were never lost, so read it before you replay it.
+    in its directory DIR. Delete the file when you no longer need it. If the node has logged that
+    the writes "may or may not be" in the leader's history, read the file before you replay it.
 
     --replay writes the keys whose whole value, or whose deletion, is in FILE. A change to part of a
     value, such as HSET or APPEND, or to a range of keys, cannot be replayed: the command names

@@ -33,8 +33,8 @@ monotonic clock.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
 
@@ -105,6 +105,7 @@ class Host:
     primary: where the primary serves clients, or "".
     route: on a replica, the run ids from its upstream to the primary.
     keeps_own_epoch: whether rule own-epoch-stays applies.
+    epoch_ends: by earlier epoch, the sequence number of its last batch, as far as that is known.
     """
 
     store_id: bytes
@@ -115,6 +116,7 @@ class Host:
     primary: str = ""
     route: tuple[bytes, ...] = ()
     keeps_own_epoch: bool = False
+    epoch_ends: Mapping[int, int] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -433,12 +435,16 @@ class ReplicaFeed:
             # Our log no longer reaches back to there, so the histories cannot be compared. An epoch
             # has only one history: if the replica ends in the epoch of our oldest batch, it has not
             # diverged. If it ends in an earlier one, it may have batches that we never had.
-            is_ours = theirs.epoch == oldest.epoch
-            return self._welcome(Plan.FULL, None if is_ours else login.oldest, now_ns)
+            end = self._host.epoch_ends.get(theirs.epoch, 0)
+            is_ours = theirs.epoch == oldest.epoch or theirs.sequence <= end
+            return self._welcome(Plan.FULL, None if is_ours else max(login.oldest, end), now_ns)
         low = max(oldest.sequence, login.oldest)
         high = min(self._newest.sequence, theirs.sequence)
         if low > high:
             return self._diverged(login, None, now_ns, is_compared=False)
+        end = self._host.epoch_ends.get(theirs.epoch, low)
+        if end < low:  # they have diverged before anything that can be compared
+            return self._welcome(Plan.FULL, max(login.oldest, end), now_ns)
         self._search = Search(low, high)
         return [FindMarks(self._search.probes)]
 

@@ -19,6 +19,7 @@ from marram.server.node.settings import UNAUTHENTICATED_MAX, Settings
 from marram.server.replication.hooks import LinkTransport
 from marram.server.replication.replica_connection import ReplicaConnection
 from marram.server.replication.role import ServerRole
+from marram.storage.store import epochs
 
 
 def accept(
@@ -86,4 +87,5 @@ def _host(role: ServerRole) -> Host:
         primary,
         route,
         not (role.is_replica or role.node.is_member) and role.levels.rules.need > 0,
+        epochs.ends(role.node.store.engine),
     )

@@ -18,6 +18,7 @@ from marram.server.node.session import AckRequest, Session
 from marram.server.node.work import Work
 from marram.server.replication.ack_levels import too_few
 from marram.server.replication.role import ServerRole
+from marram.storage.store import epochs
 from marram.storage.store.history import Mark
 
 
@@ -144,14 +145,14 @@ class Waits:
         history = store.history
         if epoch == store.epoch and self._replication.is_verified:
             return answer(True)
+        end = epochs.ends(store.engine).get(epoch, sequence)
         deferred = Deferred()
-
         reply_with = partial(node.upkeep.settle_with, deferred)
 
         def found(mark: Mark | Exception | None) -> None:
             if isinstance(mark, Exception):
                 reply_with(ErrorReply(node.refusal(mark)))
-            elif mark is not None and mark.epoch > epoch:
+            elif sequence > end or (mark is not None and mark.epoch > epoch):
                 text = f"NOPOSITION {epoch}-{sequence} was discarded by a failover"
                 reply_with(ErrorReply(text))
             elif epoch < store.epoch or (mark is not None and mark.epoch == epoch):

@@ -24,6 +24,7 @@ The store and its parts
     checkpoint/         checkpoints and log files
     disk/               the disk space that is reserved for freeing space
     expiry.py           deletes expired keys
+    epochs.py           where the newest epochs have ended
     history.py          the logs that are kept for replicas and feeds, and reading them
     commit/             group commit, and how far batches have got
     recovery.py         from the files to a map

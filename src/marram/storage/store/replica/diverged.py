@@ -18,6 +18,7 @@ from marram.foundation.env import layout
 from marram.storage.engines.engine import only_logs_time
 from marram.storage.log.format import LogHeader
 from marram.storage.log.writer import LogWriter
+from marram.storage.store import epochs
 from marram.storage.store.disk.reserve import NO_SPACE
 from marram.storage.store.store import Store
 from marram.storage.store.write.frames import batches_of
@@ -92,10 +93,11 @@ def _save(store: Store, after: int) -> str | None:
 
 
 def _has_changes(store: Store, after: int) -> bool:
-    """Whether any batch after this position does more than log the time."""
+    """Whether any batch after this position does more than log the time, or begin an epoch."""
     with closing(store.history.tail(after)) as tail:
         while frames := tail.read(1):
             for batch in batches_of(frames[0]):
-                if not all(map(only_logs_time, changes_of(batch))):
+                changes = (each for each in changes_of(batch) if each[1:3] != epochs.ROW)
+                if not all(map(only_logs_time, changes)):
                     return True
     return False

@@ -1,0 +1,57 @@
+"""What a failover has discarded stays known after the log of that time is deleted."""
+
+from __future__ import annotations
+
+import pytest
+
+from marram.foundation.protocol.replies import OK
+from marram.storage.store import epochs
+from tests.server.node import harness
+from tests.server.node.replicas import Net, port_of, state
+from tests.server.node.test_renewed_keys import close
+
+
+def promote_and_delete_the_log(net: Net, world: harness.World) -> None:
+    world.client()("REPLICAOF", "NO", "ONE")
+    net.settle()
+    for number in range(5):
+        assert world.client()("SET", "k", number) == OK
+        world.store.checkpoint()
+        net.advance(1000)
+
+
+@pytest.mark.parametrize("engine", ["memory", "lsm"])
+@pytest.mark.parametrize("lost", [0, 2, 20])
+def test_only_discarded_writes_are_saved_and_no_read_takes_them_for_reached(engine, lost):
+    net = Net()
+    old = net.world("a", options={"engine": engine})
+    new = net.world("b", of="a", options={"engine": engine, "replica_log_bytes": 0})
+    old.client()("SET", "k", "kept")
+    net.advance(1000)
+    kept = old.store.last
+    net.cut(old, new)
+    for _ in range(lost):
+        old.client()("SET", "k", "lost")
+    promote_and_delete_the_log(net, new)
+    assert new.store.history.oldest > kept + 2
+    net.heal()
+    old.client()("REPLICAOF", "b", port_of("b"))
+    net.advance(2000)
+    saved = [name for name in old.machine.list_dir("/data") if "diverged" in name]
+    assert state(old) == "STREAMING"
+    assert saved == ([f"diverged-1-{kept + 1}-{kept + lost}.log"] if lost else [])
+    for world in (old, new):
+        waits = [world.client()("WAITPOS", f"1-{kept + more}", 100) for more in (0, 1)]
+        assert (waits[0], waits[1].code) == (1, "NOPOSITION")
+    close(net)
+
+
+def test_only_the_newest_ends_are_kept():
+    net = Net()
+    world = net.world("a")
+    world.client()("SET", "k", "v")
+    for epoch in range(2, 42):
+        world.store.raise_epoch(epoch)
+        world.store.lead()
+    assert epochs.ends(world.store.engine) == {epoch: epoch for epoch in range(9, 41)}
+    close(net)
