@@ -111,6 +111,14 @@ class Operator:
         shard, old = self._shard, self._shard.node_id(host)
         new = shard.add_host()
         assert not new.try_start(_NOTICE_MS)
+        if new not in shard.members:  # the runbook waits until `status` shows it
+            shard.time.advance(3 * _NOTICE_MS)
+            if "Delete the file `member`" in str(list(new.server.replication.problems.present())):
+                new.kill()  # a failover has undone its admission, which looks like a removal
+                new.machine.remove("/data/member")
+                shard.rules.forget(new)
+                assert not new.try_start(_NOTICE_MS)
+        assert new in shard.members, shard.describe()
         if old in shard.roster.voters and shard.node_id(new) in shard.roster.learners:
             done = marram(sound, "cluster", "replace", old.hex(), shard.node_id(new).hex())
         else:
