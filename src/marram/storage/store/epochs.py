@@ -4,7 +4,7 @@ An epoch has only one history. So its end says which batches of it a failover ha
 that a returning server has to save, and that a read must not count as reached.
 
 The first batch of each epoch adds the end of the epoch before to an internal row. An end may be
-missing: releases before 0.8 record none, and neither does a store that is full.
+missing: releases before 0.8 record none, and neither does a store that has used up its reserve.
 
 Not here: comparing two logs (cluster/replication/agreement.py).
 Threading: the thread that may read the engine.

@@ -12,6 +12,7 @@ import pytest
 from marram.foundation.protocol.replies import OK, ErrorReply
 from tests.depth import SEED, deep
 from tests.server.node.simulation.clients import Connection, Words
+from tests.server.node.simulation.events import isolate
 from tests.server.node.simulation.hosts import Host
 from tests.server.node.simulation.shard import Shard
 
@@ -163,6 +164,26 @@ def test_deletions_go_on_after_another_program_has_filled_the_followers_disks() 
         shard.time.advance(2000)
         assert "no_majority" in reasons(a)
         assert "disk_full" in reasons(b) & reasons(c)
+        data.delete_half()
+
+
+def test_followers_that_take_no_more_data_take_the_first_batch_of_an_epoch(monkeypatch) -> None:
+    with shard_of("disk", "memory", 9, 9, 9) as shard:
+        data, (a, b, c) = Data(shard), shard.hosts.values()
+        assert data.add() is None
+        for host in (b, c):
+            room = host.server.store.room
+            monkeypatch.setattr(room.pace, "flush_error", lambda: "No space left on device")
+            monkeypatch.setattr(room.pace, "is_behind", lambda: True)
+            room.is_behind = True
+        isolate(shard, [a])
+        isolate(shard, [b])
+        shard.tell(a, "DEL", data.values.popitem()[0])  # the longest log wins the next election
+        assert shard.time.until(lambda: shard.leader is None, 5000)
+        shard.network.heal()
+        isolate(shard, [c])
+        shard.time.advance(10_000)
+        assert shard.leader is a
         data.delete_half()
 
 

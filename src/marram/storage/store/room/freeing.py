@@ -6,6 +6,7 @@ batch that frees room. Only the batch is judged, so all handles and protocols ge
 A batch that adds no data frees room: it deletes keys or elements, or changes deadlines. So does a
 batch that moves a queue's jobs from one state to another, because a job must be taken before it can
 be deleted. For each job, that adds a lease, the reason of a failure, or a task's result.
+So does the first batch of an epoch, because a new leader can commit no deletion before it.
 
 Not here: the room on a full disk that these batches get (reserve.py).
 Threading: pure functions.
@@ -16,6 +17,7 @@ from __future__ import annotations
 from typing import Final
 
 from marram.foundation.coding.batch import DELETE, PUT, Batch, adds_data, changes_of
+from marram.storage.store import epochs
 
 QUEUES: Final = b"marram-queues/"
 """The prefix of the keys of all queues; foundation/coding/queue_keys.py has their layout."""
@@ -28,7 +30,9 @@ def frees_room(batch: Batch) -> bool:
     if not adds_data(batch):
         return True
     leaves_state = False
-    for kind, _, key, *_ in changes_of(batch):
+    for kind, keyspace, key, *_ in changes_of(batch):
+        if (keyspace, key) == epochs.ROW:
+            return True
         if kind == DELETE:
             leaves_state = leaves_state or _is_job_state(key)
         elif kind != PUT or not _is_job_state(key):
