@@ -7,7 +7,7 @@ import pytest
 from marram.foundation.protocol.replies import OK
 from marram.storage.store import epochs
 from tests.server.node import harness
-from tests.server.node.replicas import Net, port_of, state
+from tests.server.node.replicas import Net, port_of, state, told
 from tests.server.node.test_renewed_keys import close
 
 
@@ -54,4 +54,26 @@ def test_only_the_newest_ends_are_kept():
         world.store.raise_epoch(epoch)
         world.store.lead()
     assert epochs.ends(world.store.engine) == {epoch: epoch for epoch in range(9, 41)}
+    close(net)
+
+
+def test_a_session_waits_for_no_discarded_position():
+    net = Net()
+    old, new = net.world("a"), net.world("b", of="a")
+    client = old.client()
+    client("SET", "k", "kept")
+    client("SNAPSHOT", "OPEN")
+    net.advance(1000)
+    net.cut(old, new)
+    for _ in range(5):
+        client("SET", "k", "lost")
+    client("SNAPSHOT", "OPEN")
+    new.client()("REPLICAOF", "NO", "ONE")
+    net.settle()
+    net.heal()
+    client("REPLICAOF", "b", port_of("b"))
+    net.advance(2000)
+    assert told(client, "POSITION") == list(new.store.position)
+    assert told(client, "SNAPSHOT", "GET", "1", "k") == [b"kept"]
+    assert told(client, "SNAPSHOT", "GET", "2", "k").text == "ERR no such snapshot"
     close(net)

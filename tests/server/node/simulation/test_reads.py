@@ -46,7 +46,9 @@ def test_a_follower_never_shows_a_write_that_it_has_undone(needs_copy: bool) -> 
         shard.tell(former, "SET", "k", "undone")
         shard.time.advance(50)
         replies = []
-        Connection(follower).send((("READONLY",), lambda _: None), (("GET", "k"), replies.append))
+        reader = Connection(follower)
+        reader.send((("READONLY",), lambda _: None), (("GET", "k"), replies.append))
+        reader.send((("SNAPSHOT", "OPEN"), lambda _: None))
         assert shard.time.until(lambda: shard.leader in others, 5000)
         for _ in range(20):
             assert shard.ask(shard.leader, "SET", "filler", shard.rng.randbytes(1000).hex()) == OK
@@ -56,3 +58,6 @@ def test_a_follower_never_shows_a_write_that_it_has_undone(needs_copy: bool) -> 
         assert shard.time.until(shard.is_settled, 10_000)
         assert (shard.leader.server.replication.full_syncs > copies) == needs_copy
         assert replies == [ErrorReply(f"OUTCOMEUNKNOWN {STILL_REPLICATING}")]
+        reader.send((("SNAPSHOT", "GET", "1", "k"), replies.append))
+        shard.time.advance(50)
+        assert replies[1:] == [ErrorReply("ERR no such snapshot")]

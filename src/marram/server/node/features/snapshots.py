@@ -78,6 +78,13 @@ class Snapshots:
                 if snapshot.now_ms <= born_by_ms and not snapshot.locks:
                     self.close(session, snapshot_id)
 
+    def close_after(self, position: int) -> None:
+        """Release the snapshots of later positions, which another history will use again."""
+        for session in list(self._holders):
+            for snapshot_id, snapshot in list(session.snapshots.items()):
+                if snapshot.pin.position > position:
+                    self.close(session, snapshot_id)
+
     def num_open(self) -> int:
         """Snapshots open now, of all sessions."""
         return sum(len(session.snapshots) for session in self._holders)
