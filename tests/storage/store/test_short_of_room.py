@@ -52,3 +52,14 @@ def test_a_store_opens_without_room_for_the_name_of_its_owner() -> None:
     full = env.add(Fault("write", "*/LOCK", error=errno.ENOSPC))
     with marram.open("/data", env=env) as db:
         assert full.fired and db.get(b"k") == b"v"
+
+
+def test_a_rollback_needs_no_room_in_an_empty_lock_file() -> None:
+    env = MemoryEnv()
+    open_store("/data", env, Options()).close()
+    env.put_file("/data/LOCK", b"")
+    env.capacity = env.used_bytes()
+    store = open_store("/data", env, Options())
+    store.forget_note()
+    env.capacity += 1 << 20
+    store.close()

@@ -100,7 +100,8 @@ class DirectoryLock:
 
     def forget_note(self) -> None:
         """Remove the note of an earlier close, durably. Raises OSError."""
-        self._write(self._owner).sync()
+        size_bytes = len(_read_text(self.env, self._directory))  # the disk may have no more room
+        self._write(self._owner[:size_bytes]).sync()
 
     def release(self) -> None:
         """Unlock the directory; idempotent."""
