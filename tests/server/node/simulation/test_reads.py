@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import closing
-from itertools import islice
 
 import pytest
 
@@ -25,13 +24,11 @@ def test_a_read_by_http_or_grpc_waits_for_a_majority(is_cut_off: bool) -> None:
         server.world.loop.create_future = loop.create_future
         if is_cut_off:
             isolate(shard, [shard.leader])
-        waiting = server.replication.hooks.gate.wait(0)
-        awaited = []
-        server.run(lambda: awaited.extend(islice(waiting.__await__(), 1)))
-        assert awaited, "confirm-reads-by-heartbeat: it is answered at once"
+        waits = []
+        server.run(lambda: waits.append(server.replication.hooks.gate.wait(0)))
+        assert not waits[0].done(), "confirm-reads-by-heartbeat: it is answered at once"
         shard.time.advance(1000)
-        with pytest.raises(OutcomeUnknown if is_cut_off else StopIteration):
-            waiting.send(None)
+        assert isinstance(waits[0].exception(), OutcomeUnknown if is_cut_off else type(None))
 
 
 @pytest.mark.parametrize("needs_copy", [False, True])
