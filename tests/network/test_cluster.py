@@ -199,6 +199,16 @@ def test_slots_move_over_a_slow_link(net):
     within(60, lambda: target.ask("DBSIZE") == 50)
 
 
+def test_a_watch_goes_on_when_a_removed_shard_is_powered_off(net):
+    first = Shard(net, size=1)
+    (removed,) = Shard(net, size=1, joins=first).nodes
+    with marram.connect(first.url, timeout=3) as db, db.watch(timeout=15) as watch:
+        assert first.nodes[0].ask("CLUSTER", "REMOVE", removed.status()["groups"][0]["id"]) == b"OK"
+        net.power_off(removed.host)
+        db.put(b"k", b"v")
+        assert [event.key for event in watch] == [b"k"]
+
+
 def test_what_a_follower_publishes_reaches_a_shard_whose_leader_has_lost_power(net):
     first = Shard(net)
     _, publisher, _ = Shard(net, joins=first).by_role()

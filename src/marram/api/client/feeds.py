@@ -280,6 +280,12 @@ class Feeds:
         self._without_marks.discard(route)  # the next server may be a newer one
         if question.feed is None and route not in self._wanted:
             return  # other shards report that it was removed
+        # A second attempt at a silent shard would take the whole timeout, so ask the others first.
+        asks_others = (
+            route not in self._lost
+            and len(self._routes) > 1
+            and not any(feed.place is None for feed in self._feeds.values())  # a copy would restart
+        )
         timeouts, since_ns = self._lost.setdefault(
             route, (Timeouts(self._timeout_s), self._timeouts.now_ns())
         )
@@ -289,7 +295,7 @@ class Feeds:
             self._wanted = {self._contact(route): None}  # it names this shard, if that still exists
         elif question.feed is not None and question.feed.is_copying:
             self._restart_copy(error)
-        elif self._timeouts.now_ns() - since_ns > self._restless_ns:
+        elif asks_others or self._timeouts.now_ns() - since_ns > self._restless_ns:
             # The other shards name it again, unless it was removed, replaced or given up.
             self._routes = {name: each for name, each in self._routes.items() if each is not route}
             self._refresh()
