@@ -76,6 +76,8 @@ class ShardLeader:
             groups = self._shard.connections.shard_ids()
             if groups:
                 self._gossip(groups[now_ns // GOSSIP_NS % len(groups)])
+            if arrival := self._shard.moves.arrival:  # so that a slow request does not time out
+                self._shard.connections.ask(arrival.source, [b"PING"], lambda _: None)
 
     def advance(self) -> None:
         """Continue vetting, catching up, importing, and deleting orphaned keys."""

@@ -17,15 +17,15 @@ Why nothing is lost:
   it learns that the slots were taken. So whatever fails, one of the two has all keys.
 * Each batch of imported keys also records the feed's position, and a later leader continues there.
   If it finds the first copy unfinished, it sweeps the keys away and restarts the import.
-* A range deletion names no slot. If one arrives from the source, or is about to be made here, the
-  import restarts.
+* A range deletion without a {tag} names no slot. If one arrives from the source, or is about to be
+  made here, the import restarts.
 * A source refuses to be copied while it is still importing those slots itself, even if they were
   given to it already: its feed would not report the keys that are still to come. If slots left the
   source and came back during the copy, its feed ends, and the import restarts.
 * If this shard once gave the same slots away, their import begins only after the receiver has
   confirmed that, and their old keys are deleted. Otherwise the sweeper would delete new keys too.
 * An import cannot be cancelled once the source may have given the slots away: no shard would serve
-  them. A new leader assumes this of the running import, because its predecessor may have asked.
+  them. A new leader assumes this if the log has the whole copy: its predecessor may have asked.
 * Slots are never taken from a source that is known to be replaced. Its heir relies on that when it
   asks which shard has each slot (catch_up.py).
 
@@ -53,9 +53,9 @@ from marram.cluster.replication.flow import Throttle
 from marram.cluster.sharding import slot_map
 from marram.cluster.sharding.moves import Arrival
 from marram.errors import Error
-from marram.foundation.coding.batch import delete
+from marram.foundation.coding.batch import Change, delete, delete_range
 from marram.foundation.coding.event import Event, change_of, from_fields, read_feed_position
-from marram.foundation.coding.slots import NO_SLOTS, Slots, slot_of
+from marram.foundation.coding.slots import NO_SLOTS, Slots, slot_of, slot_of_range
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.shard.own_slots import OwnSlots
@@ -93,6 +93,7 @@ class SlotImporter:
         self._on_taken = on_taken
         self._arrival: Arrival | None = None  # the running import; callbacks of others are stale
         self._after = b""  # where the source's feed continues
+        self._written_at = 0  # the position of the last batch that was imported
         self._given: tuple[str, slot_map.SlotMap] | None = None  # the reply to CLUSTER GIVE
         self._ahead_ms = 0  # how far the store's clock is ahead of the source's wall clock
         self._throttle = Throttle(0, 0)
@@ -107,7 +108,9 @@ class SlotImporter:
     def may_cancel(self) -> bool:
         """Whether the present import can be cancelled: the source has surely not been asked."""
         arrival = self._shard.moves.arrival  # it is recorded a tick before it begins to run
-        return arrival is not None and arrival.number == self._unasked
+        if arrival is None or arrival.slots & self._shard.moves.promised:
+            return False
+        return arrival.number == self._unasked or not self._recorded(arrival)
 
     def advance(self) -> None:
         """Begin the next wanted import, or resume the one that is recorded in the log."""
@@ -118,18 +121,21 @@ class SlotImporter:
         elif not self._has_all(arrival):
             self.restart()  # the source has given some of the slots to another shard
         elif arrival != self._arrival:
-            number, _, position = shard.moved.partition(b" ")
-            if number != b"%d" % arrival.number:
-                position = b""
-            elif not position:
+            position = self._recorded(arrival)
+            if position == b"":
                 self.restart()  # the first copy was interrupted, and cannot be resumed
                 return
-            self._arrival, self._after, self._given, self.rows = arrival, position, None, 0
+            self._arrival, self._after, self._given, self.rows = arrival, position or b"", None, 0
             self._copied_bytes, self._is_measuring = 0, False
             now_ns = shard.now_ns()
             self._throttle = Throttle(shard.sync_rate, now_ns)
             _logger.info("imports %d slots from shard %s", len(arrival.slots), arrival.source.hex())
             self._fetch(arrival)
+
+    def _recorded(self, arrival: Arrival) -> bytes | None:
+        """The feed's position in the log; b"" within the copy, and None before its first keys."""
+        number, _, position = self._shard.moved.partition(b" ")
+        return position if number == b"%d" % arrival.number else None
 
     def _has_all(self, arrival: Arrival) -> bool:
         """Whether the source still has all of the slots, as far as is known here."""
@@ -148,7 +154,7 @@ class SlotImporter:
         self._arrival = None
         if moves.arrival is not None:
             slots = moves.arrival.slots
-            promised = NO_SLOTS if moves.arrival.number == self._unasked else slots
+            promised = NO_SLOTS if self.may_cancel else slots
             self._shard.write(
                 moves=replace(
                     moves,
@@ -182,14 +188,16 @@ class SlotImporter:
             return
         arrival = Arrival(slots, source, shard.store.last + 1, shard.store.now_ms())
         shard.write(moves=replace(moves, wanted=wanted - slots, arrival=arrival))
-        self._unasked = 0 if slots & moves.promised else arrival.number
+        self._unasked = arrival.number
 
     def _fetch(self, arrival: Arrival) -> None:
         """Ask for the next changes."""
         if arrival is not self._arrival:
             return
         wait_s = (self._throttle.open_at_ns(self._shard.now_ns()) - self._shard.now_ns()) / 1e9
-        if wait_s > 0:
+        if self._shard.store.committed < self._written_at:
+            wait_s = max(wait_s, _PAUSE_S)  # followers with a backlog would miss their heartbeats
+        if wait_s > 0 and self._after.startswith(b"copy"):  # later it has to outpace the writers
             self._shard.later(wait_s, lambda: self._fetch(arrival))
             return
         args = [
@@ -235,8 +243,9 @@ class SlotImporter:
         shard = self._shard
         if not self._after and events and events[0].kind == "delete_range":
             del events[0]  # every copy begins with one, and there is nothing to delete yet
-        if any(event.kind == "delete_range" for event in events):
-            self.restart()  # a range deletion names no slot
+        changes = _changes_of(events, arrival.slots, self._ahead_ms)
+        if changes is None:
+            self.restart()
             return
         position = b"" if onward.startswith(b"copy") else onward
         size = sum(len(event.key) + len(event.value or b"") for event in events)
@@ -246,9 +255,10 @@ class SlotImporter:
             self._measured = arrival.slots, self._copied_bytes
             self.restart()
             return
-        if events and not self._is_measuring:
-            changes = [change_of(event, 0, self._ahead_ms) for event in events]
+        is_whole_copy = position and not self._after  # may_cancel needs it recorded, even if empty
+        if (events or is_whole_copy) and not self._is_measuring:
             shard.write_moved(changes, b"%d %b" % (arrival.number, position))
+            self._written_at = shard.store.last
         self.rows += len(events)
         self._throttle.spend(size, shard.now_ns())
         self._after = onward
@@ -264,7 +274,6 @@ class SlotImporter:
 
     def _next(self, arrival: Arrival, *, is_caught_up: bool) -> None:
         """After each reply: fetch more, or, once caught up, ask for the slots or take them."""
-        shard = self._shard
         if self._after.startswith(b"copy") or not is_caught_up:
             self._fetch(arrival)
         elif self._given is not None:
@@ -276,14 +285,15 @@ class SlotImporter:
                 self._take(arrival, position, theirs)
             else:
                 self._fetch(arrival)
-        elif shard.store.committed < shard.store.last:  # ask only once our copy is committed
-            shard.after(shard.store.last, lambda: self._ask(arrival))
         else:
             self._ask(arrival)
 
     def _ask(self, arrival: Arrival) -> None:
-        """Ask the source to give the slots away."""
+        """Ask the source to give the slots away, once our copy is committed."""
         if arrival is not self._arrival:
+            return
+        if self._shard.store.committed < self._written_at:  # after() gives up at the ack timeout
+            self._shard.later(_PAUSE_S, lambda: self._ask(arrival))
             return
         shard, unasked, self._unasked = self._shard, self._unasked, 0
         slots = str(arrival.slots).encode()
@@ -372,6 +382,19 @@ class OrphanSweeper:
             self._slots = NO_SLOTS
             return
         shard.later(_PAUSE_S, lambda: self._slice(keys[-1] + b"\0"))
+
+
+def _changes_of(events: list[Event], slots: Slots, ahead_ms: int) -> list[Change] | None:
+    """The changes that repeat the source's events here; None if a range may span several slots."""
+    changes = []
+    for event in events:
+        if event.kind != "delete_range":
+            changes.append(change_of(event, 0, ahead_ms))
+        elif (slot := slot_of_range(b"", event.key, event.value)) is None:
+            return None
+        elif slot in slots:
+            changes.append(delete_range(0, event.key, event.value))
+    return changes
 
 
 def _evicting_room(shard: OwnSlots) -> tuple[int, int]:

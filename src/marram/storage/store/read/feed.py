@@ -7,6 +7,9 @@ it, the feed starts over with an initial copy.
 An initial copy is a deletion of the whole range, and then a put for each key of one snapshot. The
 changes continue from that snapshot's position. The first snapshot is taken when the feed is made.
 
+An import of slots gets a long collection as edits that build it, over several reads. In one piece
+it might not fit into a message, and decoding it at its next edit would stall the importing leader.
+
 Rule caught-up-is-asked: a read does a bounded amount of work, so it may find no event although more
 follow. And a copy has none until its snapshot is committed. Only has_read() tells a caller that it
 has caught up.
@@ -30,13 +33,14 @@ from typing import Final
 
 from marram.errors import Forked, LogGone, Moved, StoreFailed
 from marram.foundation.coding.batch import batch_end, decode
-from marram.foundation.coding.collections import by_clock
-from marram.foundation.coding.entry import entry_of, flat
+from marram.foundation.coding.collections import DUE, by_clock
+from marram.foundation.coding.entry import TYPE_STRING, Entry, entry_of, flat
 from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of, read_feed_position
-from marram.foundation.coding.live import TYPE_NAMES
+from marram.foundation.coding.live import TYPE_NAMES, read_slices
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.knobs import knob
+from marram.foundation.native.elements import op
 from marram.storage.engines.contract import SLICE_KEYS, Pin
 from marram.storage.log.tail import Frame
 from marram.storage.store.clock import wall_time
@@ -50,6 +54,7 @@ ANSWER_BYTES: Final = knob("store.feed.answer_bytes", 16 << 20)
 # reading _BATCH_BYTES, so it counts for that much more.
 _READ_BYTES: Final = knob("store.feed.read_bytes", 8 << 20)
 _BATCH_BYTES: Final = 4096
+_LONG_BYTES: Final = knob("store.feed.long_bytes", 8 * 1024)  # of a collection, for an import
 
 
 class Feed:
@@ -310,12 +315,27 @@ class _Cursor:
             for key, stored in rows:
                 if slots is not None and not slots[slot_of(key)]:
                     continue
-                yield before
-                value, deadline_ms, type_ = flat(entry_of(stored), store.env.pause)
-                until_ms = wall_time(deadline_ms, ahead_ms)
-                value = by_clock(type_, value, -ahead_ms)
-                before = Event("put", key, value, until_ms, "", TYPE_NAMES[type_])
+                for event in self._building(key, flat(entry_of(stored), store.env.pause), ahead_ms):
+                    yield before
+                    before = event
+                    if event.kind == "edit":
+                        self.read_bytes += len(event.value or b"")
+                        if self.read_bytes >= _PIECE_BYTES:
+                            yield None
         place = FeedPosition(*store.position_at(pin.position))
         self.mark = store.history.mark(pin.position) or ""
         yield before._replace(position=str(place))
         return place
+
+    def _building(self, key: bytes, entry: Entry, ahead_ms: int) -> Iterator[Event]:
+        """Generate the events of one key of a copy."""
+        value, deadline_ms, type_ = entry
+        until_ms, name = wall_time(deadline_ms, ahead_ms), TYPE_NAMES[type_]
+        if self._scope.slots is None or type_ == TYPE_STRING or len(value) < _LONG_BYTES:
+            yield Event("put", key, by_clock(type_, value, -ahead_ms), until_ms, "", name)
+            return
+        for some in read_slices(type_, value):
+            if ops := b"".join([op(kind, items) for kind, items in some if kind != DUE]):
+                yield Event("edit", key, by_clock(type_, ops, -ahead_ms), 0, "", name)
+        if until_ms:
+            yield Event("expire", key, None, until_ms, "")

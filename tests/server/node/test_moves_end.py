@@ -1,0 +1,156 @@
+"""A move of slots ends, whatever the keys are like and whatever programs do meanwhile."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from marram.cluster.sharding.moves import Moves
+from marram.foundation.coding.slots import ALL_SLOTS, slot_of
+from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.resp import encode
+from tests.server.node.harness import Client
+from tests.server.node.replicas import Net
+from tests.server.node.test_shards import begin, move, net, shard, shard_leader
+
+__all__ = ["net"]
+
+pytestmark = pytest.mark.slow
+
+
+def fill(client: Client, count: int) -> None:
+    client("MSET", *[word for n in range(count) for word in (f"{{moves}}{n}", "v" * 100)])
+
+
+def test_large_collections_arrive_whole_in_small_batches(
+    net: Net, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    a, b = begin(net, "ab").values()
+    names = [f"{number * 7 % 1500:0800}" for number in range(1500)]
+    a("RPUSH", "list", *names)
+    a("SADD", "set", *names)
+    a("ZADD", "zset", *[word for name in names for word in (int(name) % 9, name)])
+    a("HSET", "hash", *[word for name in names for word in (name, "v")])
+    a("HEXPIRE", "hash", 1000, "FIELDS", 700, *names[:700])
+    a("EXPIRE", "zset", 1000)
+    for number, name in enumerate(names, 1):
+        a("XADD", "stream", number, "f", name)
+    a("XGROUP", "CREATE", "stream", "g", 0)
+    a("XREADGROUP", "GROUP", "g", "c", "COUNT", 600, "STREAMS", "stream", ">")
+    a("XDEL", "stream", 1500)
+    questions = [
+        ("LRANGE", "list", 0, -1),
+        ("SORT", "set", "ALPHA"),
+        ("ZRANGE", "zset", 0, -1, "WITHSCORES"),
+        ("PEXPIRETIME", "zset"),
+        ("PEXPIRETIME", "list"),
+        ("HGETALL", "hash"),
+        ("HPEXPIRETIME", "hash", "FIELDS", len(names), *names),
+        ("DUMP", "stream"),
+    ]
+    before = [encode(a(*question), 2) for question in questions]
+    sizes, write = [], shard(net, "b").write_moved
+
+    def measure(changes: Any, progress: bytes) -> None:
+        sizes.append(sum(len(change[3] or b"") for change in changes))
+        write(changes, progress)
+
+    monkeypatch.setattr(shard(net, "b"), "write_moved", measure)
+    move(net, b, "0-16383")
+    assert max(sizes) < 1 << 20
+    assert [encode(b(*question), 2) for question in questions] == before
+
+
+def test_the_source_may_search_for_the_next_keys_as_long_as_it_answers(
+    net: Net, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    a, b = begin(net, "ab").values()
+    a("SET", "k", "v")
+    loop, work = a.world.node.loop, a.world.node.feeds._work
+    do = work.do
+    monkeypatch.setattr(work, "do", lambda *job: loop.call_later(25, lambda: do(*job)))
+    b("CLUSTER", "TAKE", "0-16383")
+    net.advance(30_000)
+    assert b("GET", "k") == b"v"
+
+
+@pytest.mark.parametrize("tag", ["moves", "stays", "target"])
+def test_deleting_a_range_with_a_tag_does_not_restart_the_copy(net: Net, tag: str) -> None:
+    a, b = begin(net, "ab").values()
+    move(net, b, str(slot_of(b"target")))
+    fill(a, 2500)
+    owner = b if tag == "target" else a
+    owner("MSET", f"{{{tag}}}a", "v", f"{{{tag}}}z", "v")
+    net.delay_ms = lambda: 5
+    b("CLUSTER", "TAKE", slot_of(b"moves"))
+    while not shard(net, "b").moves.arrival or not shard_leader(net, "b").importer.rows:
+        net.advance(1)
+    number, _ = owner("SNAPSHOT", "OPEN")
+    reply = owner("COMMITAT", number, "WRITES", 1, "DELRANGE", f"{{{tag}}}a", f"{{{tag}}}z")
+    assert not isinstance(reply, ErrorReply)
+    while shard(net, "b").moves.arrival:
+        net.advance(1)
+    assert slot_of(b"moves") in shard(net, "b").own
+    net.advance(1000)
+    assert a("KEYS", "*[az]") + b("KEYS", "*[az]") == [f"{{{tag}}}z".encode()]
+    assert a("DBSIZE") + b("DBSIZE") == 2501
+
+
+def test_sync_rate_limits_the_copy_but_not_the_changes_after_it(net: Net) -> None:
+    a, b = begin(net, "ab").values()
+    shard(net, "b").sync_rate = 50_000
+    fill(a, 1500)
+    b("CLUSTER", "TAKE", "0-16383")
+    net.advance(1000)
+    assert shard(net, "a").own == ALL_SLOTS
+    fill(a, 5000)
+    net.advance(1000)
+    assert b("DBSIZE") == 5000
+
+
+@pytest.mark.parametrize("is_begun", [False, True])
+def test_an_unfinished_copy_is_cancelled_after_a_restart(net: Net, is_begun: bool) -> None:
+    a, b = begin(net, "ab").values()
+    shard(net, "b").sync_rate = 1000
+    fill(a, 1500)
+    if not is_begun:
+        net.cut(a.world, b.world)
+    b("CLUSTER", "TAKE", "0-16383")
+    net.advance(1000)
+    again = net.crash("b", 1, 1)
+    shard(net, "b").sync_rate = 1000
+    net.advance(6000)
+    again.client()("CLUSTER", "TAKE", "NOTHING")
+    net.heal()
+    net.advance(3000)
+    assert shard(net, "b").moves == Moves()
+    assert shard(net, "a").own == ALL_SLOTS
+
+
+def test_the_copy_waits_for_the_followers_of_the_target(net: Net) -> None:
+    a, b = begin(net, "ab").values()
+    followers = [net.world(name, cluster="b") for name in "cd"]
+    net.advance(5000)
+    fill(a, 2500)
+    b("CLUSTER", "TAKE", "0-16383")
+    for follower in followers:
+        net.cut(b.world, follower)
+    net.advance(400)
+    assert 0 < shard_leader(net, "b").importer.rows <= 1000
+
+
+def test_a_move_goes_on_after_its_copy_has_outlasted_the_ack_timeout(net: Net) -> None:
+    a, b = begin(net, "ab").values()
+    followers = [net.world(name, cluster="b") for name in "cd"]
+    net.advance(5000)
+    a("SET", "k", "v")
+    b("CLUSTER", "TAKE", "0-16383")
+    for follower in followers:
+        net.cut(b.world, follower)
+    net.advance(400)
+    assert shard(net, "a").own == ALL_SLOTS
+    shard(net, "b")._outbox.give_up(0, b.world.store.last)
+    net.heal()
+    net.advance(5000)
+    assert shard(net, "b").own == ALL_SLOTS
