@@ -324,9 +324,11 @@ class ModelStore:
     def follow(self) -> None:
         pass
 
-    def lead(self) -> None:
+    def lead(self) -> list[Change]:
+        """Returns the changes of the epoch's first batch."""
         if self.last and self.tip.epoch < self.epoch:
             self.write(Batch(None, []))
+        return []
 
     def save_diverged(self, after: int) -> str | None:
         kept = Tail(self, max(after, self.oldest)).read(1 << 30)

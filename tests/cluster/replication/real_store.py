@@ -8,10 +8,11 @@ from collections.abc import Iterator
 from typing import Any
 
 from marram.cluster.replication.effects import Row
-from marram.foundation.coding.batch import Batch
+from marram.foundation.coding.batch import Batch, Change, put
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.log.tail import Frame
+from marram.storage.store import epochs
 from marram.storage.store.history import Mark
 from marram.storage.store.opening import open_store
 from marram.storage.store.replica.diverged import save_diverged
@@ -154,8 +155,9 @@ class RealStore:
     def follow(self) -> None:
         self.store.follow()
 
-    def lead(self) -> None:
+    def lead(self) -> list[Change]:
         self.store.lead()
+        return [put(*epochs.ROW, self.get_at(*epochs.ROW) or b"")]
 
     # -- generations -------------------------------------------------------------------------------
 

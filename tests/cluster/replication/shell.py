@@ -456,9 +456,9 @@ class Node:
         if waits:
             self.flush()
         if self.is_primary:
-            self.store.lead()
+            changes = self.store.lead()
             if self.store.last > self.tip.sequence:
-                self.remember(self.world.appended(self, []))
+                self.remember(self.world.appended(self, changes))
             self.fenced = False
             self.rules = self.rules_of_reign()
             self.store.set_bound(self.rules.bound)

@@ -200,8 +200,8 @@ BUGS = {
         "confirm-reads-by-heartbeat",
         "reads by HTTP and gRPC wait for no heartbeat",
         "server/commit.py",
-        "heartbeat = self.heartbeat_to_wait_for()",
-        "heartbeat = 0",
+        "heartbeat, future = self.heartbeat_to_wait_for(),",
+        "heartbeat, future = 0,",
     ),
     "forgets the old voters": Bug(
         "joint-consensus",
