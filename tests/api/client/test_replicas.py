@@ -275,6 +275,7 @@ def stale_first(pair: Pair) -> str:
     """A URL that names a replica which receives nothing more, and then its primary."""
     primary, replica, _ = pair
     with replica.connect() as client:
+        assert client.ask(b"GET", b"k") == b"v"  # a full copy is shown only once it is committed
         client.ask(b"REPLICAOF", *(str(part).encode() for part in replica.address("frame")))
     return "{},{}:{}".format(url(replica), *primary.address())
 

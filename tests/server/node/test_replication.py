@@ -108,6 +108,22 @@ def test_a_copy_that_takes_long_is_made_once(net: Net, engine: str) -> None:
     assert primary.node.replication.full_syncs == 1
 
 
+def test_a_feed_from_now_begins_after_a_full_copy_that_is_not_committed_yet(net: Net) -> None:
+    primary = net.world("a")
+    primary.client()("SET", "k", "v")
+    replica = net.world("b", "a")
+    while not replica.store.last:
+        net.step()
+    assert replica.store.committed == 0
+    reader = replica.client()
+    cursor, _ = reader("CHANGES", "$")
+    assert (cursor, replica.node.reply_position) == (b"1-1", 1)
+    net.settle()
+    primary.client()("SET", "new", "v")
+    net.settle()
+    assert told(reader, "CHANGES", cursor)[1][:3] == [b"1-2", b"put", b"new"]
+
+
 def test_a_copied_directory_needs_no_full_sync(net: Net) -> None:
     primary = net.world("a")
     primary.client()("SET", "k", "1")

@@ -92,7 +92,8 @@ def _changes(context: Context, args: Args) -> Answer:
     prefix, slots, count, wait_ms, may_copy, moves, mark = _options(args)
     after = args[1]
     if after == NOW:
-        newest = context.newest_position()
+        # The log begins after a full copy, which may not be known as committed yet.
+        newest = max(context.newest_position(), context.node.store.history.oldest)
         context.depend_on(newest)
         return [b"%d-%d" % tuple(context.position(newest)), []]
     position = None
