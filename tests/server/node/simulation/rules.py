@@ -21,6 +21,7 @@ from marram.cluster.replication.election import (
     HeartbeatReply,
     LeaderHeartbeat,
     RequestVote,
+    TimeoutNow,
     Tip,
     VoteReply,
 )
@@ -75,6 +76,10 @@ class _Seen:
     acked: Tip = _EMPTY
     last: int = 0
     voted_in: int = 0
+    recorded: Ballot | None = None
+    """What the node last tried to write to the file `member`."""
+    ballot: Ballot | None = None
+    """What its disk had after that."""
     was_removed: bool = False
     row: bytes | None = None
     members: list[tuple[int, Members]] = field(default_factory=list)
@@ -110,6 +115,7 @@ class Rules:
             return
         self._check_gate(server)
         self._check_removal(server)
+        self._check_ballot(server)
         seen, positions, replication = (
             self._seen[server.host],
             server.store.positions,
@@ -165,6 +171,19 @@ class Rules:
             self._removals.add(server)
             assert _durable_ballot(server).removed_by, (
                 f"removed-node-stays-out: the disk of {server} does not say that it was removed"
+            )
+
+    def _check_ballot(self, server: Server) -> None:
+        """No write of the file `member`, for whatever reason, takes an epoch or a vote back."""
+        seen, recorded = self._seen[server.host], server.membership._ballot
+        if recorded is seen.recorded or server.world.machine.tasks:
+            return
+        before, ballot = seen.ballot, _durable_ballot(server)
+        seen.recorded, seen.ballot = recorded, ballot
+        if before is not None and before.node_id == ballot.node_id:
+            is_kept = ballot.epoch == before.epoch and before.vote in (b"", ballot.vote)
+            assert is_kept or ballot.epoch > before.epoch, (
+                f"persist-vote-before-reply: {server} replaces {before} by {ballot}"
             )
 
     def _check_log(self, server: Server, seen: _Seen) -> None:
@@ -302,6 +321,16 @@ class Rules:
                 f"up-to-date-log: {server} has acknowledged {seen.acked}, and votes for {theirs}"
             )
             self._check_vote(server, other, message.epoch)
+        elif isinstance(message, TimeoutNow) and server.membership.leadership.transfer:
+            self._check_quiet(server)
+
+    def _check_quiet(self, server: Server) -> None:
+        confirmed, committed = server.replication.hooks.gate.confirmed, server.store.committed
+        held = [each for each in server.clients.connections if each.unsent_bytes()]
+        assert all(
+            each.waits_for_heartbeat <= confirmed and each.waits_for_position <= committed
+            for each in held
+        ), f"transfer-when-quiet: {server} asks its successor to campaign while a reply waits"
 
     def _check_vote(self, server: Server, candidate: Server, epoch: int) -> None:
         seen, vote = self._seen[server.host], candidate.membership.node_id

@@ -57,6 +57,18 @@ def test_a_node_is_elected_before_it_has_synced_a_committed_batch() -> None:
         assert shard.time.until(lambda: shard.leader is slow, 1000)
 
 
+def test_a_repeated_removal_waits_until_the_first_one_is_committed() -> None:
+    with Shard(1, election_timeout_ms=1000) as shard:
+        shard.found(4)
+        leader, (learner,) = shard.leader, shard.roster.learners
+        assert leader is not None
+        shard.network.delay_ms = lambda: 20
+        answers = [shard.tell(leader, "CLUSTER", "REMOVE", learner.hex()) for _ in range(2)]
+        assert shard.time.until(lambda: learner not in shard.roster.all_nodes, 1000)
+        shard.time.advance(100)
+        assert answers == [[OK], [OK]]
+
+
 def test_each_planted_mistake_still_fits_the_code() -> None:
     for bug in BUGS.values():
         assert bug.wrong in planted(bug)

@@ -31,6 +31,45 @@ def test_a_read_by_http_or_grpc_waits_for_a_majority(is_cut_off: bool) -> None:
         assert isinstance(waits[0].exception(), OutcomeUnknown if is_cut_off else type(None))
 
 
+def test_a_read_is_not_confirmed_by_the_heartbeat_of_the_read_before_it() -> None:
+    with Shard(1, election_timeout_ms=1000) as shard:
+        shard.found(3)
+        leader, *followers = shard.hosts.values()
+        assert shard.ask(leader, "SET", "k", "v") == OK
+        shard.network.delay_ms = lambda: 10
+        replies = []
+        reader = Connection(leader)
+        reader.send((("GET", "k"), replies.append))
+        shard.time.advance(25)  # the answers to its heartbeat are in flight
+        for follower in followers:
+            shard.network.cut(leader.name, follower.name)
+        shard.network.delay_ms = lambda: 1
+        reader.send((("GET", "k"), replies.append))
+        shard.time.advance(2)
+        assert not replies
+        shard.time.advance(3000)
+        assert replies == [b"v", ErrorReply(f"OUTCOMEUNKNOWN {STILL_REPLICATING}")], (
+            "confirm-reads-by-heartbeat: no node has followed since the second read began"
+        )
+
+
+def test_a_restarted_voter_helps_to_elect_no_leader_while_a_lease_runs() -> None:
+    with Shard(1, election_timeout_ms=1000, read_lease_ms=500) as shard:
+        shard.found(3)
+        leader, restarted, candidate = shard.hosts.values()
+        assert shard.leader is leader and leader.server is not None
+        shard.time.advance(300)
+        shard.network.cut(leader.name, candidate.name)
+        shard.time.advance(2500)  # only the other follower keeps the lease alive
+        gate = leader.server.replication.hooks.gate
+        before_ns = gate.leased_until_ns
+        assert shard.time.until(lambda: gate.leased_until_ns > before_ns, 1000, step_ms=1)
+        isolate(shard, [leader])
+        restarted.kill()
+        restarted.start()
+        assert shard.time.until(lambda: shard.leader in (restarted, candidate), 5000)
+
+
 @pytest.mark.parametrize("needs_copy", [False, True])
 def test_a_follower_never_shows_a_write_that_it_has_undone(needs_copy: bool) -> None:
     with Shard(1, election_timeout_ms=300, ack_timeout_ms=60_000) as shard:
