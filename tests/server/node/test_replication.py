@@ -18,6 +18,7 @@ from marram.server.replication.admission import accept
 from marram.server.replication.record import Record, read_record, write_record
 from tests.server.node.harness import PENDING, World
 from tests.server.node.replicas import Net, NetHooks, Wire, port_of, state, told
+from tests.system import needs_lua
 
 
 @pytest.fixture
@@ -611,6 +612,15 @@ def test_a_repeated_write_that_changes_nothing_waits_for_its_level_too(net: Net)
         assert client.reply_position > primary.store.committed
         net.advance(300)
         assert given_up(primary).pop() == (client.reply_position, client.reply_position)
+
+
+@needs_lua
+def test_a_script_with_an_ack_level_may_read_at_a_replica(net: Net) -> None:
+    net.world("a").client()("SET", "k", "v")
+    client = net.world("b", "a").client()
+    net.advance(500)
+    client("ACKS", "1")
+    assert client("EVAL", "return redis.call('GET', 'k')", 0) == b"v"
 
 
 def test_a_group_committed_right_after_a_write_does_not_bypass_its_ack_level(

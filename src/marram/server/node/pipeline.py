@@ -242,7 +242,8 @@ class Pipeline(Runner):
         try:
             with self.role.level_of(session):
                 reply = self.run(session, row, args)
-                if self.store.last == last and not isinstance(reply, Deferred | ErrorReply):
+                could_write = not (self.role.write_refusal or isinstance(reply, ErrorReply))
+                if could_write and self.store.last == last and not isinstance(reply, Deferred):
                     # It may repeat a write that no replica has, so an empty batch gets its level.
                     self.append(session, [])
                 return reply
