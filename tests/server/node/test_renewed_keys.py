@@ -9,10 +9,12 @@ import pytest
 
 import marram
 from marram.cluster.replication.effects import FollowTime
+from marram.foundation.coding.batch import Batch, put
 from marram.foundation.options import Options
 from marram.storage.bucket import archive
 from marram.storage.bucket.restore import Purpose, restore
 from marram.storage.bucket.uploader import Uploader
+from marram.storage.engines.engine import log_time
 from marram.storage.store.opening import open_store
 from tests.server.node import harness
 from tests.server.node.replicas import Net, port_of, state
@@ -189,8 +191,29 @@ def test_a_memory_replica_frees_what_its_lsm_primary_drops() -> None:
     assert (primary.client()("DBSIZE"), replica.client()("DBSIZE")) == (1, 1)
     assert b"list" in [row[1] for rows in replica.store.rows(pin, 0) for row in rows]
     replica.store.release(pin)
-    assert net.restart("b").client()("DBSIZE") == 1
+    again = net.restart("b")
+    net.advance(100)
+    assert again.client()("DBSIZE") == 1
     close(net)
+
+
+@pytest.mark.parametrize("is_undone", [False, True])
+def test_a_memory_replica_frees_expired_keys_in_slices(is_undone: bool) -> None:
+    net = Net()
+    primary = net.world("a", options=LSM)
+    replica = net.world("b", of="a", options={"engine": "memory"})
+    for number in range(5):
+        primary.client()("SET", number, "v", "EX", 1000)
+    net.advance(1000)
+    engine, last = replica.store.engine, replica.store.last
+    engine.apply(log_time(engine, replica.store.now_ms() + 2_000_000), last)
+    if is_undone:
+        engine.roll_back_to(type(engine)())
+        engine.apply(Batch(None, [put(0, b"k", b"v", 1)]), last)
+    counts = [replica.store.drop_expired(3) for _ in range(3)]
+    assert counts == ([0, 0, 0] if is_undone else [3, 2, 0])
+    close(net)
+    assert replica.store.drop_expired(3) == 0
 
 
 def test_a_primary_whose_writes_are_paused_logs_no_time() -> None:

@@ -273,6 +273,11 @@ class StoreAccess:
         with self.lock:
             return self.expiry.delete_due(self.writer, limit)
 
+    def drop_expired(self, limit: int) -> int:
+        """Like expire_due(), without a batch (rule time-is-in-the-log)."""
+        with self.lock:
+            return self.engine.drop_expired(limit, self.last) if self.closed is None else 0
+
     @shielded_if_pure
     def expire_key(self, keyspace: int, key: bytes) -> int:
         """Delete a key if it has expired; return the position to wait for, or 0.

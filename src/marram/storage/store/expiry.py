@@ -12,7 +12,7 @@ hide keys, and must be able to take that back. So an engine drops an expired row
 only if a flushed batch has logged a time after its deadline. No later batch can renew that row, and
 a flush is neither replayed nor rolled back. A store that leads logs its time before each flush that
 finds expired rows, and its followers drop theirs by the same batch. The memory engine drops them
-as it applies that batch, because its rollback loads all data again.
+in slices after that batch, because its rollback loads all data again.
 
 The fields of hashes are deleted like keys. The key is deleted with its last field.
 

@@ -13,6 +13,7 @@ cdef class MemoryEngine(Engine):
     cdef public int64_t pinned
     cdef readonly Pins _pins
     cdef object _sized_bytes
+    cdef readonly object _logged_ms
 
     @cython.locals(edited=Space, space=Space)
     cpdef int64_t prepare(self, Batch batch) except -1

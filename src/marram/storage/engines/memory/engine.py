@@ -68,7 +68,7 @@ _GROWTH_SHARE = 32  # the log grows by this fraction
 class MemoryEngine(Engine):
     """The whole map in memory. pinned: the newest live snapshot's position, or -1."""
 
-    __slots__ = ("_pins", "_sized_bytes", "pinned", "spaces")
+    __slots__ = ("_logged_ms", "_pins", "_sized_bytes", "pinned", "spaces")
 
     name = "memory"
     key_bytes = KEY_BYTES
@@ -79,6 +79,7 @@ class MemoryEngine(Engine):
         self._pins: Pins | None = Pins()  # None while it is not loaded
         self.pinned: int = -1
         self._sized_bytes = 0  # what the log is sized for; 0 without a limit
+        self._logged_ms = 0  # an lsm primary's logged time, which no deletions follow
 
     # -- changing --------------------------------------------------------------------------------
 
@@ -167,14 +168,16 @@ class MemoryEngine(Engine):
                 assert kind == DELETE_RANGE
                 self._delete_range(keyspace, key, value, sequence)
                 if time_ms := logged_time((kind, keyspace, key, value, number, type_)):
-                    self._drop_expired(time_ms, sequence)
+                    self._logged_ms = time_ms
 
-    def _drop_expired(self, time_ms: int, sequence: int) -> None:
-        """Apply an lsm primary's logged time: no deletions follow (rule time-is-in-the-log)."""
-        for space in self.spaces:
-            while keys := space.due(time_ms, 1000):
-                for key in keys:
-                    space.delete(key, sequence, self.pinned)
+    def drop_expired(self, limit: int, sequence: int) -> int:
+        """See Engine. A snapshot of the last batch must not change, so the keys wait for it."""
+        count = 0
+        for space in self.spaces if self._logged_ms and self.pinned < sequence else ():
+            for key in space.due(self._logged_ms, limit - count):
+                space.delete(key, sequence, self.pinned)
+                count += 1
+        return count
 
     def _delete_range(self, keyspace: int, start: bytes, stop: bytes | None, sequence: int) -> None:
         space: Space = self.spaces[keyspace]
@@ -279,7 +282,7 @@ class MemoryEngine(Engine):
     def roll_back_to(self, earlier: Engine) -> None:
         """Take over another engine's keyspaces. Existing snapshots keep the old ones."""
         assert isinstance(earlier, MemoryEngine)
-        self.spaces[:] = earlier.spaces
+        self.spaces[:], self._logged_ms = earlier.spaces, earlier._logged_ms
         # Their positions belong to another history, and cannot be compared with new ones.
         self._pins = Pins()
         self.pinned = -1
