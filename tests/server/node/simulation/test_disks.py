@@ -75,9 +75,12 @@ def test_a_clone_is_refused_and_all_report_it(shard: Shard, name: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(SEED, SEED + deep(10)))
+@pytest.mark.parametrize("seed", sorted({*range(SEED, SEED + deep(10)), 111, 124}))
 def test_a_clone_of_a_busy_leader_loses_no_write(seed: int) -> None:
-    """The clients check their writes. A follower restarts, and may meet the clone first."""
+    """The clients check their writes. A follower restarts, and may meet the clone first.
+
+    If the clone has not been refused by then, that follower refuses the original, which steps down.
+    """
     with Shard(seed, election_timeout_ms=1000) as shard:
         rng = shard.rng
         shard.network.delay_ms = lambda: rng.randrange(1, 10)
@@ -91,10 +94,13 @@ def test_a_clone_of_a_busy_leader_loses_no_write(seed: int) -> None:
         clone.start()
         shard.time.advance(rng.randrange(4000))
         follower = rng.choice([host for host in shard.members if host is not leader])
+        assert clone.server is not None
+        is_refused = bool(clone.server.membership.duplicates.first)
         follower.kill()
         follower.start()
         shard.time.advance(4000)
-        assert shard.leader is leader and len(shard.rules.leaders) == 1
+        assert shard.leader not in (None, clone)
+        assert not is_refused or (shard.leader is leader and len(shard.rules.leaders) == 1)
         clone.wipe()  # as advised
         clone.cluster, clone.is_clone = leader.name, False
         calm(shard)
