@@ -9,6 +9,7 @@ import pytest
 from marram.foundation.protocol.replies import OK
 from tests.depth import SEED, deep
 from tests.lab.prove.planted import planted
+from tests.server.node.simulation.events import isolate
 from tests.server.node.simulation.history import check_history
 from tests.server.node.simulation.planted import BUGS
 from tests.server.node.simulation.shard import Shard
@@ -67,6 +68,21 @@ def test_a_repeated_removal_waits_until_the_first_one_is_committed() -> None:
         assert shard.time.until(lambda: learner not in shard.roster.all_nodes, 1000)
         shard.time.advance(100)
         assert answers == [[OK], [OK]]
+
+
+def test_a_node_whose_admission_a_failover_has_undone_reports_its_removal() -> None:
+    with Shard(1, election_timeout_ms=1000) as shard:
+        shard.found(3)
+        former = shard.leader
+        assert shard.ask(former, "SET", "k", "v") == OK
+        isolate(shard, [former])
+        new = shard.add_host()
+        new.start()
+        assert shard.time.until(lambda: shard.leader not in (former, None), 5000)
+        shard.network.delay_ms = lambda: 60  # the former leader ticks right after its rollback
+        shard.network.heal()
+        assert new.server is not None and not new.server.membership.is_joining
+        assert shard.time.until(lambda: new.server.membership.is_removed, 10_000)
 
 
 def test_each_planted_mistake_still_fits_the_code() -> None:
