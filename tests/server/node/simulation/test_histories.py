@@ -58,6 +58,26 @@ def test_a_node_is_elected_before_it_has_synced_a_committed_batch() -> None:
         assert shard.time.until(lambda: shard.leader is slow, 1000)
 
 
+def test_followers_that_reconnect_keep_what_their_leader_has_yet_to_sync() -> None:
+    with Shard(1, election_timeout_ms=3000) as shard:
+        shard.found(3)
+        leader, *followers = shard.hosts.values()
+        assert leader.server is not None
+        shard.time.advance(300)
+        leader.sync_ms = lambda: 1000
+        answers = shard.tell(leader, "SET", "k", "v")
+        shard.time.advance(50)
+        leader.sync_ms = shard.sync_ms  # only that sync is slow, and not the comparison
+        store = leader.server.store
+        for host in followers:
+            assert host.server is not None
+            assert host.server.store.positions.durable > store.positions.durable
+        for link in list(leader.server.replication.replica_connections):
+            leader.server.run(link._transport.close)
+        shard.time.advance(2000)
+        assert answers == [OK] and not shard.rules.counts["rolled back"]
+
+
 def test_a_repeated_removal_waits_until_the_first_one_is_committed() -> None:
     with Shard(1, election_timeout_ms=1000) as shard:
         shard.found(4)
