@@ -15,6 +15,7 @@ from marram.server.shard.recover import recover
 from tests.depth import SEED, deep
 from tests.server.node.simulation.history import CONTRADICTIONS, calm
 from tests.server.node.simulation.hosts import Host
+from tests.server.node.simulation.rules import Rules
 from tests.server.node.simulation.shard import Shard
 
 
@@ -198,6 +199,29 @@ def test_the_leader_reports_a_voter_that_was_put_back(shard: Shard) -> None:
     b.wipe()
     b.start()
     remove_as_advised(shard, old)
+
+
+def test_a_founder_that_was_put_back_removes_no_later_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("check", "watch_member", "watch_follower"):  # such a disk breaks Raft's rules
+        monkeypatch.setattr(Rules, name, lambda *_: None)
+    with Shard(1, election_timeout_ms=1000) as shard:
+        a = shard.add_host()
+        a.start()
+        shard.time.advance(2000)
+        snapshot, others = a.snapshot(), [shard.add_host(), shard.add_host()]
+        for host in others:
+            host.cluster = a.name
+            host.start()
+        shard.time.advance(3000)
+        assert a.server is not None and len(a.server.membership.roster.members.voters) == 3
+        for host in others:
+            host.kill()
+        a.put_back(snapshot)
+        for host in (a, *others):
+            host.start()
+            shard.time.advance(300)
+        shard.time.advance(5000)
+        assert not any("removed" in found_at(host) for host in others)
 
 
 # -- an expected server does not serve alone -------------------------------------------------------
