@@ -180,6 +180,9 @@ def test_followers_that_take_no_more_data_take_the_first_batch_of_an_epoch(monke
         isolate(shard, [b])
         shard.tell(a, "DEL", data.values.popitem()[0])  # the longest log wins the next election
         assert shard.time.until(lambda: shard.leader is None, 5000)
+        for wire in shard.network.wires_of(a.server):  # or that deletion would be retransmitted
+            wire.peer.reset()
+            wire.reset()
         shard.network.heal()
         isolate(shard, [c])
         shard.time.advance(10_000)
