@@ -96,6 +96,8 @@ class Operator:
         elif found := re.search("run `marram compact`, then `marram verify`", said):
             marram(sound, "compact")
             if marram(sound, "verify").code:
+                # The runbook replaces no leader, and a damaged one must give way by itself.
+                assert shard.time.until(lambda: shard.leader not in (None, host), 10_000)
                 self._replace(host, sound)
         elif found := re.search("Give all (nodes )?the same|needs durability sync", said):
             host.kill()

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 KEYS = [f"key{number:03}" for number in range(100)]
 VALUE = "v" * 500
-FOUND_FAULTS = (14, 128, 156, 362, 464)
+FOUND_FAULTS = (14, 128, 156, 362, 464, 2461)
 """The seeds that have once failed."""
 
 
