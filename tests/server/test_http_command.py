@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +13,9 @@ import pytest
 
 import marram
 from marram.server.app import Server
+from marram.server.listeners.http.json_slices import Sliced, in_turns
 from marram.server.listeners.recent import COLUMNS
+from marram.storage.store.keyspace_reader import PASSED_KEYS
 from tests.server.serving import DEADLINE_S, Running, serving
 from tests.server.test_http import Answer, Web
 
@@ -163,6 +167,51 @@ def test_a_disconnect_ends_a_watch_despite_a_pipelined_request(running: Running)
         client.send(b"GET /v1/watch HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n" * 2)
         _await(running, 1)
     _await(running, 0)
+
+
+@pytest.mark.parametrize(
+    "read", ["GET a1", "SCANRANGE a b", "KEYS a*", "SCAN 0 MATCH a*", "SORT_RO l GET a*"]
+)
+def test_a_check_fails_if_its_reply_changes_while_it_is_compared(
+    running: Running, web: Web, monkeypatch: pytest.MonkeyPatch, read: str
+) -> None:
+    run(web, "RPUSH", "l", 1)
+    checks = [{"command": read.split(), **run(web, *read.split()).body}]
+
+    async def after_a_write(slices: Sliced[Any]) -> Any:
+        await asyncio.to_thread(other.ask, b"SET", key, b"v")
+        return await in_turns(slices)
+
+    monkeypatch.setattr("marram.server.listeners.http.command.in_turns", after_a_write)
+    with running.connect() as other:
+        for key, status in (b"unrelated", 200), (b"a1", 409):
+            answer = web.ask("POST", "/v1/command", {"checks": checks, "command": ["INCR", "n"]})
+            assert answer.status == status, key
+        assert other.ask(b"GET", b"n") == b"1"
+
+
+def test_a_check_of_a_range_fails_if_its_commands_had_to_wait(running: Running, web: Web) -> None:
+    body = {"checks": [{"command": ["SCANRANGE", "a", "b"], "reply": []}], "command": ["INCR", "n"]}
+    with ThreadPoolExecutor() as pool, running.connect() as other:
+        held = other.ask(b"SNAPSHOT", b"LOCK")[0]
+        answer = pool.submit(web.ask, "POST", "/v1/command", body)
+        _await(running, 1)
+        other.ask(b"SET", b"a1", b"v")
+        other.ask(b"SNAPSHOT", b"CLOSE", b"%d" % held)
+        assert answer.result().status == 409
+        assert other.ask(b"EXISTS", b"n") == 0
+
+
+@pytest.mark.slow
+def test_a_check_of_a_range_passes_over_many_expired_keys(tmp_path: Path) -> None:
+    body = {"checks": [{"command": ["SCANRANGE", "a", "b"], "reply": []}], "command": ["INCR", "n"]}
+    with serving(tmp_path, http_port=0, debug_commands=True) as running, Web(running) as web:
+        assert run(web, "DEBUG", "SET-ACTIVE-EXPIRE", 0).status == 200
+        writes = [["SET", f"a{n}", "v", "PX", 1] for n in range(2 * PASSED_KEYS)]
+        web.ask("POST", "/v1/command", {"commands": writes})
+        while run(web, "SCANRANGE", "a", "b").body["reply"]:
+            pass
+        assert web.ask("POST", "/v1/command", body).status == 200
 
 
 def _await(running: Running, wanted: int) -> None:

@@ -82,6 +82,7 @@ class Call:
         """client: identifies the request's connection. acks: applies to each of its writes."""
         self.position: int = 0
         self.has_waited: bool = False  # a command was deferred, so other clients ran in between
+        self.is_spoiled_by_wait: bool = False  # a command that is deferred makes the next EXEC fail
         self.commits: list[asyncio.Future[None]] = []  # what wait_committed() has yet to await
         self._acked = 0  # the position of its last write with an ack level, until that waits
         self._node = node
@@ -114,11 +115,12 @@ class Call:
             self.end()
         return not self._is_ended
 
-    async def execute(self, *commands: list[bytes]) -> list[Any]:
+    async def execute(self, *commands: list[bytes], at_once: bool = False) -> list[Any]:
         """Run commands and return their replies, which may show uncommitted data.
 
         No other client runs between them, unless one is deferred: then the next one runs once that
         has its reply. Raises Refused after end().
+        at_once: do long work now, as inside EXEC, and not in the background.
         """
         node, session = self._node, self._session
         self._committer.note_client(self._client)
@@ -130,7 +132,11 @@ class Call:
             if self._acks is not None:
                 session.modify_next(session.next_request._replace(acks=self._acks))
             before = self._committer.positions.last
-            reply = node.execute(session, args)
+            if at_once:
+                with node.store.lock:  # under which nothing is postponed
+                    reply = node.execute(session, args)
+            else:
+                reply = node.execute(session, args)
             self._depend_on(node.reply_position, before)
             if isinstance(reply, Deferred):
                 later = reply
@@ -139,6 +145,7 @@ class Call:
                     self._begin_wait()
                 self._awaited = _reply_of(later)
                 self.has_waited = True
+                session.touched |= self.is_spoiled_by_wait
                 reply = await self._awaited
                 self._depend_on(later.reply_position, before)
                 self._committer.note_client(self._client)

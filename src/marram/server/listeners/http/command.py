@@ -1,7 +1,8 @@
 """POST /v1/command: runs any Redis command, or several in a row.
 
 With "checks", the commands are an optimistic transaction: they run only if some read-only commands
-still reply what the client saw before.
+still reply what the client saw before. WATCH guards the keys that the checks name. A check that
+names none, such as SCANRANGE, runs again right before EXEC, with no other client in between.
 
 Not here: parsing the body (bodies.py), and replies as JSON (replies.py).
 Threading: the event loop's thread.
@@ -120,9 +121,13 @@ async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Reply]:
     for at, (check, reply) in enumerate(zip(body.checks, found, strict=True)):
         calls.raise_for(reply)
         if await in_turns(json_of(reply, calls.refusal_of)) != check.reply:
-            await calls.wait_committed(call, reply)  # the error reveals something about the data
-            message = f"checks[{at}] does not hold; nothing was changed"
-            raise Refused(409, "check_failed", message, fields={"op": at})
+            raise await _check_failed(calls, call, at, reply)
+    for at, args in enumerate(reads):
+        if not calls.keys_of(args) or args[0].lower() == b"sort_ro":  # BY and GET read other keys
+            call.is_spoiled_by_wait = True
+            (reply,) = await call.execute(args, at_once=True)
+            if reply != found[at]:
+                raise await _check_failed(calls, call, at, reply)
     (begun,) = await call.execute([b"MULTI"])
     calls.raise_for(begun)  # or the commands would run outside a transaction
     *queued, replies = await call.execute(*body.commands, [b"EXEC"])
@@ -130,8 +135,15 @@ async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Reply]:
         calls.raise_for(reply)
     calls.raise_for(replies)
     if replies is NULL_ARRAY:
-        raise Refused(409, "check_failed", "a key was changed meanwhile; nothing was changed")
+        was = "may have been" if call.is_spoiled_by_wait else "was"
+        raise Refused(409, "check_failed", f"a key {was} changed meanwhile; nothing was changed")
     return list(replies)
+
+
+async def _check_failed(calls: Calls, call: Call, at: int, reply: Reply) -> Refused:
+    await calls.wait_committed(call, reply)  # the error reveals something about the data
+    message = f"checks[{at}] does not hold; nothing was changed"
+    return Refused(409, "check_failed", message, fields={"op": at})
 
 
 async def until_disconnect(request: Request, work: Coroutine[Any, Any, T]) -> T:
