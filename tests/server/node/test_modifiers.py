@@ -156,6 +156,33 @@ def test_a_write_keeps_its_ack_level_while_it_waits(net: Net, name: str) -> None
     assert primary.store.committed == primary.store.last, "the next write has no level"
 
 
+@pytest.mark.parametrize("change", ["SETUSER app off", "DELUSER app", "DELUSER missing"])
+def test_a_change_of_users_has_its_ack_level(change: str) -> None:
+    net = Net()
+    client = net.world("a").client()
+    client("ACL", "SETUSER", "app", "on")
+    cut_off_replica(net)
+    client("ACKS", 1, "TIMEOUT", 250)
+    client("ACL", *change.split())
+    net.settle()
+    check_is_in_doubt(net, client.reply_position)
+
+
+def test_a_repeated_removal_of_a_user_waits_for_the_first() -> None:
+    net = Net()
+    primary, replica = net.world("a", min_acks=1), net.world("b", "a")
+    net.settle()
+    net.advance(100)
+    primary.client()("ACL", "SETUSER", "app", "on")
+    net.settle()
+    net.cut(primary, replica)
+    for removed in 1, 0:
+        client = primary.client()
+        assert client("ACL", "DELUSER", "app") == removed
+        net.settle()
+        assert client.reply_position > primary.store.committed
+
+
 @EACH_WAIT
 def test_a_reply_is_skipped_however_long_it_waits(net: Net, name: str) -> None:
     client, wait = net.worlds["a"].client(), WAITS[name]

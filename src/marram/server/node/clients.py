@@ -45,7 +45,7 @@ _LOCK: Final = "snapshot|lock"
 
 _STEP_WAIT_MS: Final = 100  # its client then uses a transaction, which can read meanwhile
 
-_CHANGE_USERS: Final = ("acl|setuser", "acl|deluser")  # they write, though Redis's flags deny it
+CHANGE_USERS: Final = ("acl|setuser", "acl|deluser")  # they write, though Redis's flags deny it
 
 NOT_RUN: Final = "UNBLOCKED the command had to wait, and was not run"
 
@@ -244,7 +244,7 @@ class Clients:
         if self.is_loading and reads_keys(row, session.queue or ()):
             return True
         if self._is_leaderless:
-            needs_leader = reads_keys(row) or row.may_write or row.name in _CHANGE_USERS
+            needs_leader = reads_keys(row) or row.may_write or row.name in CHANGE_USERS
             if row.name == "exec" or (session.queue is None and needs_leader):
                 return True
         if self._stalled:

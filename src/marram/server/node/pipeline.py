@@ -42,7 +42,7 @@ from marram.errors import Error
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.env.api import Env
 from marram.foundation.protocol.replies import NO_REPLY, ErrorReply, Reply
-from marram.server.node.clients import reads_keys
+from marram.server.node.clients import CHANGE_USERS, reads_keys
 from marram.server.node.deferred import Answer, Deferred
 from marram.server.node.features.feeds import Feeds
 from marram.server.node.features.logins import Logins
@@ -200,7 +200,9 @@ class Pipeline(Runner):
             session.begin_request(writes, name not in ("client", "multi"))
 
     def _may_change(self, row: Row, args: list[bytes]) -> bool:
-        """Whether a command may change data."""
+        """Whether a command may change data, which includes the stored users."""
+        if row.name in CHANGE_USERS:
+            return not self.settings.users_file
         return self._may_write(row, args) if row.is_script and len(args) > 1 else row.writes
 
     def _may_write(self, row: Row, args: list[bytes]) -> bool:

@@ -243,6 +243,8 @@ class Users:
         gone = {name: None for name in names if name in self._by_name}
         if gone:
             self._store(gone)
+        elif not self._path:  # it may repeat a removal that is not committed yet
+            self._node.depend_on(self._node.store.last)
         return len(gone)
 
     def look(self) -> None:
