@@ -423,6 +423,30 @@ def test_a_holder_that_is_cancelled_while_it_releases_a_lock_has_done_so(tmp_pat
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("is_waiter", [False, True])
+def test_a_lock_is_left_although_that_is_cancelled_while_writes_wait(tmp_path, is_waiter):
+    async def use(lock) -> None:
+        async with lock:
+            await asyncio.Future()
+
+    async def main() -> None:
+        async with marram.open_async(tmp_path / "data", durability="none") as db:
+            if is_waiter:
+                await db.lock("x").acquire()
+            user, prefix = asyncio.create_task(use(db.lock("x"))), b"marram-locks/{x}/"
+            while await db.count(prefix) == is_waiter:
+                await asyncio.sleep(0)
+            async with db.transaction(exclusive=True):
+                for _ in range(10):  # as a cancel scope of anyio does
+                    user.cancel()
+                    await asyncio.sleep(0)
+            await asyncio.wait([user])
+            assert user.cancelled()
+            assert await db.count(prefix) == is_waiter
+
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize("wrong", [("", 1), (b"x", 1), ("x", 0), ("x", "1"), ("x", True)])
 def test_a_lock_refuses_bad_arguments_at_once(tmp_path, wrong):
     with marram.open(tmp_path / "data") as db, pytest.raises(marram.InvalidArgument):

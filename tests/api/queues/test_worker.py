@@ -18,9 +18,9 @@ from functools import partial, wraps
 import pytest
 
 import marram
-from marram.api.queues import clean_ups
 from marram.api.queues.outages import Outage
 from marram.api.queues.workers.slots import Slots
+from marram.api.recipes import clean_ups
 from marram.api.recipes.stepping import Stepper
 from marram.commands.queue_steps import DONE, DONE_AND_TAKE, READY, TAKE, UNTAKE
 from marram.foundation.env import stop_signals

@@ -33,6 +33,7 @@ from functools import partial
 from typing import Any, Self
 
 from marram.api.locks.keys import FLOOR, counter_of, is_sweep_due, read_floor, read_newest, sweep
+from marram.api.recipes.clean_ups import repeated_if_cancelled
 from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, backoff, countdown, done, pause
 from marram.api.recipes.leases import Lease, checked_ttl
 from marram.api.recipes.passing import is_passing
@@ -268,7 +269,8 @@ class AsyncLock:
         except BaseException as error:
             self._held.pop(caller, None)
             is_refused = isinstance(error, Error) and not isinstance(error, OutcomeUnknown)
-            await self._leave(entry, not is_refused)
+            leave = partial(self._leave, entry, not is_refused)
+            await repeated_if_cancelled(leave, self._db._is_async)
             raise
         entry.lease.end()
         return None
@@ -394,7 +396,7 @@ class AsyncLock:
         for later in () if is_own else self._current().values():
             later.is_disputed = True
             self._entered.discard((fork_count(), holder))  # so that its end releases `later`
-        await self._release(entry)
+        await repeated_if_cancelled(partial(self._release, entry), self._db._is_async)
         if entry.is_disputed and not is_own:
             raise LockLost(f"lock {self.name!r} was lost by one of this object's holders")
 

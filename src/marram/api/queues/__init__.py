@@ -8,7 +8,6 @@
     ids.py         the ids of new jobs, and the names of workers
     entries.py     lists a queue's jobs
     outages.py     which errors of the store pass
-    clean_ups.py   gives jobs back in spite of further cancellations
     tasks.py       Task and AsyncTask: functions whose calls are jobs
     calls.py       how their arguments and results are stored
     registry.py    the tasks of a queue, and the handler that runs them

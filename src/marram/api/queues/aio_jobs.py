@@ -10,8 +10,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Generic, Self, TypeVar
 
-from marram.api.queues.clean_ups import uncancelled
 from marram.api.queues.deliveries import Delivery
+from marram.api.recipes.clean_ups import uncancelled
 from marram.api.recipes.coroutines import AnyTransaction
 from marram.errors import Error
 from marram.former_names import former_module

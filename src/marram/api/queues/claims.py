@@ -22,10 +22,10 @@ from functools import partial
 from typing import Final, TypeVar
 
 from marram.api.codecs.values import Codec, decoded
-from marram.api.queues.clean_ups import uncancelled
 from marram.api.queues.deliveries import ATTEMPTS, DONE_TEXT, Delivery, Terms, log_lost
 from marram.api.queues.ids import new_holder
 from marram.api.queues.outages import Outage, logger
+from marram.api.recipes.clean_ups import uncancelled
 from marram.api.recipes.coroutines import AnySnapshot, countdown, pause, rows, with_snapshot
 from marram.api.recipes.passing import is_away
 from marram.commands import queue_steps as steps

@@ -27,13 +27,13 @@ from logging import INFO
 from typing import Final
 
 from marram.api.queues.claims import Claimed
-from marram.api.queues.clean_ups import uncancelled
 from marram.api.queues.deliveries import DONE_TEXT, Delivery, Terms
 from marram.api.queues.outages import Outage, logger
 from marram.api.queues.workers.plan import Plan
 from marram.api.queues.workers.routes import Route
 from marram.api.queues.workers.shell import Inbox, Shell, Work
 from marram.api.queues.workers.slots import Slot, Slots
+from marram.api.recipes.clean_ups import uncancelled
 from marram.api.recipes.coroutines import countdown
 from marram.commands.queue_steps import ALONE
 from marram.errors import Error, JobLost, WorkerStuck
