@@ -359,6 +359,22 @@ def test_snapshots_that_are_dropped_or_cancelled_are_closed(tmp_path):
         run(lambda: main(running))
 
 
+def test_a_rollback_that_is_cancelled_behind_a_full_buffer_closes_its_snapshot(tmp_path):
+    async def main(running: Running) -> None:
+        async with marram.connect_async(url_of(running)) as db:
+            transaction = await db.transaction()
+            db._home._stream.pause_writing()
+            ending = asyncio.ensure_future(transaction.rollback())
+            await turns(2)
+            ending.cancel()
+            await asyncio.wait([ending])
+            db._home._stream.resume_writing()
+            assert await open_snapshots(db) == 0
+
+    with serving(tmp_path) as running:
+        run(lambda: main(running))
+
+
 @pytest.mark.parametrize("exclusive", [False, True])
 def test_the_connections_of_a_burst_of_transactions_are_closed(tmp_path, monkeypatch, exclusive):
     for name, value in {"_SNAPSHOTS": 1, "_SPARE": 2, "_TRIM_S": 0.001}.items():

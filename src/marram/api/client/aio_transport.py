@@ -238,8 +238,8 @@ class SharedConnection:
             )
             opening = asyncio.ensure_future(run_on(stream, call))
             try:
-                part = await asyncio.shield(opening)
-                return (_LockingSnapshot if lock else StreamSnapshot)(stream, part)
+                await asyncio.wait([opening])  # after a cancellation, shield() may log its error
+                return (_LockingSnapshot if lock else StreamSnapshot)(stream, opening.result())
             except ConnectionLost as error:
                 stream.snapshots -= 1
                 is_idle_one = was_used and stream.closed
@@ -459,6 +459,9 @@ class StreamSnapshot:
         """Close the snapshot; idempotent."""
         if self.closed:
             return
+        if self._stream.is_paused:  # a cancellation during that wait would leave it open
+            self._forget()
+            return
         self._ended()
         with suppress(*LOST, Closed):  # the server forgets the snapshot with the connection
             await run_on(self._stream, calls.close_snapshot(self.opened))
@@ -476,10 +479,12 @@ class StreamSnapshot:
 
         Safe from any thread, and after the loop has ended.
         """
-        self._ended()
+        self.closed = True
         call = calls.close_snapshot(self.opened)
         if call.commands:
-            self._stream.post_soon(request_of(call), len(call.commands))
+            self._stream.end_snapshot_soon(request_of(call), len(call.commands))
+        else:
+            self._ended()
 
 
 class _LockingSnapshot(StreamSnapshot):
