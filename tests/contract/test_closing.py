@@ -240,6 +240,37 @@ def test_the_exit_waits_for_a_cancelled_close(tmp_path):
         assert dict(db) == {b"k": b"v"}
 
 
+CLOSES_IN_A_FINALIZER = """
+import asyncio, os, sys, threading, marram
+
+class Wrapper:
+    def __del__(self):
+        run(db.close())
+        os.write(1, b"closed")
+
+options = {"durability": "none", "shared": "shared" in sys.argv}
+if "asyncio" in sys.argv:
+    run = asyncio.new_event_loop().run_until_complete
+    db = run(marram.open_async(sys.argv[1], **options))
+else:
+    run, db = bool, marram.open(sys.argv[1], **options)
+run(db.put(b"k", b"v"))
+checkpoint = getattr(db, "blocking", db).store.generations.held()
+(begins := threading.Thread(target=checkpoint.__enter__)).start()
+begins.join()
+threading.Thread(target=threading.Event().wait, daemon=True).start()
+sys.last_value = Wrapper()  # the exit drops this before the other objects
+"""
+
+
+@pytest.mark.parametrize("how", ["threads", "threads shared", "asyncio", "asyncio shared"])
+def test_close_at_the_exit_waits_for_no_thread_that_python_has_stopped(tmp_path, how):
+    command = [sys.executable, "-c", CLOSES_IN_A_FINALIZER, tmp_path / "data", *how.split()]
+    assert subprocess.check_output(command, text=True, timeout=DEADLINE_S) == "closed"
+    with marram.open(tmp_path / "data") as db:
+        assert dict(db) == {b"k": b"v"}
+
+
 @not_on_windows("it sends a signal")
 def test_an_interrupt_comes_after_the_end_of_close(handle, face, tmp_path):
     if face.startswith("Async"):

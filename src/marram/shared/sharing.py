@@ -252,6 +252,10 @@ class Sharing(OwnerConnector, Resource):
         if (host := self._directory.host) is not None:
             host.write_lock.revoke(self)
 
+    def _close_at_exit(self) -> None:
+        if (host := self._directory.host) is not None and host.store is not None:
+            host.store._close_at_exit()
+
     def _run_shielded(self, job: Callable[[], None]) -> None:
         # A signal handler may have interrupted the search for the store, which has the lock.
         if self._directory.lock._is_owned():  # type: ignore[attr-defined]

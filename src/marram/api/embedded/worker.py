@@ -18,6 +18,7 @@ the jobs on the worker's.
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
@@ -85,7 +86,7 @@ class Worker:
 
     async def end(self) -> None:
         """Stop, and wait for the thread's end; idempotent."""
-        if not self._is_stopped:
+        if not (self._is_stopped or sys.is_finalizing()):  # the exit stops all threads
             try:
                 await self.run(int)  # after the last job, that end is very near
             finally:

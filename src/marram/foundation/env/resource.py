@@ -12,11 +12,15 @@ Neither a signal handler nor a task's cancellation stops the job, and every clos
 after it has ended. Its error goes to all callers that wait for it; if they were all cancelled, to
 the next one. The interpreter's exit waits for the job, too.
 
+A finalizer may call close() after the exit has stopped all other threads, whatever locks they held.
+The job could wait for them for ever, so it does not run then: the process's end releases the rest.
+
 Threading: any thread. A forked child does not wait for its parent's job.
 """
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -32,6 +36,7 @@ class Resource:
     def __init__(self, env: Env) -> None:
         self.is_closing: bool = False
         self._env = env
+        self._is_made_at_exit = sys.is_finalizing()  # no other thread has used it
         self._job_locks: dict[int, threading.RLock] = {}  # by fork_count()
         self._is_job_running = self._is_closed = False  # written under this process's lock
         self._unreported: list[Exception] = []  # the job's error; replaced when a caller gets it
@@ -48,6 +53,10 @@ class Resource:
 
     def close(self) -> None:
         """Close, and return when that is done; idempotent. Raises what _release() raises."""
+        if sys.is_finalizing() and threading.active_count() > 1 and not self._is_made_at_exit:
+            self.is_closing = True
+            self._close_at_exit()
+            return
         errors = self._unreported
         try:
             if not self._is_closed:
@@ -63,6 +72,9 @@ class Resource:
 
         Returns the function to call after that, which raises what close() does.
         """
+        if sys.is_finalizing():  # a new thread would never run
+            on_end()
+            return self.close
         errors, thread, ended = self._unreported, None, threading.Event()
         # The caller may be cancelled, and an Env's threads are daemons. atexit would not hold up
         # a forked child of multiprocessing.
@@ -96,6 +108,10 @@ class Resource:
 
     def _release(self) -> None:
         """The rest of close(), which may block. It is called after _refuse_calls()."""
+
+    def _close_at_exit(self) -> None:
+        """The part of close() that needs no lock and no other thread."""
+        self._refuse_calls()
 
     def _run_shielded(self, job: Callable[[], None]) -> None:
         self._env.uninterrupted(job)
