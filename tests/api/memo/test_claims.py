@@ -84,6 +84,23 @@ def test_a_task_that_is_cancelled_at_every_await_releases_its_claim(db, monkeypa
     asyncio.run(main())
 
 
+def test_a_claim_is_released_although_that_is_cancelled_while_writes_wait(tmp_path):
+    async def main():
+        async with marram.open_async(tmp_path, durability="none") as db:
+            answer, began = stuck_once(db)
+            caller = asyncio.create_task(answer())
+            await began.wait()
+            async with db.transaction(exclusive=True):
+                for _ in range(10):
+                    caller.cancel()
+                    await asyncio.sleep(0)
+            await asyncio.wait([caller])
+            assert caller.cancelled()
+            assert await db.get(answer.key() + b"/claim") is None
+
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
 @pytest.mark.parametrize("eviction", ["ttl", "lru"])
 def test_a_full_cache_does_not_evict_a_claim(tmp_path, engine, eviction):

@@ -34,6 +34,7 @@ from weakref import WeakValueDictionary
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.writes import ttl_ms_of
 from marram.api.memo.waits import Pulse, is_blocked, is_deadlocked, pulses
+from marram.api.recipes.clean_ups import repeated_if_cancelled
 from marram.api.recipes.coroutines import (
     AnyHandle,
     AnyTransaction,
@@ -121,8 +122,9 @@ class Claims:
                 if found.owner == owner:
                     return await self._compute(key, owner, compute, ttl_s), True
             except BaseException:  # also if _claim() was interrupted: it may have committed
+                release = partial(self._do, _release_claim, key, owner)
                 with suppress(Error):
-                    await self._do(_release_claim, key, owner)
+                    await repeated_if_cancelled(release, self._db._is_async)
                 raise
             result = found.result
             if result is None:

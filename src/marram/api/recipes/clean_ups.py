@@ -1,4 +1,4 @@
-"""Giving jobs and locks back after a cancellation, which further cancellations must not prevent.
+"""Giving back jobs, locks and claims after a cancellation, in spite of further cancellations.
 
 A cancel scope of anyio, as in Starlette and FastAPI, cancels its task again at each turn of the
 loop. The end of asyncio.run() cancels all tasks, so also the one that cleans up; that is then
