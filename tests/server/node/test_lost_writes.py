@@ -1,9 +1,10 @@
-"""A primary whose disk was put back from a snapshot meets a replica that has its later writes."""
+"""A replica has writes that its primary lacks, as after a disk was put back from a snapshot."""
 
 from __future__ import annotations
 
 import pytest
 
+import marram
 from marram.foundation.protocol.replies import OK
 from marram.storage.tools.restore import restore
 from tests.server.node.harness import World
@@ -117,3 +118,23 @@ def test_a_deliberate_restore_rolls_the_replica_back() -> None:
     assert keys_of(replica) == keys_of(primary) == [b"early"]
     assert reasons(primary) == reasons(replica) == []
     assert not replica.node.replication.problems.notes()
+
+
+def test_upkeep_of_a_stopped_replica_adds_nothing_to_its_history(engine: str) -> None:
+    net = Net()
+    primary, replica = net.world("a", min_acks=1), net.world("b", "a")
+    net.settle()
+    primary.client()("HSET", "h", "f", "v")
+    primary.client()("EXPIRE", "h", 1)
+    net.settle()
+    net.stop("b")
+    replica.machine.set_wall_ms(replica.machine.wall_ms() + 5000)
+    with marram.open("/data", env=replica.machine) as db:
+        assert db.hash(b"h").get(b"f") is None
+        assert list(db.watch(timeout=0)) == []
+        db.backup("/backup")
+        db.compact()
+        assert db.position == primary.store.position
+    replica = net.world("b", machine=replica.machine)
+    net.advance(3000)
+    assert reasons(primary) == reasons(replica) == []

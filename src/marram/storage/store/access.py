@@ -271,7 +271,7 @@ class StoreAccess:
         Raises StoreFull, StoreFailed.
         """
         with self.lock:
-            return self.expiry.delete_due(self.writer, limit)
+            return self.expiry.delete_due(self.writer, limit) if self.expiry.is_leading else 0
 
     def drop_expired(self, limit: int) -> int:
         """Like expire_due(), without a batch (rule time-is-in-the-log)."""

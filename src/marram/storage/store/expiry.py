@@ -14,6 +14,9 @@ a flush is neither replayed nor rolled back. A store that leads logs its time be
 finds expired rows, and its followers drop theirs by the same batch. The memory engine drops them
 in slices after that batch, because its rollback loads all data again.
 
+Rule only-leader-sweeps: reads and checkpoints delete nothing in a store that may follow another,
+such as a stopped replica's. That batch would pass for a write which its primary has lost.
+
 The fields of hashes are deleted like keys. The key is deleted with its last field.
 
 Not here: which keys are due (the engine's contract.Space.due()).
