@@ -138,3 +138,21 @@ def test_upkeep_of_a_stopped_replica_adds_nothing_to_its_history(engine: str) ->
     replica = net.world("b", machine=replica.machine)
     net.advance(3000)
     assert reasons(primary) == reasons(replica) == []
+
+
+def test_a_replica_ends_a_feed_whose_position_a_failover_has_discarded(engine: str) -> None:
+    net = Net()
+    old, new = net.world("a"), net.world("b", "a")
+    write(net, old, "early")
+    net.cut(old, new)
+    write(net, old, "lost1", "lost2", "lost3")
+    discarded = str(old.store.position)
+    new.client()("REPLICAOF", "NO", "ONE")
+    net.heal()
+    old.client()("REPLICAOF", "b", "1001")
+    net.advance(1000)
+    assert "LOGGONE" in str(old.client()("CHANGES", discarded, "BLOCK", 100))
+    early = old.client()
+    early("CHANGES", "2-4", "BLOCK", 100)
+    net.advance(1000)
+    assert early.result() == [b"2-4", []], "that position may yet arrive"

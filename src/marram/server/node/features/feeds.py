@@ -269,12 +269,13 @@ class Feeds:
         """Whether there is no point in waiting for a position.
 
         Either it is committed here, or it never will be: this server has not written that far, and
-        it is a standalone primary, or leads in a later epoch.
+        it is a standalone primary, or its history has reached a later epoch.
         """
         store = self._node.store
         if position.epoch <= store.epoch and position.sequence <= store.committed:
             return True
-        if not store.read_only and position.sequence > store.last and position.epoch < store.epoch:
+        epoch = store.positions.newest_epoch if store.read_only else store.epoch
+        if position.sequence > store.last and position.epoch < epoch:
             return True
         follows = store.read_only or self._node.is_member
         return not follows and (position.epoch > store.epoch or position.sequence > store.last)
