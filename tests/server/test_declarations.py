@@ -50,9 +50,7 @@ def test_config_knows_every_redis_name_and_none_is_declared_twice() -> None:
 
 def test_the_node_has_the_same_defaults_with_and_without_a_server() -> None:
     served = ServerConfig().node_settings(None, "")
-    frame_bytes = served.replication.max_frame_bytes
-    replication = ReplicationSettings(max_frame_bytes=frame_bytes)
-    assert served == Settings(host="127.0.0.1", replication=replication)
+    assert served == Settings(host="127.0.0.1")
 
 
 def test_values_reach_the_node_under_its_names_and_in_its_units() -> None:

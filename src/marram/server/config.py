@@ -334,7 +334,6 @@ class ServerConfig:
         replication = ReplicationSettings(
             **self._values_for(ReplicationSettings),
             password=primary_password.encode(),
-            max_frame_bytes=self.max_value_bytes + self.max_request_bytes,
         )
         pubsub_output = OutputLimit(
             self.pubsub_output_limit_bytes, self.pubsub_output_soft_bytes, self.pubsub_output_soft_s

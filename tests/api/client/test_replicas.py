@@ -297,3 +297,15 @@ def test_a_watch_follows_its_handle_although_its_waits_are_cancelled(stale_first
 
     monkeypatch.setattr(Shards, "park_ms", lambda *_: 200)
     assert asyncio.run(asyncio.wait_for(main(), DEADLINE_S)) == b"new"
+
+
+def test_a_replica_takes_what_is_larger_than_any_request(tmp_path: Path) -> None:
+    options = {"frame_port": 0, "max_value_bytes": 100_000, "max_request_bytes": 1 << 20}
+    with serving(tmp_path / "p", **options) as primary, primary.connect() as client:
+        for _ in range(3):
+            client.ask(b"RPUSH", b"list", *[bytes(100_000)] * 5)
+        upstream = "{}:{}".format(*primary.address("frame"))
+        with serving(tmp_path / "r", replica_of=upstream, **options):
+            assert client.ask(b"WAIT", b"1", b"10000") == 1, "as a row of the full copy"
+            client.ask(b"RENAME", b"list", b"renamed")
+            assert client.ask(b"WAIT", b"1", b"10000") == 1, "as a batch"

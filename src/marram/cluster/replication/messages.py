@@ -33,7 +33,7 @@ TEXT_BYTES_MAX: Final = 1024
 MESSAGE_OVERHEAD_BYTES: Final = 64
 """What a message weighs in flow control besides its payload; more than its header takes."""
 MAX_FRAME_BYTES: Final = 1 << 30
-"""The default limit of a frame's size: a batch of 1 GiB. The format allows 4 GiB - 1."""
+"""The default limit of a frame's size. The format, and a replica, allow 4 GiB - 1."""
 GREETING_FRAME_BYTES: Final = 4096
 """The limit of a frame before authentication, and of every frame that a replica sends."""
 NUMBER_MAX: Final = (1 << 63) - 1

@@ -64,7 +64,6 @@ from marram.cluster.replication.effects import (
 from marram.cluster.replication.lag import Lag
 from marram.cluster.replication.messages import (
     GREETING_FRAME_BYTES,
-    MAX_FRAME_BYTES,
     MESSAGE_OVERHEAD_BYTES,
     NO_STORE,
     OFFERS_VERSION,
@@ -126,7 +125,8 @@ class StoreState:
 class FollowerOptions:
     """Limits of a link.
 
-    max_frame_bytes: the largest frame that is accepted, and so about the largest batch.
+    max_frame_bytes: the largest frame that is accepted. By default that is any, because a replica
+    cannot skip a batch or a row of its upstream.
     window_bytes: how much the upstream may have in flight.
     ack_bytes: after so many consumed bytes an Ack is sent, even without another reason.
     heartbeat_ns: the longest time between two messages to the upstream.
@@ -134,7 +134,7 @@ class FollowerOptions:
     retry_ns, retry_max_ns: the first and the longest wait before reconnecting.
     """
 
-    max_frame_bytes: int = MAX_FRAME_BYTES
+    max_frame_bytes: int = 2**32 - 1
     window_bytes: int = 8 << 20
     ack_bytes: int = 1 << 20
     heartbeat_ns: int = 1_000 * _MS_NS

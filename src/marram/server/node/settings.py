@@ -53,7 +53,6 @@ class ReplicationSettings:
     """How a node replicates.
 
     password: what this node presents to its upstream; b"" for none.
-    max_frame_bytes: the largest frame that it accepts from its upstream.
     """
 
     # fmt: off
@@ -87,7 +86,6 @@ class ReplicationSettings:
     # fmt: on
 
     password: bytes = field(default=b"", repr=False)
-    max_frame_bytes: int = 1 << 30
 
 
 @dataclass(slots=True)
