@@ -156,3 +156,30 @@ def test_a_replica_ends_a_feed_whose_position_a_failover_has_discarded(engine: s
     early("CHANGES", "2-4", "BLOCK", 100)
     net.advance(1000)
     assert early.result() == [b"2-4", []], "that position may yet arrive"
+
+
+def test_a_primary_with_an_empty_disk_serves_nothing_once_a_replica_has_data(engine: str) -> None:
+    net = Net()
+    snapshot_and_later_writes(net, 1)
+    primary, replica = net.world("a", machine=MemoryEnv(seed=1), min_acks=1), net.worlds["b"]
+    net.advance(3000)
+    assert "NOREPLICAS" in str(primary.client()("GET", "later"))
+    assert "writes_missing" in reasons(primary)
+    assert all("promote" in each.advice for each in primary.node.replication.problems.present())
+    replica.client()("REPLICAOF", "NO", "ONE")
+    net.settle()
+    primary.client()("REPLICAOF", "b", "1001")
+    net.advance(1000)
+    assert keys_of(primary) == [b"early", b"later"]
+    assert reasons(primary) == reasons(replica) == []
+
+
+def test_a_new_primary_serves_once_a_replica_of_another_store_is_emptied() -> None:
+    net = Net()
+    snapshot_and_later_writes(net, 1)
+    primary = net.world("a", machine=MemoryEnv(seed=1), min_acks=1)
+    net.advance(3000)
+    net.stop("b")
+    net.world("b", "a")
+    net.advance(1000)
+    assert keys_of(primary) == reasons(primary) == []

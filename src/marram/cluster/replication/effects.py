@@ -82,7 +82,7 @@ class Admit:
 
 @dataclass(frozen=True, slots=True)
 class Contradicted:
-    """The replica has batches of our own epoch that we lack (rule own-epoch-stays)."""
+    """The replica has batches that we have lost (rule own-epoch-stays)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,8 @@ told to roll back batches that it has acknowledged.
 
 Rule own-epoch-stays: only a later epoch undoes writes that replicas had to acknowledge. A primary
 that lacks batches of its own epoch has lost them, as when its disk is put back from a snapshot. So
-it refuses a replica that has them, until the operator promotes one of the two.
+it refuses a replica that has them, until the operator promotes one of the two. An empty primary
+whose replica holds another store may have lost its whole disk, and is treated alike.
 
 * Until the replica has proved the password, no data is sent and nothing it says is believed.
 * Batches are sent in order and without a gap, from the durable log, or ahead of it by ahead().
@@ -406,10 +407,11 @@ class ReplicaFeed:
             self._refuse_ns = now_ns + self._options.wrong_password_ns
             return []
         if login.store_id not in (NO_STORE, host.store_id):
-            return self._refuse(
-                Code.FOREIGN_STORE,
-                f"the replica holds store {login.store_id.hex()}, this is {host.store_id.hex()}",
-            )
+            text = f"the replica holds store {login.store_id.hex()}, this is {host.store_id.hex()}"
+            if not host.keeps_own_epoch or self._timeline.newest:
+                return self._refuse(Code.FOREIGN_STORE, text)
+            self.node_id, self.address = login.node_id, login.address
+            return [Contradicted(), *self._refuse(Code.FOREIGN_STORE, text)]
         if login.epoch > host.epoch:
             text = f"the replica knows of epoch {login.epoch}, this is {host.epoch}"
             higher = HigherEpoch(login.epoch, login.newest.epoch)

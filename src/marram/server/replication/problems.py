@@ -81,15 +81,10 @@ def of_replica(
 
 def _of_lost_writes(replication: ServerRole) -> Iterator[Problem]:
     """The signs that a primary has lost writes: at the primary, and at a replica."""
-    cause = "as after its disk was put back from a snapshot"
+    cause = "as after its disk was replaced, or put back from a snapshot"
     if replicas := ", ".join(replication.refused_replicas.values()):
-        yield Problem(
-            "writes_missing",
-            f"this primary lacks writes that replica {replicas} has from it, {cause}",
-            "To keep those writes, `marram promote` the replica with the newest history_mark, and "
-            "`marram follow` it here: that rolls back any writes made here since. To roll the "
-            "replica's writes back instead, run `marram promote` here",
-        )
+        text = f"this primary lacks writes that replica {replicas} has from it, {cause}"
+        yield Problem("writes_missing", text, _advice_for_lost_writes(replication))
     if (path := replication.forgotten_file) and replication.node.store.env.exists(path):
         yield Note(
             "rolled_back",
@@ -98,10 +93,21 @@ def _of_lost_writes(replication: ServerRole) -> Iterator[Problem]:
         )
 
 
+def _advice_for_lost_writes(replication: ServerRole) -> str:
+    how = "run `marram promote` here" if replication.node.store.last else "empty their directories"
+    return (
+        "To keep the replicas' writes, `marram promote` the one with the newest history_mark, and "
+        "`marram follow` it here: that rolls back any writes made here since. To discard the "
+        f"replicas' writes instead, {how}"
+    )
+
+
 def _of_primary(replication: ServerRole) -> Iterator[Problem]:
     if replication.is_replica:
         return
-    start_replicas = "Start the replicas, or restart this server with a lower --min-acks"
+    advice = "Start the replicas, or restart this server with a lower --min-acks"
+    if replication.refused_replicas:  # without --min-acks they would be rolled back
+        advice = _advice_for_lost_writes(replication)
     if replication.deposed_by:
         yield Problem(
             "deposed",
@@ -110,9 +116,9 @@ def _of_primary(replication: ServerRole) -> Iterator[Problem]:
             "taken writes, run `marram promote` here",
         )
     elif replication.read_refusal:
-        yield Problem("commit_unknown", replication.read_refusal, start_replicas)
+        yield Problem("commit_unknown", replication.read_refusal, advice)
     elif replication.write_refusal.startswith("NOREPLICAS"):
-        yield Problem("too_few_replicas", replication.write_refusal, start_replicas)
+        yield Problem("too_few_replicas", replication.write_refusal, advice)
     elif replication.room.offered_bytes <= 0:
         advice = "Delete keys, or give the replicas more disk space or memory"
         yield Problem("too_few_replicas", "too few replicas have room for new data", advice)
