@@ -65,7 +65,7 @@ def check_removed(net: Net, name: str) -> None:
     status = json.loads(client("CLUSTER", "STATUS"))
     assert not status["healthy"]
     assert [REMOVED in problem for problem in status["problems"]] == [True]
-    assert client("CLUSTER", "SLOTS") == []
+    assert client.error("CLUSTER", "SLOTS").startswith("CLUSTERDOWN")
     assert REMOVED in (world.node.replication.read_refusal)
     others = "".join(each for each in "abc" if each != name)
     assert part.node_id not in membership(net, leader(net, others)).roster.members.all_nodes

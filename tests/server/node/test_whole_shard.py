@@ -134,6 +134,22 @@ def test_a_node_without_data_redirects_reads_and_is_not_offered_for_them(net: Ne
     assert [node[0] for node in leader("CLUSTER", "SLOTS")[0][2:]] == [b"a", b"b"]
 
 
+def test_a_node_that_knows_no_leader_gives_redis_clients_no_slot_map(net: Net) -> None:
+    """node-redis would keep an empty map for ever. After an error it asks another node."""
+    begin(net, "a")
+    grow(net, "bc")
+    for name in "ab":
+        net.cut(net.worlds[name], net.worlds["c"])
+    net.world("d", cluster="e")  # which does not run
+    net.advance(5000)
+    for name in "cd":
+        client = net.worlds[name].client()
+        assert client.error("CLUSTER", "SLOTS").startswith("CLUSTERDOWN")
+        assert client.error("CLUSTER", "SHARDS").startswith("CLUSTERDOWN")
+        client("CLIENT", "SETINFO", "LIB-NAME", "marram")
+        assert client("CLUSTER", "SLOTS") == []
+
+
 # -- the first move --------------------------------------------------------------------------------
 
 

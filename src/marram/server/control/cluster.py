@@ -95,23 +95,35 @@ def _is_led(shard: ShardMembers) -> bool:
     return bool(shard.members) and shard.members[0].role == "leader"
 
 
+def _led_shards(context: Context) -> list[ShardMembers]:
+    """The shards for a client's slot map. Raises CommandError if this node knows no leader.
+
+    Some clients never refresh a map that lacks slots, but after an error they ask another node.
+    """
+    shards = _figures(context).shards()
+    led = [shard for shard in shards if _is_led(shard)]
+    is_known = _is_led(shards[0]) and any(shard.slots for shard in led)
+    if not is_known and context.session.lib_name != OWN_CLIENT:
+        raise CommandError("CLUSTERDOWN this node knows no leader of the slots: ask another node")
+    return led
+
+
 def _slots(context: Context, args: Args) -> Reply:
     """CLUSTER SLOTS. Redis's clients may read from any node in it, so those must have data."""
     lists_all = context.session.lib_name == OWN_CLIENT  # it only looks for the next leader
     found: list[tuple[int, int, list[Reply]]] = []
-    for shard in _figures(context).shards():
-        if _is_led(shard):
-            nodes: list[Reply] = [
-                [each.host.encode(), each.port, _id(each), []]
-                for each in shard.members
-                if lists_all or each.has_data
-            ]
-            found += [(first, last, nodes) for first, last in shard.slots.runs]
+    for shard in _led_shards(context):
+        nodes: list[Reply] = [
+            [each.host.encode(), each.port, _id(each), []]
+            for each in shard.members
+            if lists_all or each.has_data
+        ]
+        found += [(first, last, nodes) for first, last in shard.slots.runs]
     return [[first, last, *nodes] for first, last, nodes in sorted(found, key=itemgetter(0))]
 
 
 def _shards(context: Context, args: Args) -> Reply:
-    return [_shard(shard) for shard in _figures(context).shards() if _is_led(shard)]
+    return [_shard(shard) for shard in _led_shards(context)]
 
 
 def _shard(shard: ShardMembers) -> Reply:
