@@ -94,6 +94,25 @@ def test_a_leader_whose_disk_fails_redirects_no_client_to_itself(net: Net) -> No
     assert client("ROLE")[0] == b"slave"
 
 
+def test_a_follower_whose_disk_fails_makes_clients_ask_another_node_for_the_leader(
+    net: Net, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It misses all later elections, so it would name a former leader, and publish no switch."""
+    net.world("a", cluster="new")
+    for name in "bc":
+        net.world(name, cluster="a")
+    net.advance(5000)
+    world, dismissals = net.worlds["b"], []
+    monkeypatch.setattr(world.node.replication.hooks, "dismiss", lambda: dismissals.append(1))
+    world.store.group_commit.fail(OSError("the disk has failed"))
+    net.advance(1000)
+    client = world.client()
+    assert client("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster") is None
+    assert client("SENTINEL", "MASTERS") == []
+    assert client.error("CLUSTER", "SLOTS").startswith("CLUSTERDOWN")
+    assert len(dismissals) == 1
+
+
 def test_a_member_without_room_for_the_epoch_redirects_and_follows_once_it_has_room(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:

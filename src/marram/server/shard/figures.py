@@ -28,7 +28,7 @@ class Figures:
         """The members of this node's shard, the leader first."""
         membership = self._membership
         roster, leader = membership.roster, membership.leader
-        if membership.is_removed:
+        if membership.trouble:  # it has withdrawn, as after a removal or a failure of its store
             # Its knowledge goes stale: clients and `marram cluster` must ask another node.
             leader = b""
         now_ns = membership.replication.node.env.monotonic_ns()
