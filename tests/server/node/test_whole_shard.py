@@ -150,6 +150,17 @@ def test_a_node_that_knows_no_leader_gives_redis_clients_no_slot_map(net: Net) -
         assert client("CLUSTER", "SLOTS") == []
 
 
+def test_a_follower_that_is_down_is_not_offered_for_reads(net: Net) -> None:
+    """With `useReplicas`, node-redis waits until it has connected to every node in the map."""
+    begin(net, "a")
+    grow(net, "bc")
+    net.stop("c")
+    net.advance(1000)
+    for name in "ab":
+        (run,) = net.worlds[name].client()("CLUSTER", "SLOTS")
+        assert [node[0] for node in run[2:]] == [b"a", b"b"]
+
+
 # -- the first move --------------------------------------------------------------------------------
 
 

@@ -109,14 +109,14 @@ def _led_shards(context: Context) -> list[ShardMembers]:
 
 
 def _slots(context: Context, args: Args) -> Reply:
-    """CLUSTER SLOTS. Redis's clients may read from any node in it, so those must have data."""
+    """CLUSTER SLOTS. Redis's clients may read from any node in it, so those must serve data."""
     lists_all = context.session.lib_name == OWN_CLIENT  # it only looks for the next leader
     found: list[tuple[int, int, list[Reply]]] = []
     for shard in _led_shards(context):
         nodes: list[Reply] = [
             [each.host.encode(), each.port, _id(each), []]
             for each in shard.members
-            if lists_all or each.has_data
+            if lists_all or each.role == "leader" or (each.is_heard and each.has_data)
         ]
         found += [(first, last, nodes) for first, last in shard.slots.runs]
     return [[first, last, *nodes] for first, last, nodes in sorted(found, key=itemgetter(0))]
