@@ -122,6 +122,26 @@ def test_a_full_shard_reads_and_deletes_and_then_takes_writes_again(seed: int) -
             shard.time.advance(1000)
 
 
+@pytest.mark.parametrize(("kind", "engine"), KINDS[:2])
+def test_a_leader_without_room_admits_a_node_and_is_replaced_by_it(kind: str, engine: str) -> None:
+    with shard_of(kind, engine, 2, 4, 4) as shard:
+        data, (a, b, c) = Data(shard), shard.hosts.values()
+        data.fill()
+        numbers = count()
+        while OK in data.send([("SET", f"small{next(numbers)}", "v" * 200) for _ in range(50)]):
+            shard.time.advance(100)
+        new = shard.add_host()
+        new.start()
+        assert shard.time.until(lambda: new in shard.members, 5000), shard.describe()
+        data.check_at(a, new)
+        shard.time.advance(500)
+        ids = [shard.node_id(host).hex() for host in (a, new)]
+        assert shard.ask(a, "CLUSTER", "REPLACE", *ids) == OK
+        assert shard.time.until(lambda: set(shard.members) == {b, c, new}, 10_000), shard.describe()
+        assert data.add() is None
+        data.check_at(b, c, new)
+
+
 @pytest.mark.parametrize(("kind", "engine"), KINDS)
 def test_one_full_follower_pauses_and_keeps_its_reserve(kind: str, engine: str) -> None:
     with shard_of(kind, engine, 50, 50, 3) as shard:

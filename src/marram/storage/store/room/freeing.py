@@ -7,6 +7,7 @@ A batch that adds no data frees room: it deletes keys or elements, or changes de
 batch that moves a queue's jobs from one state to another, because a job must be taken before it can
 be deleted. For each job, that adds a lease, the reason of a failure, or a task's result.
 So does the first batch of an epoch, because a new leader can commit no deletion before it.
+So does a change of a shard's members, because nodes with more room must be able to join it.
 
 Not here: the room on a full disk that these batches get (reserve.py).
 Threading: pure functions.
@@ -16,12 +17,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from marram.foundation.coding.batch import DELETE, PUT, Batch, adds_data, changes_of
+from marram.foundation.coding.batch import DELETE, OWN_KEYSPACE, PUT, Batch, adds_data, changes_of
 from marram.storage.store import epochs
 
 QUEUES: Final = b"marram-queues/"
 """The prefix of the keys of all queues; foundation/coding/queue_keys.py has their layout."""
 
+_MEMBERS_ROW: Final = (OWN_KEYSPACE, b"members")  # server/shard/membership.py writes it
 _JOB_VALUE: Final = b"}/job/"
 
 
@@ -31,7 +33,7 @@ def frees_room(batch: Batch) -> bool:
         return True
     leaves_state = False
     for kind, keyspace, key, *_ in changes_of(batch):
-        if (keyspace, key) == epochs.ROW:
+        if (keyspace, key) in (epochs.ROW, _MEMBERS_ROW):
             return True
         if kind == DELETE:
             leaves_state = leaves_state or _is_job_state(key)
