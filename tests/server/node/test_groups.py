@@ -90,8 +90,14 @@ def test_a_leader_whose_disk_fails_redirects_no_client_to_itself(net: Net) -> No
     net.advance(5000)
     assert leader(net) in ("b", "c")
     client = net.worlds["a"].client()
-    assert client.error("GET", "k").startswith("CLUSTERDOWN the store failed")
+    for words in (("GET", "k"), ("SET", "k", "v")):  # some clients leave a node only at a MOVED
+        assert client.error(*words) in ("MOVED 7629 b:7379", "MOVED 7629 c:7379")
     assert client("ROLE")[0] == b"slave"
+    for name in "bc":
+        net.stop(name)
+    net.advance(1000)
+    assert client.error("GET", "k").startswith("CLUSTERDOWN the store failed")
+    assert client.error("SET", "k", "v").startswith("MISCONF the store failed")
 
 
 def test_a_follower_whose_disk_fails_makes_clients_ask_another_node_for_the_leader(

@@ -277,11 +277,11 @@ class Pipeline(Runner):
                 return no_permission(denied)
         if self.scripts.is_busy and not _runs_during_script(row, args):
             return self.scripts.busy_refusal
-        failure = self.store.failure
-        if failure is not None and self.is_write(session, row):
-            return f"MISCONF the store failed and must be reopened: {failure}"
         is_routed = self.is_member or self.needs_checks
         refusal = self.role.redirect(session, row, args) if is_routed else ""
+        failure = self.store.failure
+        if failure is not None and self.is_write(session, row) and not refusal.startswith("MOVED"):
+            return f"MISCONF the store failed and must be reopened: {failure}"
         if not refusal and not self.clients.is_leaderless:
             if self.role.write_refusal and self.is_write(session, row):
                 refusal = self.role.write_refusal

@@ -62,7 +62,7 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
         return ""
     if session.is_readonly and not writes and not membership.is_joining:  # it has no data yet
         return ""
-    address = membership.address_of(membership.leader).get("resp")
+    address = membership.address_of(_next_node(membership)).get("resp")
     if membership.leader == membership.node_id:
         return "CLUSTERDOWN this node was elected, but no majority of the voters follows it yet"
     if address is None:
@@ -70,6 +70,17 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
     if writes and not slots:
         return READ_ONLY
     return redirect(slots.pop() if slots else 0, address)
+
+
+def _next_node(membership: Membership) -> bytes:
+    """The node that clients are redirected to; b"" for none.
+
+    A node whose store has failed misses all elections, and some clients leave a node only at a
+    MOVED. So it names a voter that has dialled it since, which knows the leader.
+    """
+    if membership.replication.node.store.failure is None:
+        return membership.leader
+    return min(filter(membership.mesh.has, membership.roster.members.voters), default=b"")
 
 
 def uses_foreign_key(membership: Membership, row: Row, args: list[bytes]) -> bool:
