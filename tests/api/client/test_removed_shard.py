@@ -206,3 +206,23 @@ def test_a_handle_that_has_met_one_node_passes_over_a_stranger_in_its_url(tmp_pa
                 await_rest(old, new)
                 assert db.count() == 1
                 assert db.get(b"a") == b"1"
+
+
+def test_a_handle_that_has_watched_still_knows_the_other_shard_of_its_url(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        old = stack.enter_context(group(tmp_path / "old"))
+        new = stack.enter_context(group(tmp_path / "new", old))
+        await_groups(old, 2)
+        url = f"{url_of(old)},{address_of(new)}"
+        counting, watching = (stack.enter_context(marram.connect(url)) for _ in range(2))
+        for db in counting, watching:
+            db.watch().close()  # which sorts the nodes by their shards
+        take(new, range(SLOTS))
+        await_rest(old, new)
+        shard = old.call(lambda server: server.node.replication.membership.shard.shard_id)
+        ask(Target(*new.address()), b"CLUSTER", b"REMOVE", shard.hex().encode())
+        old.stop()
+        assert len(counting) == 0
+        watch = watching.watch(timeout=0)
+        counting.put(b"a", b"1")
+        assert [event.value for event in watch] == [b"1"]

@@ -241,7 +241,7 @@ class Router(Resource):
         """Continue run() after a first attempt that raised `last`: ConnectionLost or ReadOnly."""
         search = Search(home.route, self.timeout_s, self.shards, call.key)
         address = search.route.target.address
-        self._ask_about(search.route, last)
+        self.ask_about(search.route, last)
         while (pause_s := search.pause_s(last, address)) is not None:
             await pause(pause_s)
             address = search.route.target.address
@@ -253,9 +253,9 @@ class Router(Resource):
                 last = error
         raise last
 
-    def _ask_about(self, route: Route, error: Error) -> None:
+    def ask_about(self, route: Route, error: Error) -> None:
         """If a shard is unreachable, let a thread find out whether others have its slots now."""
-        if isinstance(error, ConnectionLost) and self.shards.slots is not None:
+        if isinstance(error, ConnectionLost) and self.shards.is_clustered:
             ask_in_background(self.shards.seeds, partial(ask_about, self.shards, route))
 
     async def _run(self, call: Call[T], home: Transport) -> T:
@@ -435,7 +435,7 @@ class Router(Resource):
         self, home: Transport, route: Route, address: str, error: ConnectionLost | Redirected
     ) -> None:
         """After an error at `address`, try another node of its shard, or update the slot map."""
-        self._ask_about(route, error)
+        self.ask_about(route, error)
         target = self.shards.node_to_ask(route, error, is_lost=True)
         if target is None or isinstance(error, ConnectionLost):
             route.leave(address, error)

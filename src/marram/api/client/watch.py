@@ -160,6 +160,7 @@ class AsyncRemoteSource(Closable):
     async def _failed(self, question: Question, error: Error) -> None:
         self._disconnect(question.route)
         if self._is_open:
+            self._router.ask_about(question.route, error)
             self._feeds.failed(question, error)
             if isinstance(error, LOST):
                 await pause(PAUSE_S)
