@@ -226,3 +226,15 @@ def test_a_handle_that_has_watched_still_knows_the_other_shard_of_its_url(tmp_pa
         watch = watching.watch(timeout=0)
         counting.put(b"a", b"1")
         assert [event.value for event in watch] == [b"1"]
+
+
+def test_a_url_may_name_only_a_follower_of_a_shard_without_slots(tmp_path: Path) -> None:
+    with group(tmp_path / "old") as old, group(tmp_path / "new", old) as new:
+        await_groups(old, 2)
+        with group(tmp_path / "follower", new, joins=True) as follower:
+            await_groups(follower, 2)
+            for face in "blocking", "asyncio":
+                with connected(face, follower) as db:
+                    watch = db.watch(timeout=0)
+                    db.put(b"a", b"1")
+                    assert [event.value for event in watch] == [b"1"]
