@@ -154,3 +154,23 @@ def test_a_move_goes_on_after_its_copy_has_outlasted_the_ack_timeout(net: Net) -
     net.heal()
     net.advance(5000)
     assert shard(net, "b").own == ALL_SLOTS
+
+
+def test_the_source_frees_its_log_after_a_move_was_cancelled_while_catching_up(net: Net) -> None:
+    a, b = begin(net, "ab").values()
+    fill(a, 1500)
+    net.delay_ms = lambda: 5
+    b("CLUSTER", "TAKE", "0-16383")
+    importer = shard_leader(net, "b").importer
+    while not importer.rows:
+        net.advance(1)
+    fill(a, 5000)
+    while importer.rows < 2000:
+        net.advance(1)
+    b("CLUSTER", "TAKE", "NOTHING")
+    net.advance(1000)
+    assert a.world.store.history.stats()["followers"]
+    net.advance(61_000)
+    assert not a.world.store.history.stats()["followers"]
+    move(net, b, "0-16383")
+    assert b("DBSIZE") == 5000

@@ -49,6 +49,10 @@ from marram.storage.store.read.feed import Feed
 _INLINE_BYTES: Final = knob("node.feeds.inline_bytes", 1 << 20)
 """A feed at most this far behind the end of the log is read on the node's thread."""
 
+_IDLE_IMPORT_MS: Final = 60_000
+"""After its copy, an import of slots loses its feed if it is idle for so long. It may have been
+cancelled, and its session, which also carries gossip, would keep the log for good."""
+
 _HOLDER: Final = "following feeds"
 _COPY: Final = b"copy-"  # begins the cursor of an initial copy
 
@@ -237,15 +241,17 @@ class Feeds:
             self._try_reply(reader)
 
     def tick(self) -> None:
-        """Call every 100 ms. Ends initial copies that have lain idle for too long."""
+        """Call every 100 ms. Ends initial copies and imports that have lain idle for too long."""
         self.advanced()
         self._hold_log()
         age_ms = 1000 * self._node.settings.snapshot_age_s
         for session, reader in list(self._readers.items()):
-            is_old = self._node.now_ms - reader.asked_ms > age_ms
-            if is_old and reader.is_copying and reader.deferred is None:
+            idle_ms = self._node.now_ms - reader.asked_ms if reader.deferred is None else 0
+            if idle_ms > age_ms and reader.is_copying:
                 self.drop(session)
                 self._lapsed.add(session)
+            elif idle_ms > _IDLE_IMPORT_MS and reader.request.scope.slots and not reader.is_copying:
+                self.drop(session)
 
     # -- private -----------------------------------------------------------------------------------
 
