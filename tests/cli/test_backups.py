@@ -12,6 +12,7 @@ import pytest
 
 import marram
 from marram.foundation.env import posix_env
+from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.options import Options
 from marram.shared import local_host
 from marram.storage.log.format import FRAME_HEADER_SIZE
@@ -279,4 +280,48 @@ def test_add_uses_the_log_that_a_stopped_server_has_kept(folder: Folder) -> None
         db.clear()
         db.checkpoint()
     assert not folder.cli("backup", "--dir", folder.data, "--add", folder.backups).err
+    assert folder.restore("--to", before_mistake) == ("abc", "")
+
+
+def back_up_elsewhere(folder: Folder) -> list[Path]:
+    """Back the closed store up in each way that the command has; return the places."""
+    single, series, bucket = places = [folder.root / name for name in ("one", "series", "bucket")]
+    bucket.mkdir()
+    for words in (["--add", series], [bucket.as_uri()], [single]):
+        done = folder.cli("backup", "--dir", folder.data, *words)
+        assert done.code == 0, done
+    return places
+
+
+@on_both_engines
+@pytest.mark.parametrize("sign", [MEMBER, ROLE])
+def test_a_backup_of_a_stopped_follower_adds_neither_writes_nor_time(folder, sign):
+    with marram.open(folder.data, replica_log_bytes=1 << 20) as db:
+        db.checkpoint()  # so that a bucket needs a copy
+        db.put(b"brief", b"", ttl=0.001)
+        position = db.position
+    (folder.data / sign).touch()
+    after_stop = now()
+
+    assert folder.cli("backup", "--dir", folder.data, "--add", folder.backups).code == 0
+    places = [folder.backups, *back_up_elsewhere(folder)]
+
+    with marram.open(folder.data, read_only=True) as db:
+        assert db.position == position
+    for place in places:
+        assert folder.restore(source=place) == ("ab", "")
+        assert folder.restore("--to", after_stop, source=place)[0] is None
+
+
+@on_both_engines
+def test_a_backup_keeps_the_log_that_the_stores_other_backups_lack(folder):
+    with marram.open(folder.data, replica_log_bytes=1 << 20) as db:  # as a server does
+        db[b"c"] = b""
+        before_mistake = now()
+        db.clear()
+        db.checkpoint()
+
+    back_up_elsewhere(folder)
+
+    assert folder.cli("backup", "--dir", folder.data, "--add", folder.backups).code == 0
     assert folder.restore("--to", before_mistake) == ("abc", "")

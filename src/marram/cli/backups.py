@@ -27,7 +27,7 @@ from marram.cli.options import (
     store_options,
 )
 from marram.cli.render import size_text
-from marram.cli.sharing import needing_the_store
+from marram.cli.sharing import connect_to_owner, directly_or_shared, needing_the_store
 from marram.errors import CrossSlot, InvalidArgument
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import SLOTS
@@ -152,7 +152,8 @@ def backup(
         else:
             _list_archive(archive, as_json)
         return
-    if location.directory is None:
+    directory = None if location.directory is None else absolute(location.directory)
+    if directory is None:
         if add:
             raise click.UsageError("--add is for a directory; a server has --backup-every")
         if not is_name:
@@ -163,13 +164,15 @@ def backup(
         except CrossSlot:
             _back_up_shards(location, target, as_json)
             return
+    elif "://" in str(location.directory):
+        raise click.UsageError("the store's directory can't be a URL; give the URL as TARGET")
     elif archive is not None:
-        target, position = archive.url, _upload(location, archive, keep_days if add else 0)
+        target, position = archive.url, _upload(directory, archive, keep_days if add else 0)
     elif add:
-        target, position = _add(location, absolute(target), keep_days)
+        target, position = _add(directory, absolute(target), keep_days)
     else:
         target = absolute(target)
-        position = _copy(location, target)
+        position = _copy(directory, target)
     if as_json:
         print_json(
             {"ok": True, "target": target, "position": position._asdict(), "warnings": warnings}
@@ -189,45 +192,52 @@ def _back_up_shards(location: Location, name: str, as_json: bool) -> None:
         click.echo("\n".join(f"OK ({each} at {at} holds position {end})" for at, each, end in made))
 
 
-def _copy(location: Location, target: str) -> Position:
-    from marram.api.embedded.db import DB
+def _copy(directory: str, target: str) -> Position:
+    from marram.storage.store.store import Store
+    from marram.storage.tools.backup import backup as copy_store
 
-    with location.open_directory() as db:
-        if isinstance(db, DB):
+    with closing(directly_or_shared(directory, lambda: _open(directory), connect_to_owner)) as db:
+        if isinstance(db, Store):
             with progress.show("backup") as on_progress:
-                return db.backup(target, on_progress)
+                return copy_store(db, target, on_progress)
         from marram.shared.backups import expecting_backup
 
-        with expecting_backup(str(location.directory), target):
+        with expecting_backup(directory, target):
             return db.backup(target)  # an owner accepts an absolute path
 
 
-def _open(location: Location, advice: str) -> closing[Store]:
+def _open(directory: str) -> Store:
+    """Open a closed store for a backup. It keeps all its log, which other backups may lack."""
     from marram.foundation.env import posix_env
     from marram.foundation.options import Options
     from marram.storage.store.opening import open_store
-    from marram.storage.tools.series import HOLDER
 
-    assert location.directory is not None
-    directory = absolute(location.directory)
+    store = open_store(directory, posix_env(), Options(create=False), "marram backup")
+    if not store.expiry.is_leading:
+        # A node's or a replica's clock must stand: its leader may have gone on since the stop.
+        store.follow()
+    return store
+
+
+def _open_alone(directory: str, advice: str) -> closing[Store]:
     with needing_the_store(directory, advice):
-        return closing(open_store(directory, posix_env(), Options(create=False), HOLDER))
+        return closing(_open(directory))
 
 
-def _add(location: Location, root: str, keep_days: int) -> tuple[str, Position]:
+def _add(directory: str, root: str, keep_days: int) -> tuple[str, Position]:
     from marram.storage.tools.series import BackupSeries
 
     advice = "make a full backup without --add, or run `marram serve --backup-every` there"
-    with _open(location, advice) as store:
+    with _open_alone(directory, advice) as store:
         made = BackupSeries(store, root, keep_days * _DAY_S).run(verifies=True)
     return made.path, Position(made.epoch, made.stop)
 
 
-def _upload(location: Location, archive: Archive, keep_days: int) -> Position:
+def _upload(directory: str, archive: Archive, keep_days: int) -> Position:
     from marram.storage.bucket.uploader import upload_once
 
     with (
-        _open(location, "run `marram serve --backup-to` there") as store,
+        _open_alone(directory, "run `marram serve --backup-to` there") as store,
         progress.show("backup", size=True) as on_progress,
     ):
         return upload_once(store, archive, keep_days * _DAY_S, on_progress)
