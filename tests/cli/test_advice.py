@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import sys
+from functools import partial
 
 import pytest
 
 from marram.foundation.env.installation import install_command
+from marram.foundation.env.layout import MEMBER
 from tests.cli.running import Cli
 
 
@@ -22,6 +24,18 @@ def test_a_piped_shell_says_how_many_commands_failed(cli, end):
     done = cli("shell", stdin=b'PUT a x\nINCR a\n\n# a note\nGET "a\nGET a\n' + end)
     assert (done.code, done.error) == (0, "2 of the commands failed")
     assert cli("shell", stdin=b"GET a\n" + end).error == ""
+
+
+def test_a_shell_adds_nothing_to_the_log_of_a_stopped_node(cli, tmp_path):
+    cli.ok("shell", "--dir", "node", stdin=b"SET k old\nSET brief v PX 1\n")
+    (tmp_path / "node" / MEMBER).touch()
+    shell = partial(cli, "shell", "--dir", "node", "-c")
+    position = shell("POSITION").text
+    for write in ("SET k new", "FLUSHALL", "ACL SETUSER ann on"):
+        done = shell(write)
+        assert b"belongs to a cluster node" in done.out + done.err, write
+    assert [shell(each).code for each in ("EXISTS brief", "CHECKPOINT")] == [0, 0]
+    assert (shell("GET k").text, shell("POSITION").text) == ("old\n", position)
 
 
 def test_a_likely_guess_is_led_to_the_right_form(cli):

@@ -34,6 +34,7 @@ from marram.errors import OutcomeUnknown
 from marram.foundation.coding.slots import ALL_SLOTS
 from marram.foundation.env import posix_env
 from marram.foundation.env.api import Env
+from marram.foundation.env.layout import MEMBER
 from marram.foundation.env.paths import absolute
 from marram.foundation.options import Options
 from marram.foundation.protocol.replies import ErrorReply, Push, Reply
@@ -162,6 +163,8 @@ class Embedded:
         self.goodbye = "Shutting down..."
         self.on_push: Callable[[Push], None] = lambda push: None
         self._store = open_store(path, env, Options(create=create, engine=engine))
+        if env.exists(f"{path}/{MEMBER}"):  # a longer log could win the shard's next election
+            self._store.writer.refuse(f"{path} belongs to a cluster node: serve it, and connect")
         catch_up(self._store)
         self._loop = _EventLoop(env)
         self._node = Node(
