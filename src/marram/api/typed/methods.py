@@ -8,7 +8,7 @@ Threading: as the handle.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeVar, cast, overload
+from typing import Any, Final, TypeVar, cast, overload
 
 from marram.api.handles.bypasses import note_write
 from marram.api.handles.operations import Operations
@@ -27,11 +27,13 @@ from marram.api.typed.sampling import Reservoir
 from marram.api.typed.scans import chunks_of
 from marram.api.typed.turns import Turn
 from marram.api.typed.watch import TypedWatch
-from marram.errors import InvalidType, NotFound
+from marram.errors import InvalidType, NotFound, ServerError
 from marram.foundation.arguments import MISSING, Duration, checked_count
 from marram.foundation.coding.position import Position
 
 D = TypeVar("D")
+
+_POP_CONFLICTS: Final = 3  # then pop() deletes before it decodes, or a busy writer would starve it
 
 
 class TypedMethods(TypedBase[K, V]):
@@ -250,10 +252,24 @@ class TypedMethods(TypedBase[K, V]):
     # -- private -----------------------------------------------------------------------------------
 
     def _pop(self, key: K, stored_key: bytes, default: Any = MISSING) -> Any:
+        conflicts = 0
         while (data := self._db.get(stored_key)) is not None:
             value = self._value(key, data)  # decode first, so that WrongType deletes nothing
             if self._db.compare_and_set(stored_key, data, None):
                 return value
+            conflicts += 1
+            if conflicts == _POP_CONFLICTS:
+                try:
+                    data = self._db.pop(stored_key, None)
+                except ServerError:  # the user may lack GETDEL
+                    continue
+                if data is None:
+                    break
+                try:
+                    return self._value(key, data)
+                except Exception:  # unlike those before it, this value does not fit
+                    self._db.setdefault(stored_key, data)
+                    raise
         if default is MISSING:
             raise NotFound(repr(key))
         return default
