@@ -169,6 +169,22 @@ def test_a_task_can_write_after_all_tasks_were_cancelled(place):
     run(main)
 
 
+def test_transactions_work_after_all_tasks_were_cancelled(place):
+    async def main():
+        async with marram.open_async(**place) as db:
+            for turns in range(1, 5):
+                await db.run(lambda t: t.get(b"0000"))
+                calls = [asyncio.create_task(db.run(lambda t: t.get(b"0000"))) for _ in range(16)]
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                for task in asyncio.all_tasks() - {asyncio.current_task()}:
+                    task.cancel()
+                await asyncio.wait(calls)
+                assert await db.run(lambda t: t.get(b"0001")) == b"1"
+
+    run(main)
+
+
 def test_a_commit_that_has_failed_does_not_succeed_when_it_is_repeated(place):
     with marram.open(**place) as db:
         with db.transaction() as t:  # whose end does not report the failure again

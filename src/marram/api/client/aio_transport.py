@@ -413,7 +413,7 @@ def _abandon(stream: Stream, opening: asyncio.Future[Part[Opened]]) -> None:
     """Close a snapshot whose opening was cancelled, by creating its object and dropping it."""
     if _has_succeeded(opening):
         StreamSnapshot(stream, opening.result())
-    else:
+    elif not opening.cancelled():  # if all tasks were, the server may have it, and its id is lost
         stream.snapshots -= 1
 
 
