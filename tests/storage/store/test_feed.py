@@ -9,6 +9,7 @@ from contextlib import closing
 
 import pytest
 
+import marram
 from marram import DB
 from marram.errors import Closed, LogGone
 from marram.foundation.coding.batch import (
@@ -271,3 +272,17 @@ def test_a_key_that_a_compaction_has_dropped_begins_again_from_nothing_in_all_co
     assert not replica.engine.spaces[0].volatile
     replica.close()
     store.close()
+
+
+def test_a_read_that_close_overtakes_raises_closed(tmp_path, monkeypatch):
+    with marram.open(tmp_path, durability="none") as db:
+
+        def close_first(*_):
+            monkeypatch.undo()
+            db.close()
+            raise OSError(errno.EBADF, "the directory's descriptor is closed")
+
+        feed = Feed(db.store, Scope(0, b""), None)
+        monkeypatch.setattr("marram.storage.store.read.feed._Cursor._checked_mark", close_first)
+        with pytest.raises(Closed):
+            feed.read(1)

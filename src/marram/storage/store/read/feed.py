@@ -146,6 +146,7 @@ class Feed:
                 raise Moved from None
             self._error = error  # whatever it is, it has ended the generator
             if not events:
+                self._store.check_open()  # close() may have taken the files away
                 raise
         failure = self._store.failure
         if failure is not None and not events and not self.has_more():
