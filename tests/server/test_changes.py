@@ -14,7 +14,9 @@ import pytest
 
 import marram
 from marram.foundation.protocol.replies import ErrorReply
+from marram.server.app import Server
 from tests.api.client.faces import url_of
+from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S, Client, Running, serving
 
 
@@ -176,6 +178,26 @@ def test_an_event_with_a_long_value_is_whole(running: Running, client: Client):
         (_, first), (_, second) = stream.events(2)
     assert (first["encoding"], first["value"]) == ("utf-8", text)
     assert base64.b64decode(second["value"]) == text.encode() + b"\xff"
+
+
+def test_a_busy_reader_of_a_feed_has_an_hour(running: Running, client: Client):
+    """Were it cut off like the reader of another response, its copy would start over for ever."""
+
+    def seconds_until_cut_off(server: Server) -> int:
+        seconds = 0
+        for connection in list(server._request_listeners[0].server_state.connections):
+            transport = connection.transport
+            while seconds < 4000 and transport.get_write_buffer_size():
+                if transport.is_closing():
+                    break
+                connection.tick()
+                seconds += 1
+        return seconds
+
+    client.ask(b"SET", b"k", bytes(8 << 20))
+    with Client(running.address("http"), small_buffers=True) as reader:
+        reader.send(b"GET /v1/watch?snapshot=true HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert 3500 < until(lambda: running.call(seconds_until_cut_off), "full buffers") < 3700
 
 
 def test_a_feed_that_cannot_begin_has_its_status(running: Running, client: Client):

@@ -5,7 +5,8 @@ Transfer-Encoding, a malformed length, or a line that ends without CR. This modu
 
 * A connection holds the headers of at most one request, bounded in size and number.
 * A request that does not arrive completely in time ends its connection, even if it trickles in.
-  So does a response that the client does not read.
+  So does a response that the client does not read. A feed gets much longer: its reader works
+  between events, and the kernel's buffers can hide that progress for thousands of events.
 * A refused client can read why, even while it is still sending. The rest of its request is
   discarded until it closes, or for request_timeout_s. (Closing a socket with unread bytes resets
   the connection, which can destroy the response.)
@@ -54,11 +55,15 @@ CONNECTED: Final = "marram.connected"
 TLS: Final = "marram.tls"
 """Key in a request's scope: the server's Tls, or None."""
 
+IS_FEED: Final = "marram.is_feed"
+"""Key in a request's scope, which its handler adds if the response is a change feed."""
+
 MAX_HEADERS: Final = 100
 MAX_HEADER_BYTES: Final = 32 << 10
 _SYNTAX_BYTES: Final = 1024  # of a request's head: its method, its version, colons and line ends
 _PARSED_URL_BYTES: Final = 65_535  # httptools cannot parse longer URLs
 _PACE_BYTES: Final = 16 << 10  # this much progress restarts a request's timeout
+_UNREAD_FEED_S: Final = 3600  # as long as the node keeps an unread initial copy
 _PROBES_MAX: Final = 32  # connections above the limit
 _PROBE_PATHS: Final = (b"/livez", b"/readyz", b"/v1/health")
 _TOO_MANY: Final = (503, "too_many_connections", "too many HTTP connections; retry later")
@@ -308,7 +313,8 @@ class _Connection(HttpToolsProtocol):
         else:
             waits = self.cycle is None or self.cycle.more_body
         self._waited_s = self._waited_s + 1 if waits else 0
-        if self._waited_s <= self.request_timeout_s:
+        is_feed = is_stuck and self.cycle is not None and IS_FEED in self.cycle.scope
+        if self._waited_s <= max(self.request_timeout_s, _UNREAD_FEED_S if is_feed else 0):
             return
         if is_stuck:
             event(

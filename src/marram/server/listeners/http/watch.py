@@ -26,6 +26,7 @@ from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.bodies import key_members, value_members
 from marram.server.listeners.http.json_pieces import Piece, pieces_of
 from marram.server.listeners.http.json_slices import Sliced, in_turns
+from marram.server.listeners.http.listener import IS_FEED
 from marram.server.listeners.http.query import ENCODING_PARAMETER, WatchQuery, read_watch_query
 from marram.server.listeners.http.replies import SAFE_HEADERS, error_members, parts_of
 from marram.server.listeners.http.route import ERROR, Routes, header_parameter, query_parameter
@@ -72,6 +73,7 @@ async def _get_watch(api: Api, request: Request) -> Response:
     first = await anext(stream)  # before the headers are sent, an error can still get its status
     if request.method == "HEAD":
         await stream.aclose()  # nothing would be sent, so a disconnect would never be noticed
+    request.scope[IS_FEED] = True
     return _Events(first, stream)
 
 
