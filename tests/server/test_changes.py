@@ -200,6 +200,22 @@ def test_a_busy_reader_of_a_feed_has_an_hour(running: Running, client: Client):
         assert 3500 < until(lambda: running.call(seconds_until_cut_off), "full buffers") < 3700
 
 
+@pytest.mark.parametrize("query", ["&after=1-9", ""])
+def test_a_copy_that_starts_over_replaces_the_last_id(running: Running, client: Client, query: str):
+    """Another server may continue from the old id, which would leave half a copy."""
+    client.ask(b"MSET", b"a", b"1", b"b", b"2")
+    with Stream(running, f"?snapshot=true{query}") as stream:
+        if not query:
+            assert [place for place, _ in stream.events(3)] == ["", "", "1-1"]
+            for command in ("MULTI", "SWAPDB 0 1", "MSET a 1 b 2", "EXEC"):
+                client.ask(*command.encode().split())
+        copy = stream.events(3)
+    last_id, first = copy[0]
+    assert (last_id, first["kind"]) == ("0-1", "delete_range")
+    with Stream(running, "?snapshot=true&after=1-1", **{"Last-Event-ID": last_id}) as stream:
+        assert stream.events(3) == copy
+
+
 def test_a_feed_that_cannot_begin_has_its_status(running: Running, client: Client):
     for query, status in (("?after=1-9", 410), ("?after=x", 400), ("?before=1-1", 400)):
         with Stream(running, query) as stream:

@@ -6,6 +6,10 @@
 A client that reconnects sends the last id that it received (Last-Event-ID), and resumes after it.
 An id without data advances the client's position when there was no event for it.
 
+An event without an id leaves the last one in force. So a copy that starts over begins with an id
+from which no log continues. Otherwise a client that loses its connection during that copy could
+resume at a server with a longer log, and would never get the rest of the keys.
+
 Not here: reading the changes (listeners/feed.py).
 Threading: the event loop's thread.
 """
@@ -36,6 +40,7 @@ routes: Final = Routes()
 
 _HEADERS: Final = {**SAFE_HEADERS, "X-Accel-Buffering": "no"}  # nginx would buffer the events
 _RETRY_MS: Final = 1000
+_NO_POSITION: Final = "0-1"  # no batch has epoch 0. An empty id would not override `after`
 
 
 @routes.add(
@@ -105,7 +110,9 @@ async def _stream(
         feed = read_changes(api.calls, call, query.prefix, after, snapshot=query.snapshot)
         try:
             async for changes in feed:
-                pieces = await in_turns(_text_of(changes, query.encoding))
+                pieces = await in_turns(_text_of(changes, query.encoding, after))
+                if changes.events or changes.position:  # a copy may have yet to begin
+                    after = changes.position
                 if not has_begun:
                     pieces.insert(0, b"retry: %d\n\n" % _RETRY_MS)
                     has_begun = True
@@ -117,10 +124,12 @@ async def _stream(
             yield f"event: error\ndata: {json.dumps(error_members(error))}\n\n".encode()
 
 
-def _text_of(changes: Changes, encoding: str) -> Sliced[list[Piece]]:
+def _text_of(changes: Changes, encoding: str, after: str) -> Sliced[list[Piece]]:
+    """after: the position before these changes; "" if there is none, as during a copy."""
     pieces: list[Piece] = []
     for event in changes.events:
-        id_line = f"id: {event.position}\n" if event.position else ""
+        id_line = f"id: {event.position or _NO_POSITION}\n" if event.position or after else ""
+        after = event.position
         members = yield from _members(event, encoding)
         pieces += f"{id_line}data: ".encode(), *pieces_of(members), b"\n\n"
         yield
