@@ -279,3 +279,24 @@ def test_a_change_of_users_waits_for_a_leader(world: World, verb: str, reply: ob
     assert client("ACL", verb, "ann") is PENDING
     world.node.clients.await_leader(False)
     assert client.result() == reply
+
+
+@pytest.mark.parametrize(
+    ("wait", "write"),
+    [
+        ("BLPOP k 0", "RPUSH k secret"),
+        ("BLMOVE k to LEFT LEFT 0", "RPUSH k secret"),
+        ("BZPOPMIN k 0", "ZADD k 1 secret"),
+        ("XREAD BLOCK 0 STREAMS k $", "XADD k * a secret"),
+    ],
+)
+def test_a_blocked_command_needs_its_permissions_when_it_is_served(
+    world: World, wait: str, write: str
+) -> None:
+    revoked, other, admin = as_user(world, "~*", "+@all"), world.client(), world.client()
+    assert revoked(*wait.split()) is other(*wait.split()) is PENDING
+    admin("ACL", "SETUSER", "ann", "resetkeys")
+    admin(*write.split())
+    assert "NOPERM" in repr(revoked.result())
+    assert other.result() is not PENDING and not world.node.waiting.by_key
+    assert [entry.username for entry in world.node.users.log] == ["ann"]

@@ -9,7 +9,7 @@ which marks the awaited keys as ready. serve() then retries the blocked commands
 * A pop for a blocked client is a batch of its own, and the reply waits until that is committed. A
   reply that only reads waits for the batch that wrote the data.
 * A client that has timed out or disconnected pops nothing, even if the event loop has not reported
-  the disconnect yet.
+  the disconnect yet. Nor does one whose user has lost the permission while it waited.
 
 A step of a queue or a lock also waits for times: the end of a delay, or of a lease. So its key has
 an alarm. When that rings and the first waiter has something to do, its wait ends with a null reply,
@@ -211,6 +211,11 @@ class BlockedCommands:
 
     def _serve(self, waiter: _Waiter, key: bytes) -> bool:
         """Retry one blocked command. Return whether the next one may try too."""
+        user, (row, args) = waiter.session.user, waiter.command
+        if not user.is_free and user.denies(row.command, args) is not None:
+            self._forget(waiter)
+            self._resume(waiter.session, args, waiter.deferred)  # which refuses it
+            return True
         node, awaited, reader = self._node, waiter.awaited, waiter.session.reader
         node.session, node.reply_position = waiter.session, 0
         self._notices.command = waiter.command
