@@ -274,3 +274,9 @@ def test_checked_commands_do_not_run_if_their_transaction_is_refused(web: Web) -
     answer = web.ask("POST", "/v1/command", body)
     run(web, "ACL", "SETUSER", "default", "+@all")
     assert answer.status == 403 and run(web, "GET", "k").body == {"reply": None}
+
+
+def test_a_refused_transaction_has_the_status_of_its_cause(web: Web) -> None:
+    body = {"checks": [{"command": ["GET", "k"], "reply": None}], "command": ["SET", "k", 1]}
+    answer = web.ask("POST", "/v1/command", body, {"X-Marram-Acks": "1"})
+    assert (answer.status, answer.code) == (503, "no_replicas")

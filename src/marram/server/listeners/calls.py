@@ -40,6 +40,7 @@ from marram.server.node.features.logins import CATCHING_UP, WRONG
 from marram.server.node.features.users import no_permission
 from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.session import AckRequest, Session
+from marram.server.node.units.transactions import exec_abort
 from marram.server.shard.routing import SLOT_IN_TRANSIT, redirect, refusal_of_slot
 
 # HTTP's status and our error code, by an error reply's first word. Any other word is a bad request.
@@ -313,6 +314,8 @@ class Calls:
 
     def refusal_of(self, reply: ErrorReply) -> Refused:
         """Translate a command's error for HTTP and gRPC."""
+        cause = ErrorReply(reply.text.removeprefix(exec_abort("")))
+        reply = cause if cause.code in _STATUS else reply
         word = "OOM" if reply.is_full else reply.code
         status, code = _STATUS.get(word, (400, "bad_request"))
         fields: dict[str, Any] = {}
