@@ -357,7 +357,8 @@ def test_replies_that_are_given_up_fail_and_the_others_wait_on(tmp_path: Path) -
         await asyncio.sleep(0)
         committer.give_up(2, 2)
         # A listener of another position than was meant looks for itself whether it is.
-        assert events == [("given up", 1), ("given up", 2)]
+        assert events == [("given up", 1), ("given up", 2), ("given up", 3)]
+        committer.hold(Listener(3, events))
         with pytest.raises(OutcomeUnknown, match="still replicating"):
             await futures[1]
         store.group_commit.set_bound(None)

@@ -251,11 +251,8 @@ class Committer:
     def give_up(self, first: int, last: int) -> None:
         """Fail the replies that wait for a position of [first, last]: their outcome is unknown."""
         waiting, self._waiting = self._waiting, []
-        for pending in waiting:
-            if pending.waits_for_position <= last:
-                pending.give_up(first, last)
-            else:
-                self._waiting.append(pending)
+        for pending in waiting:  # all of them: a pipeline's replies wait for its newest write
+            pending.give_up(first, last)
 
     def hold(self, pending: PendingReplies) -> None:
         """Release `pending` once its position and heartbeat are reached, or fail it."""

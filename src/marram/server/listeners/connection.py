@@ -260,9 +260,9 @@ class Connection(PendingReplies):
         # The first so many pieces and replies of _out are sure, and do not fail with the commit.
         self._sure_pieces = self._sure_replies = 0
         self._flushing = False  # a _flush_pushes() is scheduled
-        # (position, heartbeat, bytes, number of replies), in order. waits_for_position and
-        # waits_for_heartbeat are those of the first entry that does not consist of sure replies.
-        self._held: list[tuple[int, int, bytes, int]] = []
+        # (position, heartbeat, bytes, number of replies, earliest position that fails them).
+        # waits_for_position and waits_for_heartbeat are those of the first entry that is not sure.
+        self._held: list[tuple[int, int, bytes, int, int]] = []
         self._held_bytes = 0
         self._age_s = 0
         self._idle_s = 0
@@ -392,7 +392,7 @@ class Connection(PendingReplies):
         parts = []
         size = 0
         confirmed = self._committer.confirmed
-        for position, heartbeat, data, _ in held:
+        for position, heartbeat, data, _, _ in held:
             if position > committed or heartbeat > confirmed:
                 break
             size += len(data)
@@ -409,7 +409,7 @@ class Connection(PendingReplies):
             data
             if position <= committed and heartbeat <= confirmed
             else self._unknown_outcome(replies)
-            for position, heartbeat, data, replies in self._held
+            for position, heartbeat, data, replies, _ in self._held
         ]
         self._held.clear()
         self._held_bytes = 0
@@ -420,11 +420,11 @@ class Connection(PendingReplies):
     def give_up(self, first: int, last: int) -> None:
         """Replace the held replies for positions [first, last] by errors, in the same order."""
         committed, confirmed = self._positions.committed, self._committer.confirmed
-        for at, (position, heartbeat, data, replies) in enumerate(self._held):
+        for at, (position, heartbeat, data, replies, earliest) in enumerate(self._held):
             is_in_doubt = max(first, committed + 1) <= position or heartbeat > confirmed
-            if is_in_doubt and position <= last:
+            if is_in_doubt and earliest <= last:
                 doubt = self._unknown_outcome(replies, STILL_REPLICATING)
-                self._held[at] = (0, 0, doubt, replies)
+                self._held[at] = (0, 0, doubt, replies, 0)
                 self._held_bytes += len(doubt) - len(data)
         self.release(committed)
 
@@ -565,6 +565,8 @@ class Connection(PendingReplies):
                     self._hold(position, heartbeat, piece, 0)
                 del out[:-1]
             self._hold(position, heartbeat, b"".join(out), replies)
+            if position >= self.session.first_with_acks:
+                self.session.first_with_acks = 0
             out.clear()
             if is_first:
                 self.waits_for_position, self.waits_for_heartbeat = position, heartbeat
@@ -591,7 +593,8 @@ class Connection(PendingReplies):
         self.transport.write(data)
 
     def _hold(self, position: int, heartbeat: int, data: bytes, replies: int) -> None:
-        self._held.append((position, heartbeat, data, replies))
+        earliest = min(position, self.session.first_with_acks or position)
+        self._held.append((position, heartbeat, data, replies, earliest))
         self._held_bytes += len(data)
         if self._held_bytes > HELD_HIGH_BYTES:
             self.stalled |= HELD

@@ -18,6 +18,7 @@ cdef class Session:
     cdef readonly object user
     cdef public Py_ssize_t failed_logins
     cdef public long long depends_on
+    cdef public long long first_with_acks
     cdef public bytes lib_name
     cdef public bytes lib_version
     cdef public bint is_readonly

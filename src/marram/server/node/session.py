@@ -99,6 +99,8 @@ class Session:
     next_request: the modifiers that no request has taken yet.
     request: the modifiers of its newest request, which may still be running or waiting.
     depends_on: the newest position that its replies have revealed, or that it has written.
+    first_with_acks: the position of its first write with an ack level whose reply the connection
+        has not flushed yet, or 0.
     """
 
     __slots__ = (
@@ -112,6 +114,7 @@ class Session:
         "created_ms",
         "depends_on",
         "failed_logins",
+        "first_with_acks",
         "id",
         "is_connected",
         "is_readonly",
@@ -174,6 +177,7 @@ class Session:
         self.user: User = user
         self.failed_logins: int = 0
         self.depends_on: int = 0
+        self.first_with_acks: int = 0
         self.lib_name: bytes = b""
         self.lib_version: bytes = b""
         self.sync_options: frozenset[bytes] = frozenset()  # what SYNC sends; set by REPLCONF

@@ -100,7 +100,9 @@ class Waits:
             if node.store.last == before:
                 levels.release()
             else:
-                self._hold(node.store.last, wish)
+                last = node.store.last
+                session.first_with_acks = min(session.first_with_acks or last, last)
+                self._hold(last, wish)
 
     def _hold(self, position: int, wish: AckRequest) -> None:
         def on_done(verdict: Verdict) -> None:

@@ -1,0 +1,36 @@
+"""What a connection receives when a write does not reach its ack level in time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from itertools import product
+from pathlib import Path
+
+import pytest
+
+from marram.foundation.protocol.replies import OK
+from tests.server.serving import Running
+from tests.server.test_replication import Servers, gated
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def primary(tmp_path: Path) -> Iterator[Running]:
+    """A primary whose only replica is connected, and syncs nothing."""
+    with closing(Servers(tmp_path)) as servers:
+        running, env = gated(servers)
+        env.close_gate()
+        yield running
+        env.open_gate()
+
+
+def test_a_missed_level_is_reported_wherever_the_write_is_in_a_pipeline(primary: Running) -> None:
+    neighbours = [b"PING", b"GET large", b"INCR n", b"WAIT 1 1"]
+    with primary.connect() as client:
+        client.ask(b"SET", b"large", b"v" * 100_000)
+        for before, after in product(neighbours, repeat=2):
+            client.send(b"%b\r\nACKS 1 TIMEOUT 5\r\nSET k v\r\n%b\r\n" % (before, after))
+            assert "OUTCOMEUNKNOWN" in str(client.replies(4)[2]), (before, after)
+            assert client.ask(b"SET", b"k", b"later") == OK
