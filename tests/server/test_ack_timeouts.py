@@ -34,3 +34,24 @@ def test_a_missed_level_is_reported_wherever_the_write_is_in_a_pipeline(primary:
             client.send(b"%b\r\nACKS 1 TIMEOUT 5\r\nSET k v\r\n%b\r\n" % (before, after))
             assert "OUTCOMEUNKNOWN" in str(client.replies(4)[2]), (before, after)
             assert client.ask(b"SET", b"k", b"later") == OK
+
+
+def test_a_write_that_misses_its_level_still_invalidates_caches(primary: Running) -> None:
+    with (
+        primary.connect() as writer,
+        primary.connect() as direct,
+        primary.connect() as redirected,
+        primary.connect() as target,
+    ):
+        direct.ask(b"HELLO", b"3")
+        direct.ask(b"CLIENT", b"TRACKING", b"ON")
+        target_id = b"%d" % target.ask(b"CLIENT", b"ID")
+        target.ask(b"SUBSCRIBE", b"__redis__:invalidate")
+        redirected.ask(b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", target_id)
+        for reader in (direct, redirected):
+            reader.ask(b"GET", b"k")
+        writer.ask(b"ACKS", b"1", b"TIMEOUT", b"50")
+        assert "OUTCOMEUNKNOWN" in str(writer.ask(b"SET", b"k", b"new"))
+        assert writer.ask(b"GET", b"k") == b"new"
+        for notified in (direct, target):
+            assert "invalidate" in str(notified.ask(b"PING"))

@@ -426,6 +426,7 @@ class Connection(PendingReplies):
                 doubt = self._unknown_outcome(replies, STILL_REPLICATING)
                 self._held[at] = (0, 0, doubt, replies, 0)
                 self._held_bytes += len(doubt) - len(data)
+                self._node.tracking.output_dropped(self.session)
         self.release(committed)
 
     def leave(self) -> None:
