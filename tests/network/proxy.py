@@ -41,10 +41,21 @@ class Proxy:
         if ca := nodes[0].ca:
             text = text.replace(" check port ", f" check check-ssl ca-file {ca} port ")
             self.url = f"marrams://:{PASSWORD}@{self.host.address}?ca={ca}"
-        (path := net.folder / "haproxy.cfg").write_text(text)
-        with (net.folder / "haproxy.log").open("a") as log:
-            self.host.spawn("haproxy", "-f", str(path), stdout=log, stderr=log)
+        self._path = net.folder / "haproxy.cfg"
+        self._path.write_text(text)
+        self._start()
         within(30, lambda: f":{GRPC_PORT}" in self.host.run("ss", "-Htln"), "HAProxy")
+
+    def _start(self, *options: str) -> None:
+        with self._path.with_suffix(".log").open("a") as log:
+            command = "haproxy", "-f", str(self._path), *options
+            self._pid = self.host.spawn(*command, stdout=log, stderr=log).pid
+
+    def reload(self) -> None:
+        """Let a new process take over the ports. The former one keeps its connections."""
+        former = self._pid
+        self._start("-sf", str(former))
+        within(30, lambda: f"pid={former}," not in self.host.run("ss", "-Htlnp"), "the reload")
 
     def ask(self, *words: str) -> Any:
         """Run a command on a new connection, without TLS. None if there is no reply."""

@@ -3,6 +3,7 @@
 The limits are those of a busy machine. `python -m benchmarks failover` measures the pauses.
 """
 
+import socket
 from contextlib import closing, suppress
 from functools import partial
 from http.client import HTTPConnection, HTTPException
@@ -15,7 +16,7 @@ from tests.network.handles import Cast
 from tests.network.hosts import within
 from tests.network.outages import Writers
 from tests.network.proxy import GRPC_PORT, HTTP_PORT, WITH_HTTP, Proxy, needs_haproxy
-from tests.network.servers import PASSWORD, Server, Shard
+from tests.network.servers import PASSWORD, RESP_PORT, Server, Shard, exchange
 
 pytestmark = needs_haproxy
 LOGIN = {"authorization": f"Bearer {PASSWORD}"}
@@ -114,6 +115,21 @@ def test_no_client_is_let_in_while_two_servers_claim_to_lead(net):
     stray.kill()
     within(20, lambda: proxy.write("key"))
     assert lone.has("key")
+
+
+def test_a_subscriber_from_before_a_reload_does_not_stay_with_a_vanished_leader(net):
+    leader, *down = (Server(net, *WITH_HTTP) for _ in range(3))
+    proxy = Proxy(net, [leader.start(), *down])
+    within(20, lambda: proxy.write("key"))
+    with socket.create_connection((proxy.host.address, RESP_PORT), 20) as subscriber:
+        exchange(subscriber, "AUTH", PASSWORD)
+        assert exchange(subscriber, "SUBSCRIBE", "news") == [b"subscribe", b"news", 1]
+
+        proxy.reload()
+        net.power_off(leader.host)
+
+        with suppress(ConnectionResetError):
+            assert subscriber.recv(1) == b""
 
 
 def readiness(node, query):
