@@ -526,6 +526,21 @@ def test_too_many_connections_get_a_503_except_for_probes(tmp_path: Path) -> Non
         assert one.ask("GET", "/v1/health").status == 200
 
 
+@pytest.mark.slow
+def test_a_proxy_keeps_a_leader_that_is_at_maxclients(tmp_path: Path) -> None:
+    with (
+        serving(tmp_path, http_port=0, maxclients=1) as running,
+        Web(running) as web,
+        running.connect() as client,
+    ):
+        assert client.ask(b"SET", b"k", b"v") == OK
+        with running.connect() as surplus:
+            assert b"max number of clients" in surplus.rest()
+        until(lambda: web.ask("GET", "/readyz?reads=true").status == 503, "the problem")
+        for path in "/readyz?leader=true", "/readyz?leader=true&reads=true":
+            assert web.ask("GET", path).status == 200
+
+
 # -- keys are bytes --------------------------------------------------------------------------------
 
 

@@ -66,7 +66,7 @@ async def _get_health(api: Api, request: Request) -> Response:
 )
 async def _get_ready(api: Api, request: Request) -> Response:
     for_reads, must_lead = read_readiness(request)
-    why_not = api.ready(for_reads)
+    why_not = api.ready(for_reads, must_lead)
     leads = api.replication.is_leading and not api.replication.replaced
     if why_not is None and must_lead and not leads:
         why_not = "this server is not the leader or primary: ask another"

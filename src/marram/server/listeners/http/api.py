@@ -73,7 +73,7 @@ class Api:
     """What all handlers share.
 
     figures: returns the statistics that STATS replies with.
-    ready(for_reads): returns why requests fail, or only why reads do; None if they don't.
+    ready(for_reads, as_leader): returns why requests fail, as Server.why_not_ready() does.
     """
 
     metrics: Callable[[], bytes]
@@ -87,7 +87,7 @@ class Api:
         config: ServerConfig,
         *,
         figures: Callable[[], dict[str, Any]],
-        ready: Callable[[bool], str | None],
+        ready: Callable[[bool, bool], str | None],
         recent: Recent,
     ) -> None:
         self.store = store

@@ -182,10 +182,17 @@ class Problems:
         """The problems and notes that the last two checks have both found."""
         return self._logged.values()
 
-    def why_not_ready(self, *, for_reads: bool = False) -> str:
-        """The oldest problem that makes requests fail, with its advice; "" if there is none."""
+    def why_not_ready(self, *, for_reads: bool = False, as_leader: bool = False) -> str:
+        """The oldest problem that makes requests fail, with its advice; "" if there is none.
+
+        as_leader: no other server can take the clients, so the limit on their number is ignored.
+        A proxy would otherwise close the connections that work.
+        """
         counted = (ALL,) if for_reads else (ALL, WRITES)
-        return next((str(each) for each in self.present() if each.refuses in counted), "")
+        for each in self.present():
+            if each.refuses in counted and not (as_leader and each.reason == "too_many_clients"):
+                return str(each)
+        return ""
 
     def tick(self, now_ns: int) -> bool:
         """Once a second, check the store and log what has changed; return whether it was time."""
