@@ -10,9 +10,10 @@ import pytest
 
 import marram
 from marram.cli.cluster import each_shard
+from marram.cli.transfer import all_rows
 from tests.cli.running import Cli
 from tests.server.serving import serving
-from tests.server.two_shards import two_shards
+from tests.server.two_shards import name_on, two_shards
 
 pytestmark = pytest.mark.slow
 
@@ -56,6 +57,22 @@ def test_a_surviving_and_a_restored_shard_merge_into_one_store(cli: Cli, tmp_pat
         cli.ok("load", "--dir", tmp_path / "merged", stdin=dump.encode())
     with marram.open(tmp_path / "merged") as db:
         assert dict(db.items()) == data
+
+
+def test_a_dump_has_no_later_changes_of_the_shard_that_ends_first(tmp_path: Path) -> None:
+    with (
+        two_shards(tmp_path) as nodes,
+        marram.connect("marram://{}:{}".format(*nodes[0].address())) as db,
+    ):
+        small, large = (b"{%b}" % name_on(node).encode() for node in nodes)
+        data = {b"%b%d" % (large, number): b"" for number in range(5000)} | {small + b"old": b""}
+        db.put_many(data)
+        slices = all_rows(db, 0, None)
+        first = next(slices)
+        with db.batch() as batch:
+            batch.delete(small + b"old")
+            batch.put(small + b"new", b"")
+        assert sorted(row[1] for rows in (first, *slices) for row in rows) == sorted(data)
 
 
 def test_stats_verify_and_doctor_visit_each_shard(cli: Cli, tmp_path: Path) -> None:

@@ -139,26 +139,25 @@ def _has_keyspaces(server: RemoteDB, stats: list[dict[str, Any]]) -> bool:
 
 def _server_rows(server: RemoteDB, only: int | None, on_progress: Callback | None) -> Rows:
     from marram.api.client import calls
+    from marram.api.client.pooled import PooledDB
 
+    assert isinstance(server, PooledDB)
     # The figures are estimates, which are good for the progress bar only.
     stats = [each["keyspaces"] for each in server._send_everywhere(calls.stats())]
     numbers = range(KEYSPACES if _has_keyspaces(server, stats) else 1) if only is None else (only,)
     total = sum(each.get(str(number), {}).get("keys", 0) for each in stats for number in numbers)
     done = 0
     for number in numbers:
-        begun = set()  # the shards whose snapshot has begun, each named by its slots
-        for event in server.keyspace(number).watch(snapshot=True, timeout=0):
-            if event.kind == "delete_range":
-                if event.type in begun:
-                    raise ConnectionLost("the connection broke within the dump; run it again")
-                begun.add(event.type)
-            elif event.kind == "put":
+        for at, event in enumerate(server.keyspace(number)._initial_copy()):
+            if at and event.kind == "delete_range":  # the copy starts over
+                raise ConnectionLost("the connection broke within the dump; run it again")
+            if event.kind == "put":
                 type_ = TYPE_NUMBERS[event.type]
                 yield [(number, event.key, event.value or b"", event.deadline_ms, type_)]
                 done += 1
                 if on_progress is not None and not done % _PROGRESS_ROWS:
                     on_progress(done, max(done, total))
-            if event.position:  # the snapshot is complete; further events are newer changes
+            if event.position:  # the snapshot is complete
                 break
         else:
             raise ConnectionLost(f"the copy of keyspace {number} ended early; run it again")

@@ -154,9 +154,12 @@ class Feeds:
         *,
         copies: bool,
         timeout_s: float | None,
+        follows: bool = True,
     ) -> None:
         """after: where to start; None to start with an initial copy if `copies`, or else now.
 
+        follows: False to deliver only the copy. Otherwise the changes of a shard whose copy has
+        ended come between the keys of the other copies, and have no position either.
         Raises Unsupported for a keyspace other than 0, if there are several shards.
         """
         shards.check_keyspace(keyspace)
@@ -164,6 +167,7 @@ class Feeds:
         self._keyspace = keyspace
         self._prefix = prefix
         self._copies = copies
+        self._follows = follows
         self._timeout_s = timeout_s
         self._restless_ns = int(min(_RESTLESS_S, (timeout_s or 10) / 3) * 1e9)
         self._after = after
@@ -497,7 +501,9 @@ class Feeds:
             return
         self._timeouts.heard()
         clearing = [feed.events.popleft() for feed in self._feeds.values()]
-        for feed in self._feeds.values():
+        for feed, event in zip(self._feeds.values(), clearing, strict=True):
+            if event.position:  # the shard has no keys, so its copy has ended
+                feed.place = read_feed_position(event.position)
             self._advance(feed)
         self._ready, self._ready_after = [], ""  # the copy replaces them
         self._ready += [clearing[0]._replace(position=self.position)]
@@ -528,7 +534,7 @@ class Feeds:
         if not count:
             return False
         before, behind = self._around(feed)
-        while events:
+        while events and (self._follows or feed.place is None):
             event = events[0]
             place = read_feed_position(event.position) if event.position else feed.place
             if event.kind in ("given", "taken"):

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Self, TypeVar
 
 from marram.api.client.aio_server import AsyncServerDB
-from marram.api.client.blocking import BlockingDB
+from marram.api.client.blocking import BlockingDB, _BlockingSource
 from marram.api.client.calls import Call
 from marram.api.client.key_calls import KeyCalls
 from marram.api.client.leader import LOST_OR_READ_ONLY
@@ -26,6 +26,8 @@ from marram.api.client.run_sync import block_on
 from marram.api.client.step_calls import is_step
 from marram.api.client.target import Target
 from marram.api.client.thread_transport import ThreadTransport
+from marram.api.client.watch import AsyncRemoteSource
+from marram.api.handles.watch import Watch
 from marram.foundation.coding.position import Position
 
 T = TypeVar("T")
@@ -35,6 +37,7 @@ class PooledDB(KeyCalls, BlockingDB):
     """A handle on one of the sixteen keyspaces of a server or cluster."""
 
     __slots__ = ("_home",)
+    _db: AsyncServerDB
     _home: ThreadTransport
 
     def __init__(self, db: AsyncServerDB, max_connections: int) -> None:
@@ -47,6 +50,12 @@ class PooledDB(KeyCalls, BlockingDB):
         """Return a handle that connects on first use."""
         router = Router(target, timeout_s, partial(ThreadTransport, size=max_connections))
         return cls(AsyncServerDB(router, target.keyspace), max_connections)
+
+    def _initial_copy(self) -> Watch:
+        """Iterate over a snapshot of each shard. Only the last event has a position."""
+        router = self._db._router
+        source = AsyncRemoteSource(router, self._home, b"", None, copies=True, follows=False)
+        return Watch(_BlockingSource(source), 0)
 
     def _send(self, call: Call[T]) -> T:
         home = self._home

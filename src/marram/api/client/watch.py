@@ -25,7 +25,14 @@ class AsyncRemoteSource(Closable):
     """The source of events for a watch on a server or cluster."""
 
     def __init__(
-        self, router: Router, home: Transport, prefix: bytes, after: Places | None, *, copies: bool
+        self,
+        router: Router,
+        home: Transport,
+        prefix: bytes,
+        after: Places | None,
+        *,
+        copies: bool,
+        follows: bool = True,
     ) -> None:
         self._router = router
         self._home = home
@@ -39,6 +46,7 @@ class AsyncRemoteSource(Closable):
             after,
             copies=copies,
             timeout_s=home.timeout_s,
+            follows=follows,
         )
         self._feeds = self._new_feeds()
         self._timeouts = Timeouts(home.timeout_s)
