@@ -75,6 +75,12 @@ def test_a_dump_has_no_later_changes_of_the_shard_that_ends_first(tmp_path: Path
         assert sorted(row[1] for rows in (first, *slices) for row in rows) == sorted(data)
 
 
+def test_an_import_from_one_shard_says_that_it_is_a_part(cli: Cli, tmp_path: Path) -> None:
+    with two_shards(tmp_path) as (first, _):
+        url = "redis://{}:{}".format(*first.address())
+        assert "one node of a cluster" in cli.ok("import", url, "--dir", tmp_path / "copy")
+
+
 def test_stats_verify_and_doctor_visit_each_shard(cli: Cli, tmp_path: Path) -> None:
     with two_shards(tmp_path) as (first, second):
         at, other = ("{}:{}".format(*node.address()) for node in (first, second))

@@ -102,12 +102,13 @@ def _human(size: float) -> str:
 def _server(node: Node) -> Fields:
     uptime_s = node.uptime_s()
     system = platform.uname()
+    is_divided = node.member is not None and node.member.membership.shard.is_divided
     return {
         "redis_version": COMPATIBLE_VERSION,
         "redis_git_sha1": "00000000",
         "redis_git_dirty": 0,
         "redis_build_id": "0",
-        "redis_mode": "standalone",
+        "redis_mode": "cluster" if is_divided else "standalone",
         "marram_version": __version__,
         "os": f"{system.system} {system.release} {system.machine}",
         "arch_bits": sys.maxsize.bit_length() + 1,
