@@ -521,6 +521,31 @@ def test_taking_over_loses_no_upload_and_stops_the_old_writer(world: World) -> N
     assert world.restored() == new.state
 
 
+@pytest.mark.parametrize(("is_restored", "every"), [(False, 1), (False, 4), (True, 4)])
+def test_an_upload_ends_beside_a_writer_whose_interval_is_shorter_than_a_check(
+    world: World, is_restored: bool, every: int
+) -> None:
+    rival = world.open()
+    rival.write()
+    rival.copy()
+    store = world.restore().store if is_restored else rival.store
+    wanted, requests = store.last, count(1)
+
+    def upload_meanwhile(operation: str, name: str) -> None:
+        number = next(requests)
+        assert number < 200, "it never gets a segment's number"
+        if number % every == 0:
+            rival.write()
+            with contextlib.suppress(Replaced):
+                rival.upload()
+
+    slow = Unreliable(world.objects.objects)
+    slow.fault = upload_meanwhile
+
+    assert upload_once(store, Archive(Bucket(world.env, slow))).sequence >= wanted
+    assert world.restored() == state_of(store)
+
+
 def test_of_two_copies_of_a_directory_one_goes_on(world: World) -> None:
     one = world.open()
     one.write()

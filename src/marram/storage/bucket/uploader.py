@@ -140,11 +140,15 @@ class Uploader:
         store.clock.look()  # a program has no timer that notices a step of the wall clock
         # The time is read first, so that all writes acknowledged before it are committed.
         time_ms, epoch = store.now_ms(), store.epoch
-        was_leading, committed = self._is_leading(), store.committed
+        was_leading, committed, is_checked = self._is_leading(), store.committed, False
         while was_leading and self._is_leading() and store.epoch == epoch:
             is_due = self.end is None or self._env.monotonic_ns() >= self._next_check_ns
-            if self._epoch != epoch or is_due:
+            has_lost_race = is_checked and self._epoch != epoch
+            if has_lost_race:  # during another check, the winner may take the next number too
+                self._compare(epoch)
+            elif self._epoch != epoch or is_due:
                 self._check(epoch)
+                is_checked = True
             end = self.end
             if end is None or not self._continues:
                 self._begin_series(committed, time_ms)
@@ -152,6 +156,8 @@ class Uploader:
             if end.series == self._broken_series:  # from where it ends, so that replicas go on
                 self._begin_series(end.mark.sequence, end.time_ms)
                 continue
+            if has_lost_race and end.epoch == epoch and end.time_ms >= time_ms:
+                even_if_idle = False  # the winner has uploaded this store up to that time
             is_idle = end.mark.sequence >= committed
             if is_idle and not even_if_idle and time_ms - end.time_ms < HEARTBEAT_MS:
                 self._complete(time_ms)
