@@ -31,7 +31,8 @@ def test_a_shell_adds_nothing_to_the_log_of_a_stopped_node(cli, tmp_path):
     (tmp_path / "node" / MEMBER).touch()
     shell = partial(cli, "shell", "--dir", "node", "-c")
     position = shell("POSITION").text
-    for write in ("SET k new", "FLUSHALL", "ACL SETUSER ann on"):
+    promotions = "REPLICAOF NO ONE", "slaveof no one"
+    for write in ("SET k new", "FLUSHALL", "ACL SETUSER ann on", *promotions):
         done = shell(write)
         assert b"belongs to a cluster node" in done.out + done.err, write
     assert [shell(each).code for each in ("EXISTS brief", "CHECKPOINT")] == [0, 0]

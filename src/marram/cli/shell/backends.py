@@ -163,7 +163,8 @@ class Embedded:
         self.goodbye = "Shutting down..."
         self.on_push: Callable[[Push], None] = lambda push: None
         self._store = open_store(path, env, Options(create=create, engine=engine))
-        if env.exists(f"{path}/{MEMBER}"):  # a longer log could win the shard's next election
+        self._is_member = env.exists(f"{path}/{MEMBER}")
+        if self._is_member:  # a longer log could win the shard's next election
             self._store.writer.refuse(f"{path} belongs to a cluster node: serve it, and connect")
         catch_up(self._store)
         self._loop = _EventLoop(env)
@@ -178,6 +179,8 @@ class Embedded:
 
     def run(self, args: Sequence[bytes]) -> Reply:
         """Run one command, and wait until what its reply depends on is committed."""
+        if self._is_member and args[0].upper() in (b"REPLICAOF", b"SLAVEOF"):
+            return ErrorReply(f"READONLY {self._store.read_only}")  # a promotion would end that
         self._finish_earlier()
         self._loop.turn(0)
         self._node.tick()
