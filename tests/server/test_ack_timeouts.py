@@ -6,10 +6,12 @@ from collections.abc import Iterator
 from contextlib import closing
 from itertools import product
 from pathlib import Path
+from random import Random
 
 import pytest
 
 from marram.foundation.protocol.replies import OK
+from tests.depth import SEED, deep
 from tests.server.serving import Running
 from tests.server.test_replication import Servers, gated
 
@@ -55,3 +57,19 @@ def test_a_write_that_misses_its_level_still_invalidates_caches(primary: Running
         assert writer.ask(b"GET", b"k") == b"new"
         for notified in (direct, target):
             assert "invalidate" in str(notified.ask(b"PING"))
+
+
+def test_no_write_in_a_random_pipeline_is_acknowledged_without_its_level(primary: Running) -> None:
+    rng, level = Random(SEED), b"ACKS 1 TIMEOUT 5"
+    writes = [b"SET k v", b"INCR n", b"RPUSH list v", b"MSET a 1 b 2", b"ACL SETUSER user%d on"]
+    others = [b"PING", b"GET large", b"GET k", b"INCR n", b"WAIT 1 1", b"NONSENSE"]
+    with primary.connect() as client:
+        client.ask(b"SET", b"large", b"v" * 100_000)
+        for _ in range(deep(200)):
+            lines: list[bytes] = []
+            for _ in range(rng.randrange(1, 8)):
+                write = rng.choice(writes).replace(b"%d", b"%d" % rng.getrandbits(32))
+                lines += [level, write] if rng.random() < 0.3 else [rng.choice(others)]
+            client.send(b"\r\n".join([*lines, b""]))
+            for before, reply in zip(lines, client.replies(len(lines))[1:], strict=False):
+                assert before != level or "OUTCOMEUNKNOWN" in str(reply), lines

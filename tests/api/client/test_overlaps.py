@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, ExitStack
+from random import Random
 
 import pytest
 
 import marram
 from tests.api.client.faces import LINGER_S, url_of, visit, wait_ended
 from tests.api.embedded.test_aio import run
+from tests.depth import SEED, deep
 from tests.server.serving import Running, config_for
 
 ROWS = [(b"%04d" % number, b"%d" % number) for number in range(1500)]  # more than one chunk
@@ -181,6 +183,43 @@ def test_transactions_work_after_all_tasks_were_cancelled(place):
                     task.cancel()
                 await asyncio.wait(calls)
                 assert await db.run(lambda t: t.get(b"0001")) == b"1"
+
+    run(main)
+
+
+@pytest.mark.slow
+def test_random_cancellations_leave_no_lock_or_claim_behind(place):
+    rng = Random(SEED)
+
+    async def pause(db):
+        for _ in range(rng.randrange(4)):
+            await (asyncio.sleep(0) if rng.random() < 0.5 else db.keyspace(3).get(b"any"))
+
+    async def hold(db):
+        async with db.lock("cancelled", ttl=3600):
+            await asyncio.Future()
+
+    async def main():
+        async with marram.open_async(**place) as db:
+
+            @db.memoize(hold=3600)
+            async def compute() -> None:
+                await asyncio.Future()
+
+            for _ in range(deep(200)):
+                calls = [hold(db) if rng.random() < 0.5 else compute() for _ in range(3)]
+                tasks = [asyncio.create_task(call) for call in calls]
+                await pause(db)
+                async with AsyncExitStack() as obstacles:
+                    if rng.random() < 0.5:
+                        await obstacles.enter_async_context(db.transaction(exclusive=True))
+                    for task in rng.sample(tasks * 3, 9):
+                        task.cancel()
+                        await pause(db)
+                await asyncio.wait(tasks)
+                assert all(task.cancelled() for task in tasks)
+                assert await db.count(b"marram-locks/{cancelled}/") == 0
+                assert await db.get(compute.key() + b"/claim") is None
 
     run(main)
 

@@ -7,6 +7,7 @@ shard must elect a leader soon, take a write, and come to the same data on every
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from typing import Any
 
 from marram.foundation.protocol.replies import ErrorReply
@@ -21,7 +22,7 @@ CONTRADICTIONS = ("duplicate_node", "member_expected", "writes_missing", "other_
 _CALM_MS = 60_000
 
 
-def check_history(seed: int) -> Counter[str]:
+def check_history(seed: int, after_event: Callable[[Shard], None] = lambda _: None) -> Counter[str]:
     """Run a history, and return how often things have happened. A failure names the seed."""
     try:
         with Shard(seed) as shard:
@@ -33,6 +34,7 @@ def check_history(seed: int) -> Counter[str]:
                 happen(shard)
                 shard.time.advance(a_while(shard) + shard.rng.choice((0, timeout_ms(shard))))
                 _check_no_false_alarm(shard)
+                after_event(shard)
             calm(shard)
             _check_data(shard)
             return _counts(shard)
