@@ -96,3 +96,24 @@ def test_a_request_that_is_cut_off_after_its_first_command_is_in_doubt(tmp_path)
             assert not isinstance(lost.value, Unsent)
 
     asyncio.run(cut_off())
+
+
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_a_write_that_follows_a_wait_at_a_stopping_owner_is_not_in_doubt(tmp_path, is_answered):
+    async def stop_after_wait():
+        async with owner(tmp_path) as (server, target):
+            client = await Stream.connect(target, None)
+            wait = client._send(encode_command([b"BLPOP", b"list", b"0"]), 1)
+            while not server.node.waiting.by_key:
+                await asyncio.sleep(0)
+            if is_answered:  # in the turn of the loop in which the stop begins
+                server.node.waiting.end_all()
+            write = client._send(encode_command([b"SET", b"k", b"v"]), 1)
+            client._flush()
+            await server.stop()
+            assert await wait == [None]
+            with pytest.raises(Unsent):
+                await write
+            assert server.store.last == 0
+
+    asyncio.run(stop_after_wait())
