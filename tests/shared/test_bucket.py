@@ -22,6 +22,7 @@ from marram.shared import connect
 from marram.storage.bucket import continuous
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.objects import DirectoryObjects, locate
+from marram.storage.bucket.uploader import Uploader
 from tests.api.client.faces import visit
 from tests.e2e.process import ServerProcess
 from tests.shared.crowd import owners
@@ -201,6 +202,31 @@ def test_close_raises_if_the_bucket_lacks_writes_and_the_next_opening_uploads(da
     shutil.move(f"{url}.away", url)
     shared(data, backup_to=url).close()
     assert restored(url) == {b"k": b"v"}
+
+
+@pytest.mark.parametrize("is_mended", [False, True])
+def test_close_tries_a_failed_copy_again_if_the_store_stays_open(data, url, monkeypatch, is_mended):
+    causes, upload_copy = ["an earlier cause"], Uploader.upload_copy
+
+    def failing(*arguments):
+        if causes:
+            raise OSError(causes.pop())
+        return upload_copy(*arguments)
+
+    with marram.open(data) as db:
+        db[b"k"] = b"v"
+        db.checkpoint()  # so that the bucket needs a copy
+    monkeypatch.setattr(Uploader, "upload_copy", failing)
+    with shared(data, backup_to=url):
+        db = shared(data, backup_to=url)
+        until(lambda: (backup := db.stats()["backup"])["last_error"] and not backup["running"])
+        if is_mended:
+            db.close()
+            assert restored(url) == {b"k": b"v"}
+        else:
+            causes.append("the present cause")
+            with pytest.raises(marram.BackupFailed, match="the present cause"):
+                db.close()
 
 
 def test_close_gives_up_on_a_bucket_that_hangs_if_the_store_stays_open(data, url, monkeypatch):

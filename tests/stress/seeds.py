@@ -29,6 +29,7 @@ OF_FAULTS = (
     63102,  # a watch missed a deletion while the slot moved
     80232,  # a follower that stopped could not upload the committed part of a frame
     810173,  # an owner that was stopping dropped a write, because the command before it had waited
+    810236,  # close() reported a full disk that had room again, and did not retry the copy
 )
 """Those that have found a fault."""
 

@@ -145,7 +145,8 @@ class ContinuousBackup:
                 return "" if self._safe >= wanted else self._last_error() or "the backup has ended"
             if has_tried:
                 is_complete = self.has_uploaded(wanted)
-                why = self._errors["upload"] or ("" if is_complete else self._errors["job"])
+                lacks_copy = not is_complete and not self._is_job_running()
+                why = self._errors["upload"] or (self._errors["job"] if lacks_copy else "")
                 if why or is_complete:
                     return why
                 self._env.wait(_POLL_S)
@@ -187,12 +188,12 @@ class ContinuousBackup:
 
     def figures(self) -> BackupStats:
         """Return the statistics; see server/node/maintenance/backups.py."""
-        uploader, job, end = self._uploader, self._job, self._uploader.end
+        uploader, end = self._uploader, self._uploader.end
         took_s = self._now_s() - self._round_began_s
         late = f"it is late: {self._url} has not taken the newest writes for {took_s:.0f} s"
         return {
             "every_s": self._every_s,
-            "running": job is not None and not job.join(0),
+            "running": self._is_job_running(),
             "count": uploader.segments,
             "failures": self._failures,
             "last_ms": uploader.complete_ms,
@@ -235,6 +236,8 @@ class ContinuousBackup:
                 if requests := [self._requests.popleft() for _ in range(len(self._requests))]:
                     due_s = self._now_s()
                     self._uploader.check_soon()
+                    if not self._uploader.is_restorable:
+                        self._job_due_s = due_s  # what made the last copy fail may have passed
                 if self._now_s() >= due_s:
                     self._round_began_s = self._now_s()
                     due_s = max(due_s + self._round(bool(role)), self._now_s())
@@ -358,8 +361,11 @@ class ContinuousBackup:
 
     # -- the thread for copies and upkeep ----------------------------------------------------------
 
+    def _is_job_running(self) -> bool:
+        return self._job is not None and not self._job.join(0)
+
     def _start_job(self) -> None:
-        end, is_running = self._uploader.end, self._job is not None and not self._job.join(0)
+        end, is_running = self._uploader.end, self._is_job_running()
         if end is None or self.replaced or is_running or self._now_s() < self._job_due_s:
             return
         if self._new_copy is None and self._uploader.needs_copy():
