@@ -16,6 +16,7 @@ from marram.api.client.target import Target
 from marram.foundation.env.current import system
 from marram.foundation.env.polling import wait_readable
 from marram.foundation.protocol.resp_client import encode_command
+from marram.server.listeners.connection import LAST_REQUEST_S
 from tests.e2e.cluster import until
 from tests.foundation.env.test_macos import owner
 
@@ -117,3 +118,23 @@ def test_a_write_that_follows_a_wait_at_a_stopping_owner_is_not_in_doubt(tmp_pat
             assert server.store.last == 0
 
     asyncio.run(stop_after_wait())
+
+
+def test_a_last_request_that_has_to_wait_is_answered(tmp_path, monkeypatch):
+    """This is how a server closes on TCP, and an owner on macOS and Windows."""
+    monkeypatch.setattr(system, "DRAINS_AFTER_SHUTDOWN", False)
+
+    async def wait_past_the_limit():
+        async with owner(tmp_path) as (server, target):
+            client = await Stream.connect(target, None)
+            (served,) = server.clients.connections
+            server.node.clients.pause(60_000, writes_only=True)
+            write = client._send(b"", 1)
+            served.finish()
+            served.data_received(encode_command([b"INCR", b"k"]))
+            await asyncio.sleep(2 * LAST_REQUEST_S)  # a later timer of the same loop
+            server.node.clients.unpause()
+            await server.stop()
+            assert await write == [1]
+
+    asyncio.run(wait_past_the_limit())

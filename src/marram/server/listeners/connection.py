@@ -48,6 +48,7 @@ both sides would wait for each other, so the connection reads on, up to a hard l
     open            finish() while DEFERRED; this unblocks the command  _is_finishing
     open            the client closes its sending side                  _eof
     LAST            one more request has run, or LAST_REQUEST_S passed  CLOSING
+    LAST            that request is DEFERRED                            _is_finishing
     _is_finishing   the deferred reply is there                         CLOSING
     _eof            all requests have run, and all replies are out      closed
     _eof            a command blocks; it gets no reply, as in Redis     CLOSING
@@ -463,7 +464,11 @@ class Connection(PendingReplies):
         elif not self.stalled & CLOSING:
             self.stalled |= LAST
             cork(self.transport)
-            self._registry.loop.call_later(LAST_REQUEST_S, self.close_when_sent)
+            self._registry.loop.call_later(LAST_REQUEST_S, self._end_last_request)
+
+    def _end_last_request(self) -> None:
+        if not self._is_finishing:  # else it closes after the deferred reply
+            self.close_when_sent()
 
     def close_when_sent(self) -> None:
         """Run no more requests; close once the replies are out."""
@@ -793,7 +798,3 @@ class Connection(PendingReplies):
 
     def _buffers(self) -> Buffers:
         return Buffers(self._unparsed_bytes() + len(self._unread), self.unsent_bytes())
-
-
-Factory = Callable[[], Connection]
-"""A listener calls this to make the connection for a new client."""
