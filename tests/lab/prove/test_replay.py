@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from marram.lab.prove.coverage import shape_of
+from marram.lab.prove.history import Operation, Step
 from marram.lab.prove.model import LEADER, Member, World, exchanged
-from marram.lab.prove.replay import Event, Replay, with_epoch_ends
+from marram.lab.prove.replay import Event, Replay, replay_shard, with_epoch_ends
 
 # NODE KIND EPOCH TIP OTHER NUMBERS, in the order of time. The replay begins after the fourth line.
 # a leads, and crashes with a batch that only it has. b is elected, and a cuts that batch off.
@@ -36,14 +39,18 @@ c start 2 2,71 c 1
 """
 
 
-def replayed(text: str) -> Replay:
+def traces_of(text: str) -> list[list[Event]]:
     events = []
     for time, line in enumerate(text.strip().splitlines()):
         node, kind, epoch, tip, other, *numbers = line.split()
         values = [float(number) if "." in number else int(number) for number in numbers]
         tips = [int(number) for number in tip.split(",")]
         events.append(Event("abc".index(node), time, kind, int(epoch), tips, other, values))
-    traces = [[event for event in events if event.node == node] for node in range(3)]
+    return [[event for event in events if event.node == node] for node in range(3)]
+
+
+def replayed(text: str) -> Replay:
+    traces = traces_of(text)
     return Replay("abc", [event for trace in traces for event in with_epoch_ends(trace)], 3.5)
 
 
@@ -79,6 +86,27 @@ def test_a_late_answer_to_an_older_heartbeat_does_not_undo_a_newer_one() -> None
     rest = "b answer 1 1,70 a 1\na read 1 1,71 - 9.5"
     assert not replayed(f"{sent}b answer 1 1,70 a 2\n{rest}").findings
     assert replayed(sent + rest).findings
+
+
+@pytest.mark.parametrize(("acked", "is_allowed"), [("1,71 - 2 71", False), ("2,72 - 2 72", True)])
+def test_a_read_may_precede_the_first_commits_event_but_not_its_ack(tmp_path, acked, is_allowed):
+    elected_again = f"""a start 1 1,71 a 1
+        a stand 2 1,71 -
+        b vote 2 1,70 a
+        a win 2 1,71 -
+        a heartbeat 2 2,72 - 1
+        b follow 2 1,70 a
+        b answer 2 1,70 a 1
+        b ack 2 {acked}"""
+    text = RIGHT[: RIGHT.index("a read")] + elected_again
+    paths = [tmp_path / name / "trace" for name in "abc"]
+    for path, trace in zip(paths, traces_of(text), strict=True):
+        path.parent.mkdir()
+        path.write_text("\n".join(json.dumps(event[1:]) for event in trace))
+    read = Operation(0, 12.5, 30, "ok", [Step("get", "k", 1)], "a")
+    replay = replay_shard(paths, 3.5, [read], 0)
+    refused = ["served a read" in finding.evidence for finding in replay.findings]
+    assert (refused, replay.steps["read"]) == (([], 1) if is_allowed else ([True], 0))
 
 
 def test_a_leader_may_lose_a_batch_that_it_sent_ahead_and_did_not_commit() -> None:

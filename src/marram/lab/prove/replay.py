@@ -22,7 +22,6 @@ Threading: one thread.
 from __future__ import annotations
 
 import json
-from bisect import bisect
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -84,20 +83,34 @@ def replay_shard(
     lease_s: a heartbeat confirms the reads that begin before it, and for so long after it.
     """
     names = [path.parent.name for path in traces]
-    events = []
+    events: list[Event] = []
     for node, path in enumerate(traces):
         # SIGKILL may tear a line. No other node has then learned of its event.
         lines = [line for line in path.read_text().splitlines() if line.endswith("]]")]
-        own = [Event(node, *json.loads(line)) for line in lines]
-        commits = [event for event in own if event.kind == "commit"]
+        events += with_epoch_ends([Event(node, *json.loads(line)) for line in lines])
+    for node, name in enumerate(names):
+        terms = _terms(node, events)
         for read in history:
-            if read.note == names[node] and all(s.verb in ("get", "read") for s in read.steps):
-                at = bisect(commits, read.ended, key=lambda event: event.time)
-                last = commits[at - 1] if at else own[0]  # it has the epoch in which the node led
+            if read.note == name and all(s.verb in ("get", "read") for s in read.steps):
+                term = next(each for each in terms if each.time <= read.ended)
                 since = read.began - lease_s
-                events.append(last._replace(time=read.ended, kind="read", numbers=[since]))
-        events += with_epoch_ends(own)
+                events.append(term._replace(time=read.ended, kind="read", numbers=[since]))
     return Replay(names, events, began)
+
+
+def _terms(node: int, events: list[Event]) -> list[Event]:
+    """A node's wins, newest first, with the time from which it may serve reads; then its start.
+
+    That is when a follower has its first batch. The commit may be traced after the replies.
+    """
+    own = [event for event in events if event.node == node]
+    acks = [event for event in events if event.kind == "ack"]
+    terms = []
+    for win in [event for event in reversed(own) if event.kind == "win"]:
+        times = [ack.time for ack in acks if ack.epoch == win.epoch and ack.numbers[1] > win.tip[1]]
+        if times:
+            terms.append(win._replace(time=min(times)))
+    return [*terms, own[0]]
 
 
 def with_epoch_ends(trace: list[Event]) -> Iterator[Event]:
