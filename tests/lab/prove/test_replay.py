@@ -88,8 +88,11 @@ def test_a_late_answer_to_an_older_heartbeat_does_not_undo_a_newer_one() -> None
     assert replayed(sent + rest).findings
 
 
-@pytest.mark.parametrize(("acked", "is_allowed"), [("1,71 - 2 71", False), ("2,72 - 2 72", True)])
-def test_a_read_may_precede_the_first_commits_event_but_not_its_ack(tmp_path, acked, is_allowed):
+@pytest.mark.parametrize(
+    ("reader", "acked", "is_allowed"),
+    [("a", "2,72 - 2 72", True), ("a", "1,71 - 2 71", False), ("c", "2,72 - 2 72", False)],
+)
+def test_a_read_needs_a_leader_whose_first_batch_was_acked(tmp_path, reader, acked, is_allowed):
     elected_again = f"""a start 1 1,71 a 1
         a stand 2 1,71 -
         b vote 2 1,70 a
@@ -103,7 +106,7 @@ def test_a_read_may_precede_the_first_commits_event_but_not_its_ack(tmp_path, ac
     for path, trace in zip(paths, traces_of(text), strict=True):
         path.parent.mkdir()
         path.write_text("\n".join(json.dumps(event[1:]) for event in trace))
-    read = Operation(0, 12.5, 30, "ok", [Step("get", "k", 1)], "a")
+    read = Operation(0, 12.5, 30, "ok", [Step("get", "k", 1)], reader)
     replay = replay_shard(paths, 3.5, [read], 0)
     refused = ["served a read" in finding.evidence for finding in replay.findings]
     assert (refused, replay.steps["read"]) == (([], 1) if is_allowed else ([True], 0))

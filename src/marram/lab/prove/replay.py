@@ -101,7 +101,8 @@ def replay_shard(
 def _terms(node: int, events: list[Event]) -> list[Event]:
     """A node's wins, newest first, with the time from which it may serve reads; then its start.
 
-    That is when a follower has its first batch. The commit may be traced after the replies.
+    That is when a follower has its first batch. The commit may be traced after the replies, so a
+    read between that ack and the leader's own sync would not be found.
     """
     own = [event for event in events if event.node == node]
     acks = [event for event in events if event.kind == "ack"]
@@ -110,7 +111,8 @@ def _terms(node: int, events: list[Event]) -> list[Event]:
         times = [ack.time for ack in acks if ack.epoch == win.epoch and ack.numbers[1] > win.tip[1]]
         if times:
             terms.append(win._replace(time=min(times)))
-    return [*terms, own[0]]
+    # An earlier read is replayed in the last epoch, where no heartbeat has confirmed it.
+    return [*terms, own[0]._replace(time=0.0, epoch=max(event.epoch for event in events))]
 
 
 def with_epoch_ends(trace: list[Event]) -> Iterator[Event]:
