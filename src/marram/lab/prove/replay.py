@@ -89,16 +89,16 @@ def replay_shard(
         lines = [line for line in path.read_text().splitlines() if line.endswith("]]")]
         events += with_epoch_ends([Event(node, *json.loads(line)) for line in lines])
     for node, name in enumerate(names):
-        terms = _terms(node, events)
+        epochs = _epochs(node, events)
         for read in history:
             if read.note == name and all(s.verb in ("get", "read") for s in read.steps):
-                term = next(each for each in terms if each.time <= read.ended)
+                epoch = next(each for each in epochs if each.time <= read.ended)
                 since = read.began - lease_s
-                events.append(term._replace(time=read.ended, kind="read", numbers=[since]))
+                events.append(epoch._replace(time=read.ended, kind="read", numbers=[since]))
     return Replay(names, events, began)
 
 
-def _terms(node: int, events: list[Event]) -> list[Event]:
+def _epochs(node: int, events: list[Event]) -> list[Event]:
     """A node's wins, newest first, with the time from which it may serve reads; then its start.
 
     That is when a follower has its first batch. The commit may be traced after the replies, so a
@@ -106,13 +106,13 @@ def _terms(node: int, events: list[Event]) -> list[Event]:
     """
     own = [event for event in events if event.node == node]
     acks = [event for event in events if event.kind == "ack"]
-    terms = []
+    epochs = []
     for win in [event for event in reversed(own) if event.kind == "win"]:
         times = [ack.time for ack in acks if ack.epoch == win.epoch and ack.numbers[1] > win.tip[1]]
         if times:
-            terms.append(win._replace(time=min(times)))
+            epochs.append(win._replace(time=min(times)))
     # An earlier read is replayed in the last epoch, where no heartbeat has confirmed it.
-    return [*terms, own[0]._replace(time=0.0, epoch=max(event.epoch for event in events))]
+    return [*epochs, own[0]._replace(time=0.0, epoch=max(event.epoch for event in events))]
 
 
 def with_epoch_ends(trace: list[Event]) -> Iterator[Event]:
