@@ -15,6 +15,7 @@ from marram.server.control.table import TABLE
 from marram.server.node.settings import Settings
 from tests.differential.redis_oracle import MISSING, Connection, redis_server
 from tests.server.node.harness import PENDING, Client, World
+from tests.system import needs_lua
 
 pytestmark = [
     pytest.mark.redis,
@@ -119,8 +120,7 @@ SCRIPTS = {
         zinter 2 f g weights 1 0 aggregate min withscores; zunion 2 f g weights 1 0 withscores
         rpush l a; watch l; ltrim l 0 -1; multi; llen l; exec; watch no; ltrim no 0 -1; multi; exec
         xadd x 1 a 1; xgroup create x g 0; xgroup setid x g +; xinfo groups x; xgroup setid x g -
-        xinfo groups x; xautoclaim x g c 0 0 count 8070450532247928833; sadd s b c a
-        eval "return redis.call('sort', 's', 'by', 'nosort')" 0; acl cat NON_exists
+        xinfo groups x; xautoclaim x g c 0 0 count 8070450532247928833; acl cat NON_exists
         acl setuser u +get|a|b; acl setuser u +config|get|b; config set maxmemory-clients 101%
         command getkeys migrate h 1 '' 0 5 auth keys keys k
         command getkeys migrate h 1 '' 0 5 auth2 keys keys keys k
@@ -200,6 +200,13 @@ def test_the_replies_are_equal(redis: Connection, client: Client, script: str) -
         args = [word.encode() for word in shlex.split(line)]
         if args:
             assert ours(client, args) == redis.ask(*args), line
+
+
+@needs_lua
+def test_a_script_gets_an_unsorted_set_in_the_same_order(redis: Connection, client: Client) -> None:
+    sort = b"return redis.call('sort', 's', 'by', 'nosort')"
+    for args in [b"SADD", b"s", b"b", b"c", b"a"], [b"EVAL", sort, b"0"]:
+        assert ours(client, args) == redis.ask(*args)
 
 
 def test_a_subscriber_s_refusals_are_equal(redis: Connection, client: Client) -> None:
