@@ -4,7 +4,7 @@ An event that the model does not allow is a finding, even if no client has come 
 
 In the model a message arrives at once or never, but a real one may arrive after its sender has
 crashed. So events are replayed epoch by epoch: first the candidacies, then the votes, then the rest
-in the order of time, and last whatever ends the leader's term. That keeps causes before effects,
+in the order of time, and last whatever ends the leader's epoch. That keeps causes before effects,
 because a node acts on no message of an older epoch than its own.
 
 Appends are not traced. Every event has the tip of its node's log, and the replay takes the steps
