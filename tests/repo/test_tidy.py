@@ -19,7 +19,8 @@ ROOT = pathlib.Path(__file__).parents[2]
 SOURCES = sorted(path for path in (ROOT / "src").rglob("*.py") if "_pb2" not in path.name)
 COMPILED = sorted((ROOT / "src").rglob("*.p[yx][xd]"))  # .pyx and .pxd
 
-FUNCTION_LINES_MAX = 70  # without its docstring
+# Both limits count only code, so that no explanation is squeezed to meet them.
+FUNCTION_LINES_MAX = 70
 FILE_LINES_MAX = 800
 READ_PICKLES = ("policy.py", "pickles.py")  # for allow_pickle=True of Cache, and of memoize()
 BANNED_NAMES = {"utils", "util", "common", "helpers", "core", "manager", "base", "misc"}
@@ -49,16 +50,25 @@ def owner(path: pathlib.Path, text: str, tree: ast.Module) -> Iterator[str]:
 
 def length(path: pathlib.Path, text: str, tree: ast.Module) -> Iterator[str]:
     """Functions and files stay short."""
-    if text.count("\n") > FILE_LINES_MAX:
-        yield f"{text.count(chr(10))} lines"
+    code = lines_of_code(text, tree)
+    if len(code) > FILE_LINES_MAX:
+        yield f"{len(code)} lines of code"
     for node in ast.walk(tree):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            start, first = node.lineno, node.body[0]
-            if isinstance(first, ast.Expr) and isinstance(first.value, ast.Constant):
-                start += (first.end_lineno or 0) - first.lineno + 1
-            lines = (node.end_lineno or 0) - start + 1
+            lines = len(code.intersection(range(node.lineno, node.end_lineno + 1)))
             if lines > FUNCTION_LINES_MAX:
-                yield f"{node.name} has {lines} lines"
+                yield f"{node.name} has {lines} lines of code"
+
+
+def lines_of_code(text: str, tree: ast.Module) -> set[int]:
+    """The numbers of the lines that are not empty, a comment or part of a docstring."""
+    lines = enumerate(text.split("\n"), 1)
+    code = {number for number, line in lines if line.lstrip()[:1] not in ("", "#")}
+    for node in ast.walk(tree):
+        match node:
+            case ast.Expr(ast.Constant(str())):
+                code.difference_update(range(node.lineno, node.end_lineno + 1))
+    return code
 
 
 def name(path: pathlib.Path, text: str, tree: ast.Module) -> Iterator[str]:
