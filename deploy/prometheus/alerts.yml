@@ -108,7 +108,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is near the memory limit of its container"
-          description: It will soon refuse new data. Raise the limit, or set max_bytes or memory_limit.
+          description: It will soon refuse new data or, as a cache, be killed. Raise the limit, or set max_bytes or memory_limit.
       - alert: MarramRestartsFrequent
         expr: resets(marram_uptime_seconds[30m]) > 2
         labels: {severity: warning}

@@ -353,11 +353,10 @@ class Metrics:
             "process_resident_memory_bytes, for older dashboards.",
             used.resident_bytes,
         )
-        memory = self._node.replication.room.memory
         yield _gauge(
             "memory_fill_ratio",
             "Share of the control group's memory limit that is used or reserved; 0 without one.",
-            max(0, 1 - memory.spare_bytes / max(1, memory.limit_bytes)),
+            self._node.replication.room.memory.fill_ratio,
         )
         uptime_s = (self._env.monotonic_ns() - self._started_ns) / 1e9
         yield _gauge("uptime_seconds", "Time since the listeners were started.", uptime_s)

@@ -58,3 +58,45 @@ def test_deleted_keys_count_as_room_but_never_for_the_whole_reserve(server: Worl
     assert client("SET", "k", "v") == OK
     leave(server, 0.5, 10)
     assert "control group" in client.error("SET", "k", "v")
+
+
+def test_memory_that_the_allocator_can_give_back_is_free(server: World) -> None:
+    memory = server.node.replication.room.memory
+    leave(server, 1)
+    memory.trim = lambda: setattr(memory, "read", lambda: [(500 * MB, 1000 * MB)])
+    server.node.tick()
+    assert memory.fill_ratio == pytest.approx(0.6)
+    assert server.client()("SET", "k", "v") == OK
+
+
+@pytest.mark.parametrize(("free_mb", "expected"), [(200, 0), (199, 1), (110, 10)])
+def test_trims_take_a_twentieth_of_the_time_only_if_memory_runs_out(server, free_mb, expected):
+    trims = []
+    server.node.replication.room.memory.trim = lambda: trims.append(server.machine.advance(10))
+    for _ in range(190):
+        leave(server, free_mb)
+        server.machine.advance(10)
+    assert len(trims) == expected
+
+
+@pytest.mark.parametrize(
+    ("policy", "max_mb", "limit_mb", "is_left_alone"),
+    [
+        ("allkeys-lru", 600, 900, True),
+        ("allkeys-lru", 601, 900, False),
+        ("allkeys-lfu", 36, 100, True),
+        ("allkeys-lfu", 37, 100, False),
+        ("allkeys-random", 100, 256, True),
+        ("allkeys-lru", 0, 900, False),
+        ("volatile-lru", 100, 900, False),
+        ("noeviction", 100, 900, False),
+    ],
+)
+def test_only_a_cache_that_is_well_below_the_limit_is_never_refused(
+    server, policy, max_mb, limit_mb, is_left_alone
+):
+    client = server.client()
+    assert client("CONFIG", "SET", "maxmemory", max_mb * MB, "maxmemory-policy", policy) == OK
+    leave(server, 1, limit_mb)
+    assert (client("SET", "k", "v") == OK) == is_left_alone
+    assert server.node.replication.room.memory.fill_ratio == 1

@@ -15,6 +15,9 @@ with suppress(ImportError, AttributeError, OSError, TypeError):  # Windows has n
 
 
 def trim_heap() -> None:
-    """Each thread allocates from an arena of its own, and cannot use what is free in another."""
+    """Return the free pages of all of malloc()'s arenas to the kernel.
+
+    Each thread allocates from an arena of its own, and cannot use what is free in another.
+    """
     if _malloc_trim is not None:
         _malloc_trim(ctypes.c_size_t(0))

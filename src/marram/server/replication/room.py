@@ -70,7 +70,7 @@ class ServerRoom:
         memory = self.memory
         if memory.limit_bytes and (memory.spare_bytes or may_refuse):
             memory.measure()
-        spare_bytes = memory.utmost_bytes if self.is_needed else memory.spare_bytes
+        spare_bytes = max(memory.spare_bytes, memory.utmost_bytes if self.is_needed else 0)
         here = spare_bytes // _MEMORY_COPIES + self.arrived_bytes - size_bytes
         there = self.offered_bytes - pending
         if may_refuse and here < 0:
@@ -106,7 +106,7 @@ class ServerRoom:
     def tick(self) -> None:
         """Measure the memory, free a memtable if it is short, and count the offers."""
         self.memory.measure()
-        if self.memory.spare_bytes < self.memory.limit_bytes // 50:
+        if self.memory.fill_ratio > 0.98:
             self._node.store.room.pace.free_memory()
         self.count_offers()
 

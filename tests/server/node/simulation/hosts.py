@@ -236,6 +236,7 @@ class Server:
         self.membership: Any = self.node.member and self.node.member.membership
         self._used_bytes = 0
         self.replication.room.memory.read = self._memory
+        self.replication.room.memory.trim = lambda: None
         self._loop: Any = self.world.loop
         self._committer = self._make_committer()
         self.clients = ConnectionRegistry(self.node, self._committer, _CONFIG, self._loop)

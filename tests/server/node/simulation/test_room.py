@@ -244,6 +244,23 @@ def test_a_writer_that_outruns_the_offers_waits_for_them(apart_ms: int) -> None:
         assert replies == [OK] * 24
 
 
+@pytest.mark.parametrize("leader_mb", [1, 50])
+def test_followers_of_a_cache_take_its_writes_unless_it_outgrows_them(leader_mb: int) -> None:
+    with shard_of("memory", "memory", 500, 500, 500) as shard:
+        data, (a, b, c) = Data(shard, 4, 40_000), shard.hosts.values()
+        for host, max_mb in ((a, leader_mb), (b, 1), (c, 1)):
+            limits = ("maxmemory", str(max_mb * MB), "maxmemory-policy", "allkeys-lru")
+            assert shard.ask(host, "CONFIG", "SET", *limits) == OK
+        for host in (b, c):
+            host.server.replication.room.memory.read = lambda: [(2 * MB, 66 * MB)]
+        refusals = []
+        for _ in range(20):
+            shard.time.advance(200)
+            refusals.append(data.add())
+        assert any(refusals) == (leader_mb == 50)
+        assert ("out_of_memory" in reasons(b)) == (leader_mb == 50)
+
+
 def test_a_memtable_is_flushed_when_memory_is_short() -> None:
     with shard_of("memory", "lsm", 50, 4, 4) as shard:
         data = Data(shard, 4, 40_000)  # values in blobs, which fill no cache
