@@ -18,7 +18,7 @@ import pytest
 
 from marram.compiled import state
 
-LAST: Final = "0bdda444"
+LAST: Final = "c047d613"
 """The newest release."""
 
 _ROOT: Final = Path(__file__).parents[2]
