@@ -28,7 +28,7 @@ class Figures:
 
     def __init__(self) -> None:
         self.stalls: int = 0  # how often writers were stalled
-        self.stall_ns: int = 0  # for how long in all
+        self.stall_ns: int = 0  # the total duration of those stalls
         self.sync_counts: list[int] = [0] * (len(self.BOUNDS_US) + 1)
         self.syncs: int = 0
         self.sync_sum_ns: int = 0

@@ -13,9 +13,9 @@ was created. Stores with the same batches have the same one, however they got th
 not belong together are detected, because the second does not start with the checksum at which the
 first ends.
 
-Rule batches-keep-their-time: a restore finds a point in time by the frames' times, also in a
-follower's backup. Frames that are joined get the time of the last one. So they are joined only if
-their times differ in no more than the lowest SPAN_BITS.
+Rule batches-keep-their-time: a point-in-time restore relies on the frames' timestamps, also in a
+follower's backup. When frames are merged, the result gets the timestamp of the last frame. So
+frames are merged only if their timestamps differ in no more than the lowest SPAN_BITS bits.
 
 Not here: files (writer.py, reader.py), and what a batch means (coding/batch.py).
 Threading: pure functions.
@@ -31,18 +31,21 @@ from marram.foundation.coding.checksum import KIND_CRC32, crc32
 from marram.foundation.env.layout import is_later
 
 SPAN_BITS: Final = 5
-"""That is 32 ms, which is less than the store's clock may differ from the wall clock unnoticed."""
+"""Frames may be merged if their timestamps differ only in this many low bits.
 
-# magic, format version u16, checksum kind u8, zero u8, store id, file number u64,
-# end of the previous log u64, last sequence number before this log u64, epoch u64,
-# epoch of the last batch before u64, time ms u64, history checksum there u32, checksum u32
+5 bits are 32 ms, which is less than the store's clock may drift from the wall clock unnoticed.
+"""
+
+# The file header: magic, format version u16, checksum kind u8, zero u8, store id, file number u64,
+# end of the previous log u64, last sequence number before this log u64, epoch u64, epoch of the
+# last batch before this log u64, time ms u64, history checksum after that batch u32, checksum u32.
 _FILE = struct.Struct("<8sHBB16sQQQQQQII")
 FILE_HEADER_SIZE = _FILE.size
 _FILE_CHECKED = FILE_HEADER_SIZE - 4
 
 FRAME_MAGIC = b"\xf5mF\x01"
-# magic, payload length u32, kind u8, checksum kind u8, zero u16, batch count u32,
-# first sequence u64, epoch u64, time ms u64, synced offset u64, payload checksum u32, checksum u32
+# The frame header: magic, payload length u32, kind u8, checksum kind u8, zero u16, batch count u32,
+# first sequence u64, epoch u64, time ms u64, synced offset u64, payload checksum u32, checksum u32.
 FRAME: Final = struct.Struct("<4sIBBHIQQQQII")
 FRAME_HEADER_SIZE = FRAME.size
 FRAME_CHECKED = FRAME_HEADER_SIZE - 4
@@ -50,9 +53,11 @@ FRAME_CHECKED = FRAME_HEADER_SIZE - 4
 
 _U32 = struct.Struct("<I")
 
-# Frame kinds, of all files together. Never reuse a number; 3 and 4 are the manifest's.
+# Logs and manifests share one numbering of frame kinds. Never reuse a number; the manifest uses 3
+# and 4.
 KIND_BATCHES = 1
-KIND_MARK = 2  # a frame without a payload; it promises that everything before it is synced
+# A mark is a frame without a payload. It records that everything before it has been synced.
+KIND_MARK = 2
 
 
 class FileKind(NamedTuple):
@@ -98,7 +103,10 @@ class LogHeader(NamedTuple):
 
 
 class FrameHeader(NamedTuple):
-    """The header of a frame. synced: the offset up to which the file was durable by then."""
+    """The header of a frame.
+
+    synced: the offset up to which the file was durable when this frame was written.
+    """
 
     payload_size: int
     kind: int
@@ -141,16 +149,21 @@ def unpack_header(data: bytes, file_kind: FileKind = LOG) -> LogHeader | None:
 
 
 def place_of(header: LogHeader, kind: FileKind) -> tuple[int, bytes]:
-    """Return what seeds the header checksums of a file's frames, apart from their offsets."""
+    """Return the file number and the identifying bytes that seed a file's frame header checksums.
+
+    Each frame's seed also includes the frame's offset.
+    """
     return header.number, header.store_id + kind.scope
 
 
 def unpack_frame_header(
     data: bytes, at: int, offset: int, seed: int, kinds: tuple[int, ...] = LOG.frames
 ) -> FrameHeader | None:
-    """Return the frame header at data[at:], from `offset` of its file; None if it is not intact.
+    """Return the frame header at data[at:]; None if the header is not intact.
 
-    seed: place_seed of that offset; kinds: the frame kinds that its file may have.
+    offset: the frame's offset in its file.
+    seed: the checksum seed that place_seed() returns for that offset.
+    kinds: the frame kinds that the file may contain.
     """
     if len(data) - at < FRAME_HEADER_SIZE or not data.startswith(FRAME_MAGIC, at):
         return None

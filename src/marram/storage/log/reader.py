@@ -1,4 +1,4 @@
-"""Reading a log back: every intact frame in order, then the verdict on how the file ends.
+"""Reads a log's intact frames in order, and decides whether a bad frame is a torn tail or damage.
 
 FrameReader checks frames. It is the only reader of them: the manifest and tail.py use it too.
 LogReader adds splitting the frames into batches.
@@ -13,9 +13,10 @@ is a torn tail. So only damage to the very last group before a crash goes unnoti
 * A batch is returned only if both checksums of its frame match and it continues the sequence.
 * A length is used only after its checksum matched, so memory is bounded by the largest frame that
   was really written.
-* A mark repeats the checksum of all batches before it. If they differ, that is Corruption.
+* A mark (a frame without a payload) repeats the checksum of all batches before it. A mismatch
+  raises Corruption.
 
-Not here: acting on the verdict (store/recovery.py).
+Not here: truncating a torn tail (store/recovery.py).
 Threading: one thread. The file must not change meanwhile, except beyond `limit`.
 """
 
@@ -56,18 +57,19 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else they are inlined
+# Compiled code inlines these functions instead of importing them.
+if not cython.compiled:
     from marram.foundation.coding.checksum import crc32_run
     from marram.foundation.coding.raw import first_of, u32s, u64s
 
 _READ_SIZE = knob("log.reader.read_size", 1024 * 1024)
 
-# Constants of the format again, under names that have C types (reader.pxd).
+# These aliases of the format's constants have C types (reader.pxd).
 _HEADER_SIZE = FRAME_HEADER_SIZE
 _CHECKED = FRAME_CHECKED
 _MAGIC = int.from_bytes(FRAME_MAGIC, "little")
 _CRC32, _MARK = KIND_CRC32, KIND_MARK
-_SEQUENCE_LIMIT = 2**63  # sequence numbers are below it
+_SEQUENCE_LIMIT = 2**63  # the exclusive upper bound of sequence numbers
 
 
 class Logged(NamedTuple):
@@ -80,7 +82,7 @@ class Logged(NamedTuple):
 
 
 class FrameSource(Protocol):
-    """What a FrameReader needs of a File."""
+    """The methods of env.api.File that a FrameReader uses."""
 
     @property
     def path(self) -> str:
@@ -119,7 +121,7 @@ def read_header(file: FrameSource, kind: FileKind = LOG) -> LogHeader | None:
 
 
 class FrameReader:
-    """Reads the frames of a file. Afterwards `end`, `tail` and `chain` describe how it ends.
+    """Reads the frames of a file. Afterwards `end`, `tail` and `chain` describe how the file ends.
 
     promised: the offset up to which the file was synced, according to a record outside it.
     limit: the offset at which to stop, for a file that is still being written.
@@ -135,17 +137,18 @@ class FrameReader:
     ) -> None:
         self.file = file
         self._kind = kind
-        self._kinds = sum(1 << number for number in kind.frames)  # a bit for each
+        # This bit mask has one bit set for each frame kind that the file may contain.
+        self._kinds = sum(1 << number for number in kind.frames)
         self._limit = file.size() if limit is None else limit
         self._number, self._owner = place_of(header, kind)
         self._file_seed = place_start(self._number, self._owner)
         self._promised = promised
         self._window = b""  # the part of the file that was read last
-        self._window_at = 0  # its offset
+        self._window_at = 0  # the file offset at which `_window` starts
         self.end: int = FILE_HEADER_SIZE  # the offset after the last intact frame
         self.tail: int = 0  # the torn tail's size: from `end` to the last byte that is not zero
         self.chain: int = header.chain  # the checksum of all payloads before `end`
-        # The current frame, which starts at `end`. _read_header() sets these:
+        # _read_header() sets these fields of the current frame, which starts at `end`.
         self._payload_size = 0
         self._frame_kind = 0
         self._count = 0
@@ -154,7 +157,7 @@ class FrameReader:
         self._frame_ms = 0
         self._synced = 0
         self._checksum = 0
-        # _read_payload() sets these, which are indexes into the window:
+        # _read_payload() sets the payload's bounds, as indexes into `_window`.
         self._payload_start = 0
         self._payload_stop = 0
 
@@ -181,7 +184,10 @@ class FrameReader:
     # -- how it ends -----------------------------------------------------------------------------
 
     def _check_tail(self) -> None:
-        """Raise Corruption if a promise covers the bytes at `end`; else measure the torn tail."""
+        """Measure the torn tail at `end`.
+
+        Raise Corruption if that part is known to have been synced.
+        """
         if self._promised > self.end:
             raise Corruption(
                 f"a frame is damaged or missing; the {self._kind.name} was synced "
@@ -202,7 +208,10 @@ class FrameReader:
         self.tail = max(0, min(last_nonzero, self._limit) - self.end)
 
     def _search_promise(self, data: bytes, base: int) -> None:
-        """Raise Corruption if a frame header in `data`, read at `base`, promises beyond `end`."""
+        """Raise Corruption if a frame header in `data` says that the file was synced past `end`.
+
+        base: the file offset from which `data` was read.
+        """
         found = data.find(FRAME_MAGIC)
         while found >= 0:
             offset = base + found
@@ -224,7 +233,8 @@ class FrameReader:
 
         Returns False if no intact header is there, or if the frame goes beyond the limit.
         ahead: see _load().
-        Hot: with _read_payload() 0.1 us a frame; creating an object for each part took 2.5.
+        Hot path: this and _read_payload() take 0.1 us per frame. Creating objects for the header
+        and the payload took 2.5 us.
         """
         start = self.end
         left = self._limit - start - _HEADER_SIZE
@@ -252,16 +262,19 @@ class FrameReader:
     def _read_payload(self, ahead: int) -> bool:
         """Load the current frame's payload into the window; return whether it is intact.
 
-        ahead: see _load(). Raises Corruption if the payload is empty and its checksum differs: an
-        empty payload cannot be torn, so the earlier ones are not those that were written.
+        ahead: see _load().
+        Raises Corruption if an empty payload has the wrong checksum. An empty payload cannot be
+        torn, and checksums are chained, so the earlier payloads must differ from those written.
         """
         size, window = self._payload_size, self._window
         start = self.end + _HEADER_SIZE - self._window_at
-        if start + size > len(window):  # rare: most payloads were read with their header
+        # This case is rare, because most payloads are loaded together with their header.
+        if start + size > len(window):
             start = self._load(self.end + _HEADER_SIZE, size, ahead)
             window = self._window
             if start + size > len(window):
-                return False  # the file is shorter than the limit
+                # The file ends before the payload does.
+                return False
         stop = start + size
         self._payload_start, self._payload_stop = start, stop
         if cython.compiled:
@@ -298,7 +311,8 @@ class FrameReader:
             return False
         if crc32_run(where, at, at + _CHECKED, seed) != u32s(where, at + _CHECKED, 1)[0]:
             return False
-        numbers = u32s(where, at + 8, 1)[0]  # kind, checksum kind, and 16 bits of zeros
+        # This word holds the frame kind, the checksum kind, and 16 zero bits.
+        numbers = u32s(where, at + 8, 1)[0]
         kind = numbers & 0xFF
         self._frame_kind = kind
         self._payload_size = u32s(where, at + 4, 1)[0]
@@ -351,7 +365,7 @@ class LogReader(FrameReader):
         self.last_sequence: int = header.base_sequence
         self.epoch: int = header.epoch
         self.time_ms: int = header.time_ms
-        self.batch_epoch: int = header.batch_epoch  # of the last batch
+        self.batch_epoch: int = header.batch_epoch  # the epoch of the last batch
         self._chain_at = chain_at
         self.noted_chain: int | None = self.chain if chain_at == header.base_sequence else None
 
@@ -368,7 +382,7 @@ class LogReader(FrameReader):
     def replay(
         self, apply: Callable[[list[Batch], int], object], after: int, step_bytes: int
     ) -> int:
-        """Pass the batches after sequence number `after` to `apply`, merged into a few large ones.
+        """Pass the batches after sequence number `after` to `apply`, merged into large batches.
 
         apply(batches, sequence) also gets the last one's sequence number. It is called after about
         every `step_bytes` of the log, and at the end. Returns how many of the log's batches were
@@ -378,7 +392,8 @@ class LogReader(FrameReader):
         gatherer, window = Gatherer(), self._window
         while self._read_header(_READ_SIZE) and self._read_payload(_READ_SIZE):
             if window is not self._window and step_bytes > _READ_SIZE:
-                gatherer.batches = by_column(gatherer.batches)  # copies: the old window is freed
+                # by_column() copies the keys and values, so that the old window can be freed.
+                gatherer.batches = by_column(gatherer.batches)
             window = self._window
             if self._note_frame():
                 count += self._read_batches(gatherer, after, None)
@@ -395,8 +410,10 @@ class LogReader(FrameReader):
 
         Returns whether it has batches. Raises Corruption.
         """
-        self.time_ms = self._frame_ms  # not the latest: a follower's clock may have gone back
-        # A replica's frames have their own epoch, and may follow a mark of a higher one.
+        # Use the last frame's time, not the maximum: a follower's clock may have gone back.
+        self.time_ms = self._frame_ms
+        # Keep the highest epoch. On a replica, frames keep the epoch in which the primary wrote
+        # them, so they may follow a mark with a higher epoch.
         self.epoch = max(self.epoch, self._frame_epoch)
         if self._first != self.last_sequence + 1:
             raise Corruption(
@@ -408,7 +425,8 @@ class LogReader(FrameReader):
         wanted = self._chain_at - self._first + 1
         if 0 < wanted <= self._count:
             payload = self._window[self._payload_start : self._payload_stop]
-            with suppress(ValueError):  # _read_batches() reports it, with the offset
+            # If a batch is malformed, _read_batches() reports that later, with the offset.
+            with suppress(ValueError):
                 self.noted_chain = crc32(payload[: end_of(payload, wanted)], self.chain)
         return True
 
@@ -474,7 +492,7 @@ def ends_before(file: FrameSource, header: LogHeader, following: LogHeader) -> b
 
 
 def mark_before(file: FrameSource, header: LogHeader, end: int) -> FrameHeader | None:
-    """The mark that ends at offset `end` of a log; None where there is none. Raises OSError."""
+    """Return the mark frame that ends at offset `end` of a log, or None. Raises OSError."""
     offset = end - FRAME_HEADER_SIZE
     if offset < FILE_HEADER_SIZE:
         return None

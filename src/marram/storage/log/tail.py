@@ -4,7 +4,8 @@ LogScan is a FrameReader for replicas and the change feed. Everything below its 
 completely, so there is no torn tail to consider: any bad frame is Corruption.
 
 * A frame is returned only if both checksums match and it continues the sequence.
-* Nothing beyond the limit is read. One read takes what the caller expects to need, or one frame.
+* Nothing beyond the limit is read. Each read fetches as many bytes as the caller expects to need,
+  and at least one frame.
 
 Not here: which logs there are, and how far each one reaches (store/history.py).
 Threading: one thread at a time; the file may grow meanwhile.
@@ -22,7 +23,7 @@ from marram.storage.log.reader import FrameReader, FrameSource, end_of
 
 _READ_MAX = knob("log.tail.read_max", 1024 * 1024)
 _NO_END = 2**62
-_FRAME_SIZE = FRAME_HEADER_SIZE  # again, under a name that has a C type (tail.pxd)
+_FRAME_SIZE = FRAME_HEADER_SIZE  # an alias with a C type (tail.pxd)
 _DAMAGED = "a frame is damaged, in a part of the log that was synced"
 
 
@@ -41,12 +42,12 @@ class Frame(NamedTuple):
 
     @property
     def last_sequence(self) -> int:
-        """The sequence number of its last batch."""
+        """The sequence number of the frame's last batch."""
         return self.first_sequence + self.count - 1
 
 
 class LogOffset(NamedTuple):
-    """An offset between two frames of a log, with the last batch before it."""
+    """An offset between two frames of a log, with the last batch's number, epoch and checksum."""
 
     offset: int
     sequence: int
@@ -65,8 +66,9 @@ class LogScan(FrameReader):
     def __init__(
         self, file: FrameSource, header: LogHeader, place: LogOffset | None = None
     ) -> None:
-        """place: where to start; None for the log's first frame."""
-        super().__init__(file, LOG, header, limit=0)  # each next() brings its own limit
+        """Start the scan at `place`, or at the log's first frame if `place` is None."""
+        # The limit is a placeholder, because every call of next() sets it.
+        super().__init__(file, LOG, header, limit=0)
         self.sequence: int = header.base_sequence
         self.epoch: int = header.batch_epoch
         if place is not None:
@@ -110,10 +112,12 @@ class LogScan(FrameReader):
         return None
 
     def merged(self, frame: Frame, limit: int, room: int, last: int) -> Frame:
-        """Return the frame that next() just returned, with those after it of its time and epoch.
+        """Return `frame`, merged with the following frames that have the same time and epoch.
 
-        The arguments are next()'s. It stops before anything unusual, which next() then reports.
-        Hot: a store that writes a frame for each batch has hundreds in a millisecond.
+        `frame` must be the latest result of next(). The other arguments are as for next(). Merging
+        stops before a damaged or out-of-sequence frame, which the next call of next() reports.
+
+        Hot path: a store that writes one frame per batch writes hundreds of frames per millisecond.
         """
         first, _, epoch, time_ms, payload, _ = frame
         pieces = [payload]
@@ -136,7 +140,10 @@ class LogScan(FrameReader):
 
 
 def rest_of(frame: Frame, sequence: int) -> Frame:
-    """Return the part of a frame after batch `sequence`, not its last one. Raises ValueError."""
+    """Return the part of a frame that follows batch `sequence`. Raises ValueError.
+
+    `sequence` must be less than the frame's last sequence number.
+    """
     skipped = sequence - frame.first_sequence + 1
     if skipped <= 0:
         return frame

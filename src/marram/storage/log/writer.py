@@ -62,7 +62,8 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else they are C's
+# Compiled code uses the C versions of these functions instead of importing them.
+if not cython.compiled:
     from marram.foundation.coding.checksum import crc32_run
     from marram.foundation.coding.raw import blank, place, put_bytes, put_u32, put_u64
 
@@ -71,9 +72,12 @@ LOOK_MS = 1000  # how often a writer checks that its file is still at its path
 GROW_MIN = knob("log.writer.grow_min", 64 * 1024)
 GROW_MAX = knob("log.writer.grow_max", 16 * 1024 * 1024)
 RESERVE = 64 * 1024
-LAST_RESERVE = 24 * 1024  # enough for the checkpoint that follows, too
+# Only clearing a keyspace may use the last bytes of the reserved space. They also suffice for the
+# checkpoint that follows the clearing.
+LAST_RESERVE = 24 * 1024
 
-# Room besides the batches, for three frame headers: the group in flight, the open group, a mark.
+# Besides the batches, reserve space for three frame headers: one each for the commit group in
+# flight, the open commit group, and a mark.
 _SPARE = 3 * FRAME_HEADER_SIZE
 _BLOCK = 4096
 
@@ -84,21 +88,24 @@ _CHECKSUM_KIND = KIND_CRC32
 _SIZE_MAX = 0xFFFFFFFF
 _RESERVE, _GROW_MAX = RESERVE, GROW_MAX
 
-# Hot: storing a record of 192 bytes through a window takes 0.1 us. pwrite() takes 1.5 us, and it
-# releases the GIL: beside a busy thread, the writer gets that back only a time slice later.
+# Hot path: copying a record of 192 bytes into a mapped window takes 0.1 us. pwrite() takes 1.5 us
+# and releases the GIL. If another thread is busy, the writer gets the GIL back only a time slice
+# later.
 _WINDOW = knob("log.writer.window", 1024 * 1024)
 _WINDOW_MIN = 8 * 1024
-# Larger frames are written by a call: storing one holds the GIL.
+# Larger frames are written with a system call, because copying them into the mapped window would
+# hold the GIL for too long.
 _STORED_MAX = knob("log.writer.stored_max", 64 * 1024)
-# The first write to reserved space changes the file's metadata, which makes its sync on ext4 take
-# half as long again. So small frames that are synced one by one go to prewritten space.
+# The first write to preallocated space changes the file's metadata, which makes the sync 50 %
+# slower on ext4. So when small frames are synced one by one, the space ahead of them is written
+# once in advance, in chunks of this size.
 _PREWRITTEN_BYTES = knob("log.writer.prewritten_bytes", 128 * 1024)
 _PREWRITTEN_FRAME_MAX = knob("log.writer.prewritten_frame_max", 16 * 1024)
 _LAST_BUCKET = len(Figures.BOUNDS_US)
 
 
 class FrameSink(Protocol):
-    """What a FrameWriter needs of a File."""
+    """The methods of env.api.File that a FrameWriter uses."""
 
     @property
     def path(self) -> str:
@@ -152,7 +159,7 @@ class FrameWriter:
     def __init__(
         self, file: FrameSink, kind: FileKind, header: LogHeader, end: int, chain: int
     ) -> None:
-        """Continue `file` at `end`; everything before it is durable."""
+        """Append to `file` from offset `end` on. Everything before `end` must be durable."""
         self.file: FrameSink = file
         self.header: LogHeader = header
         self.end: int = end
@@ -160,14 +167,16 @@ class FrameWriter:
         self.synced: int = end
         self._place = place_start(*place_of(header, kind))
         self._window: MappedRange | None = None
-        # The window again, for compiled code, if it is real memory and not simulated. This view of
-        # it prevents the mapping from being released while it is in use.
+        # Compiled code accesses `_window` through this typed view, which is None if the mapping is
+        # simulated. The view also prevents the mapping from being released while it is in use.
         self._memory: memoryview | None = None
         self._next_check_ms = 0  # when to check next that the file is still at its path
         self._window_start = 0  # the window's offsets in the file
         self._window_stop = 0
         self._syncing = Mutex()
-        self._has_sync_failed = False  # then earlier frames may never reach the disk
+        # After a failed sync, earlier frames may never reach the disk, so later syncs must fail
+        # too.
+        self._has_sync_failed = False
 
     def write_frame(
         self,
@@ -225,7 +234,7 @@ class FrameWriter:
         time_ms: int,
         chain: int,
     ) -> None:
-        """write_frame() of a long payload, in pieces. They are not copied, not even to a window."""
+        """Like write_frame(), for a long payload whose pieces are written without being copied."""
         size = sum(map(len, pieces))
         if size > _SIZE_MAX:
             raise OverflowError(f"a frame of {size} bytes")
@@ -256,7 +265,8 @@ class FrameWriter:
             chain,
             0,
         )[:FRAME_CHECKED]
-        seed = crc32(self.end.to_bytes(8, "little"), self._place)  # number_seed(), without a call
+        # This is number_seed(), inlined to save a call.
+        seed = crc32(self.end.to_bytes(8, "little"), self._place)
         return head + crc32(head, seed).to_bytes(4, "little")
 
     def _put_head(
@@ -270,7 +280,7 @@ class FrameWriter:
         time_ms: int,
         chain: int,
     ) -> None:
-        """Write the header of the next frame into memory that has room for it.
+        """Write the next frame's header to the start of `memory`, which must be large enough.
 
         Compiled code only: this takes 0.01 us, where packing a struct of eleven objects takes 0.4.
         """
@@ -300,7 +310,7 @@ class FrameWriter:
         self.synced = max(self.synced, end)
 
     def sync_counted(self, figures: Figures, monotonic_ns: Callable[[], int]) -> int:
-        """sync(), and add its duration to `figures`. Returns when it began, in ns."""
+        """Like sync(), but add the duration to `figures`. Return the sync's start time, in ns."""
         began_ns, end = monotonic_ns(), self.end
         self._sync_data()
         self.synced = max(self.synced, end)
@@ -313,7 +323,7 @@ class FrameWriter:
         return began_ns
 
     def _sync_data(self) -> None:
-        """Sync the file. Raises OSError; once it has, it always does.
+        """Sync the file. Raises OSError; after one failure, every later call fails too.
 
         One thread syncs at a time, because the kernel reports a failed write to one caller only.
         A second, concurrent sync would appear to succeed.
@@ -330,7 +340,7 @@ class FrameWriter:
             self._syncing.leave()
 
     def close(self) -> None:
-        """Close the file; what was not synced is not made durable."""
+        """Close the file without syncing it."""
         self._release_window()
         self.file.close()
 
@@ -364,19 +374,21 @@ class LogWriter(FrameWriter):
     def __init__(
         self, file: File, header: LogHeader, end: int, allocated: int, batch_epoch: int, chain: int
     ) -> None:
-        """Continue `file` at `end`; everything before it is durable.
+        """Append to `file` from offset `end` on. Everything before `end` must be durable.
 
         batch_epoch, chain: the epoch of the last batch so far, and the history checksum after it.
         """
         super().__init__(file, LOG, header, end, chain)
         self.number: int = header.number
         self.batch_epoch: int = batch_epoch
-        self.max_growth: int = GROW_MAX  # the most that the file grows ahead of need, in bytes
-        # Whether to write through windows, if the file can be mapped. It may be set at any time.
+        # The file is preallocated in steps of at most this many bytes, unless a write needs more.
+        self.max_growth: int = GROW_MAX
+        # If `is_mapped` is set and the file can be mapped, frames are written through a memory
+        # mapping. The flag may be changed at any time.
         self.is_mapped: bool = False
         self._allocated = allocated
         self.unchecked_until: int = 0
-        """Batches that end before this offset need no reserve(): it would do nothing."""
+        """Callers may skip reserve() for batches that end before this offset: they will fit."""
 
     @classmethod
     def create(
@@ -422,7 +434,8 @@ class LogWriter(FrameWriter):
         """
         least = self.missing_bytes(pending, spare)
         if not least:
-            # Solve missing_bytes() for the end offset: the spare space grows with the log.
+            # Compute the offset up to which missing_bytes() stays 0. The required spare space grows
+            # by an eighth of the log's size, up to _GROW_MAX.
             free = self._allocated - _SPARE - _RESERVE
             self.unchecked_until = max(free - _GROW_MAX, free * 8 // 9)
             return False
@@ -432,13 +445,14 @@ class LogWriter(FrameWriter):
         except OSError:
             if size == least:
                 raise
-            size = least  # the disk may still have room for that
+            # The disk may still have enough space for the minimum.
+            size = least
             self.file.allocate(self._allocated, size)
         self._allocated += size
         return True
 
     def missing_bytes(self, pending: int, spare: int = RESERVE) -> int:
-        """Return the least by which reserve() would grow the file."""
+        """Return the minimum number of bytes by which reserve() would have to grow the file."""
         if spare >= _RESERVE:
             spare += min(self.end >> 3, _GROW_MAX)
         missing = self.end + pending + _SPARE + spare - self._allocated
@@ -464,15 +478,20 @@ class LogWriter(FrameWriter):
     def write_pieces(
         self, pieces: list[bytes], count: int, first: int, epoch: int, time_ms: int, chain: int
     ) -> None:
-        """write() of a payload in pieces, which are so long that joining them would not pay."""
+        """Like write(), for a payload whose pieces are too long to be worth concatenating."""
         if time_ms >= self._next_check_ms:
             self._check_path(time_ms)
         self._write_long(pieces, KIND_BATCHES, count, first, epoch, time_ms, chain)
         self.batch_epoch = epoch
 
     def mark(self, last_sequence: int, epoch: int, time_ms: int) -> None:
-        """Write a mark: an empty frame that promises all before it is synced. Raises OSError."""
-        self._check_path(time_ms)  # always: a later log must not follow one that is missing
+        """Write a mark: an empty frame that records how far the log has been synced.
+
+        Raises OSError.
+        """
+        # Check the path on every call. A new log may be started after this mark, and must not
+        # follow a log whose file has been removed.
+        self._check_path(time_ms)
         self.write_frame(b"", KIND_MARK, 0, last_sequence + 1, epoch, time_ms, self.chain)
 
     def trim(self) -> None:
@@ -508,7 +527,10 @@ class LogWriter(FrameWriter):
                 self._prewrite(self.end + size)
 
     def _prewrite(self, stop: int) -> None:
-        """If the frame up to `stop` enters a new stretch of the file, prewrite the rest of that."""
+        """If the frame that ends at `stop` enters a new chunk, prewrite the rest of the chunk.
+
+        A chunk has _PREWRITTEN_BYTES. Writing it in advance makes the following syncs faster.
+        """
         start = stop - stop % _PREWRITTEN_BYTES
         if self.end < start and stop < self._allocated:
             self.file.prewrite(stop, min(start + _PREWRITTEN_BYTES, self._allocated) - stop)
@@ -518,7 +540,8 @@ class LogWriter(FrameWriter):
         self._release_window()
         size = min(_WINDOW, self._allocated - self.end)
         if size < _WINDOW_MIN:
-            return  # the log is about to grow
+            # Too little preallocated space is left. Map a window once the file has grown.
+            return
         self._window = self.file.window(self.end, size)
         if self._window is None:
             self.is_mapped = False
