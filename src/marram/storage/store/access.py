@@ -1,7 +1,7 @@
-"""What an open store does for every call: positions, reading, snapshots and writing.
+"""The frequently called methods of an open store: positions, reads, snapshots and writes.
 
 This half of Store is compiled, so no signal handler runs in the middle of its methods. The other
-half (store.py) puts the parts together, and has all that happens once or rarely.
+half (store.py) builds the parts, and has the methods that run once or rarely.
 
 Not here: the write path itself (writer.py, group_commit.py).
 Threading: any thread; `lock` guards the engine and the write path. write_frame() is called by one
@@ -41,7 +41,8 @@ from marram.storage.store.write.writer import Writer
 class StoreAccess:
     """The base class of Store.
 
-    write: Writer.write(). check_open: GroupCommit.check_open(). now_ms: StoreClock.now_ms().
+    The attributes `write`, `check_open` and `now_ms` are the bound methods Writer.write(),
+    GroupCommit.check_open() and StoreClock.now_ms().
     """
 
     def __init__(self, env: Env, clock: StoreClock, writer: Writer) -> None:
@@ -53,7 +54,7 @@ class StoreAccess:
         self.expiry: Expiry = writer.expiry
         self.room: Room = writer.room
         self.lock: Guard = writer.lock
-        # HOT: the parts' own methods, without a call in between.
+        # HOT: expose the bound methods directly, which saves a wrapper call.
         self.now_ms: Callable[[], int] = clock.now_ms
         self.write: Callable[[Batch], int] = writer.write
         self.check_open: Callable[[], None] = self.group_commit.check_open
@@ -67,7 +68,7 @@ class StoreAccess:
 
     @property
     def closed(self) -> Closed | None:
-        """What every use of it raises, Closed, Forked or Moved; None while it is open."""
+        """The error that every use of the store raises: Closed, Forked or Moved. None if open."""
         notice_fork()
         return self.group_commit.closed
 
@@ -78,7 +79,7 @@ class StoreAccess:
 
     @property
     def read_only(self) -> str:
-        """Why writes are refused; "" if they are not. A primary's frames are taken either way."""
+        """Why writes are refused, or "". Frames from a primary are accepted either way."""
         return self.writer.read_only
 
     # -- positions -------------------------------------------------------------------------------
@@ -133,7 +134,7 @@ class StoreAccess:
             self.group_commit.wait(sequence, timeout_s)
 
     def wait_durable(self, sequence: int) -> None:
-        """Block until `sequence` is durable here, whatever replicas have. Raises OutcomeUnknown."""
+        """Block until `sequence` is durable locally, ignoring replicas. Raises OutcomeUnknown."""
         self.room.look_ahead()
         self.group_commit.wait(sequence, None, True)
 
@@ -145,9 +146,10 @@ class StoreAccess:
         return KeyspaceReader(self.engine, self.writer, keyspace, random)
 
     def shared_reader(self, keyspace: int) -> KeyspaceReader:
-        """Return the reader() that all callers share. Use it only until the lock is released.
+        """Return the keyspace's cached reader(). Use it only while holding the store's lock.
 
-        A reader of its own would keep the map in memory for as long as a handle lives.
+        If each handle kept its own reader, that reader would keep the map in memory for as long as
+        the handle lives, even after the store has closed.
         """
         reader = self._shared_readers.get(keyspace)
         if reader is None:
@@ -167,7 +169,9 @@ class StoreAccess:
             return self.engine.snapshot(self.positions.last)
 
     def marked_snapshot(self) -> tuple[Pin, Mark]:
-        """Return a snapshot() and its mark in the history, once its position is durable here.
+        """Return a snapshot() and its Mark, which is its position with the history checksum.
+
+        This waits until that position is durable on this node.
 
         Raises OutcomeUnknown.
         """
@@ -198,7 +202,8 @@ class StoreAccess:
         lock is taken, the next write unpins the snapshot.
         """
         if self.closed is not None:
-            return  # everything it pinned is gone
+            # Closing the store has already released everything that the snapshot pinned.
+            return
         lock = self.lock
         self.writer.dropped.append(snapshot)
         if lock.is_mine():
@@ -206,7 +211,8 @@ class StoreAccess:
         try:
             if lock.acquire(blocking=False) and self.closed is None:
                 self.writer.release_dropped()
-            elif self.has_moved:  # just now, so no write will come
+            elif self.has_moved:
+                # The store was handed over after the check above, so no write will empty `dropped`.
                 self.writer.dropped.clear()
         finally:
             if lock.is_mine():
@@ -222,15 +228,21 @@ class StoreAccess:
     ) -> bool:
         """Whether any of the keys, or any key in the ranges, was written after the snapshot.
 
-        The deletion of an expired key is no change, because a reader of the key knew its deadline.
-        by_value: nor is a write that leaves a string as it was, such as a new deadline.
+        The deletion of an expired key does not count, because a reader of the key knew its
+        deadline. With `by_value`, a write that leaves a string's value the same does not count
+        either, such as one that only sets a deadline.
+
         Call this under the lock, or on the one thread that writes.
         """
         is_unchanged = partial(self._is_unchanged, snapshot, by_value)
         return self.engine.changed_since(snapshot, keys, ranges, is_unchanged)
 
     def _is_unchanged(self, snapshot: Pin, by_value: bool, keyspace: int, key: bytes) -> bool:
-        """Whether a key of the snapshot has only expired, or with by_value has the same string."""
+        """Whether changed_since() may ignore a write to this key.
+
+        It may if the key was deleted after it had expired or, with `by_value`, if the key still has
+        the same string value as in the snapshot.
+        """
         now_ms = self.now_ms()
         then, value = snapshot.get(keyspace, key), self.engine.spaces[keyspace].get(key)
         if then is None or value is None:
@@ -247,7 +259,7 @@ class StoreAccess:
             self.writer.usage = self.room.eviction.usage
 
     def evict(self) -> bool:
-        """Evict some keys if the store is over its limit; return whether more should follow.
+        """Evict some keys if the store is over its limit; return whether to call this again.
 
         Raises StoreFull, StoreFailed.
         """
@@ -274,7 +286,10 @@ class StoreAccess:
             return self.expiry.delete_due(self.writer, limit) if self.expiry.is_leading else 0
 
     def drop_expired(self, limit: int) -> int:
-        """Like expire_due(), without a batch (rule time-is-in-the-log)."""
+        """Drop up to `limit` expired keys without logging deletions; return how many.
+
+        This applies only to keys that had expired by a time in the log (rule time-is-in-the-log).
+        """
         with self.lock:
             return self.engine.drop_expired(limit, self.last) if self.closed is None else 0
 

@@ -1,17 +1,18 @@
-"""How far a backup reaches: the file that records its end, and what its log has of that.
+"""Finds where a backup ends, from its log and from the file `backup.end`.
 
 A backup is a store, so its log alone cannot say where the original's history ends. A program that
 opens the backup may append to the log, and an interrupted copy may cut it short. So whatever makes
 or extends a backup then records its end in the file `backup.end` (docs/formats/directory.md).
 
-    the log                        the backup reaches
-    ends at the record             to there
-    ends before it                 to the last intact frame; the rest is reported as missing
-    goes on, and was not opened    to the log's end: an extension has not recorded it
-    goes on, and was opened        to the record; later batches are a program's own
+    the log                                     the backup ends
+    ends at the recorded end                    at the recorded end
+    is shorter                                  at the last intact frame; the loss is reported
+    is longer, and the backup was not opened    at the log's end: the record is out of date
+    is longer, and the backup was opened        at the recorded end: a program wrote the rest
 
-Backups from before 0.7 have no record. If one was opened, its end is estimated: a close appends a
-mark with the present time, so only a mark that follows a batch, or begins the log, is trusted.
+Backups from before 0.7 have no `backup.end`. If such a backup was opened, its end is estimated from
+the log's mark frames. Closing a store appends a mark with the current time, so a mark is trusted
+only if it directly follows a batch or begins the log.
 
 Not here: making and restoring backups (tools/).
 Threading: any thread. A writer of the record has the directory's lock.
@@ -52,10 +53,11 @@ class Record(NamedTuple):
     """The contents of `backup.end`.
 
     sequence, chain: the last batch, and the history checksum after it.
-    time_ms: all writes that were acknowledged before it are in the backup; by the store's clock.
-    ahead_ms: how far that clock was ahead of the wall clock. Openings change the file `clock`.
-    is_estimate: a release that recorded no end had opened the backup.
-    is_abandoned: the store has since gone back to an earlier state.
+    time_ms: the backup has all writes acknowledged before this time, by the store's clock.
+    ahead_ms: how far the store's clock was ahead of the wall clock. It is recorded here because
+        opening the backup may change the file `clock`.
+    is_estimate: the end was estimated, because the backup had been opened before it had a record.
+    is_abandoned: the original store has since been reset to an earlier state.
     """
 
     sequence: int
@@ -67,7 +69,7 @@ class Record(NamedTuple):
 
 
 class Point(NamedTuple):
-    """The place after a frame or a log's header, with the last batch and the time there."""
+    """A frame boundary in a log, with the store's state at that offset."""
 
     log_number: int
     offset: int
@@ -79,12 +81,13 @@ class Point(NamedTuple):
 
 
 class Reach(NamedTuple):
-    """What a backup's logs hold.
+    """How far a backup's logs reach: the result of reach_of().
 
-    end: where the original's history ends in them. last: where their intact frames end.
-    record: where it should end; for a backup without a record, that is `end`.
+    end: the end of the batches that came from the original store.
+    last: the end of all intact frames.
+    record: where the backup should end. If there is no `backup.end`, this is derived from `end`.
     damage: what is wrong with the frame after `last`; "" if the logs just end there.
-    is_backup: False for an ordinary store, all of whose log counts.
+    is_backup: False for an ordinary store, whose whole log counts.
     """
 
     headers: list[LogHeader]
@@ -101,12 +104,12 @@ class Reach(NamedTuple):
 
     @property
     def is_overwritten(self) -> bool:
-        """Whether a checkpoint has mixed a program's own writes into the backup's state."""
+        """Whether a program has written to the backup, and the backup has a new checkpoint."""
         return self.headers[0].number > 0 and self.is_changed
 
 
 def is_scheduled(path: str) -> bool:
-    """Return whether a directory is named like a scheduled backup: after its start time."""
+    """Return whether a directory's name is a timestamp, like the name of a scheduled backup."""
     return _SCHEDULED.match(path.rpartition("/")[2]) is not None
 
 
@@ -136,16 +139,20 @@ def _packed(record: Record) -> bytes:
 
 
 def record_before_opening(env: Env, directory: str) -> None:
-    """Bring a scheduled backup's record up to date, while its log has only the store's writes."""
+    """Update a scheduled backup's `backup.end`, before the opener can append to its log."""
     if is_scheduled(directory):
-        with suppress(OSError):  # a full disk must not keep it closed
+        # A full disk must not prevent the backup from being opened.
+        with suppress(OSError):
             reach = reach_of(env, directory)
             if not reach.damage and reach.record != read_record(env, directory):
                 write_record(env, directory, reach.record)
 
 
 def has_history(env: Env, directory: str, recovered: Recovered) -> bool:
-    """Whether a store that is being opened is a backup, of which a checkpoint would erase times."""
+    """Whether the store being opened is a backup whose log allows a point-in-time restore.
+
+    A checkpoint would remove that log.
+    """
     if recovered.logs != [0]:
         return False
     record = read_record(env, directory) if recovered.replayed_batches else None
@@ -162,12 +169,16 @@ def live_headers(env: Env, directory: str) -> list[LogHeader]:
 def reach_of(
     env: Env, directory: str, *, is_in_series: bool = True, reads_all: bool = False
 ) -> Reach:
-    """Find how far a backup reaches, by the table above. Raises Corruption, OSError.
+    """Find where a backup ends; see the table in the module's header. Raises Corruption, OSError.
 
-    is_in_series: if not, it may be an ordinary store, or a copy that has become one.
-    reads_all: look for damage too. Otherwise a log that ends as it should is not read.
+    is_in_series: the directory belongs to a series of backups. If False, it may also be an ordinary
+        store, or a backup that is now used as one.
+    reads_all: read all frames, to detect damage. Otherwise only the last frame is read, if the log
+        ends as expected.
     """
-    record = read_record(env, directory)  # first: a server may be extending the backup
+    # Read the record before the logs. A server may be extending the backup, and it updates the
+    # record last.
+    record = read_record(env, directory)
     headers, note = live_headers(env, directory), read_note(env, directory)
     was_opened, damage = _was_opened(env, directory, headers[-1], note), ""
     is_backup = is_in_series or not (headers[0].number or (was_opened and record is None))
@@ -176,7 +187,8 @@ def reach_of(
     end = last = None if reads_all else _final_mark(env, directory, headers[-1])
     if end is None or last is None or (was_opened and not _is_recorded(end, record)):
         end = last = _start_of(headers[0])
-        # Only of a scheduled backup is it certain that it is no ordinary store.
+        # The mark from the last clean close is ignored only in a scheduled backup. Any other
+        # directory may be an ordinary store, where that mark is the true end.
         closed_at = note if is_scheduled(directory) else None
         try:
             for header, reader, frame, _ in frames_of(env, directory, headers):
@@ -196,7 +208,10 @@ def reach_of(
 
 
 def _was_opened(env: Env, directory: str, last: LogHeader, note: CloseNote | None) -> bool:
-    """Whether the backup was opened for writing, and not extended since. Only that fills LOCK."""
+    """Whether the backup has been opened for writing since it was last extended.
+
+    The file LOCK shows this, because only opening for writing puts any text into it.
+    """
     if note is not None:
         return note >= (last.number, layout.size_of(env, layout.log_path(directory, last.number)))
     path = f"{directory}/{layout.LOCK}"
@@ -214,7 +229,10 @@ def _is_beyond(point: Point, record: Record) -> bool:
 def _is_of_original(
     point: Point, before: Point, record: Record | None, closed_at: CloseNote | None
 ) -> bool:
-    """Whether a point in the log of a backup that was opened is one of the original's history."""
+    """Whether the frame before `point` came from the original store.
+
+    The alternative is that a program appended the frame after opening the backup.
+    """
     if point.is_mark and before.is_mark:
         return False
     if record is None:
@@ -224,7 +242,7 @@ def _is_of_original(
 
 
 def _final_mark(env: Env, directory: str, header: LogHeader) -> Point | None:
-    """Return the end of a log if that is a mark, without reading the rest."""
+    """Return a log's end if its last frame is a mark, else None. Only that frame is read."""
     with closing(env.open(layout.log_path(directory, header.number))) as file:
         size = file.size()
         mark = mark_before(file, header, size)

@@ -1,11 +1,12 @@
-"""Catching up at an opening: the checkpoint and the compactions that earlier programs left undone.
+"""Runs overdue checkpoints and compactions when a store is opened.
 
-Both run in the background, and end with the process. A store that only short programs use, such as
-cron jobs, would never see one finished, and would grow without limit. Finishing them in close()
-would not help a program that exits without it, or is killed. So marram.open() does what is due
-before it returns. The checkpoint costs about as much as the replay that came before it.
+Both normally run in the background, and are abandoned when the process exits. If only short-lived
+programs such as cron jobs use a store, none would ever finish, and the store would grow without
+limit. Finishing them in close() would not help a program that is killed or never calls close(). So
+marram.open() does the overdue work before it returns. The checkpoint takes about as long as the log
+replay before it.
 
-A server does not wait for them, because it stays long enough.
+A server skips this, because it runs long enough for the background work to finish.
 
 Not here: when they are due (room/pace.py, engines/lsm/compaction/picker.py).
 Threading: the thread that has opened the store. The work runs in the usual background threads.
@@ -19,16 +20,17 @@ _HOLDER = "opening"
 
 
 def catch_up(store: Store) -> None:
-    """Wait for the checkpoint and the compactions that are due. A failure of them is only logged.
+    """Run the checkpoint and the compactions that are due, and wait. Failures are only logged.
 
-    Call it once a backup holds the log that it needs. If it is interrupted, it closes the store.
+    If the store has a continuous backup, call this only after the backup has placed its hold on the
+    log. If this call is interrupted, it closes the store.
     """
     if store.options.read_only:
         return
     try:
         if store.checkpoint_due():
-            # A checkpoint first deletes expired keys. A watch that has seen all earlier batches
-            # must still find those deletions.
+            # A checkpoint first deletes expired keys. Keep the log with those deletions, so that a
+            # watch that has seen all earlier batches can still read them.
             store.history.hold(_HOLDER, store.last)
             store.start_checkpoint()
             store.checkpointer.join()

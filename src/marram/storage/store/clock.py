@@ -6,14 +6,15 @@ has passed since. From then on it follows the monotonic clock, so a step of the 
 expires keys early nor brings expired ones back.
 
 Clients give and get times by the wall clock. `ahead_ms` is how far the store's clock is ahead of
-that, and store_time() and wall_time() convert between the two. The offset is saved in the file
-`clock`, or keys would expire early or late after a restart. A positive offset is dropped at an
-opening if the wall clock has passed the log's last time: the wall clock was behind, and is no more.
+the wall clock, and store_time() and wall_time() convert between the two. The offset is saved in the
+file `clock`, or keys would expire early or late after a restart. Opening the store drops a positive
+offset if the wall clock has passed the log's last time: the wall clock was behind, and is assumed
+to have been corrected.
 
-A replica's clock stands at the last time that its primary has sent, also if that is an earlier one:
-it has only hidden keys (rule time-is-in-the-log). So a key expires there when it does on the
-primary, however the machines' clocks differ. A replica that is promoted continues from that time,
-and if its own wall clock disagrees, the wall clock counts as wrong.
+A replica's clock does not run by itself. It shows the last time that the primary has sent, so a key
+expires on both at the same point, however the machines' clocks differ. It may even go back, which
+is safe because a replica's clock only hides keys (rule time-is-in-the-log). A promoted replica
+continues from the primary's time. If its own wall clock disagrees, the wall clock counts as wrong.
 
 Threading: now_ms() and look() from any thread; everything else by one thread at a time.
 """
@@ -34,24 +35,27 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # compiled, it is a C function
+# Compiled code calls the C function instead of importing it.
+if not cython.compiled:
     from marram.foundation.env.ticks import boot_ns
 
 _logger = logging.getLogger("marram.store")
 
 _MS_NS = 1_000_000
-_BOOT_NS = ticks.boot_ns  # as a Python object: what the real Env has as monotonic_ns
+# This is the Python object that the real Env uses as monotonic_ns. ask() recognizes it by identity.
+_BOOT_NS = ticks.boot_ns
 
-# The wall clock counts as set once the two clocks have drifted apart by this much. NTP's slewing
-# does not count, because it changes the rate of both.
+# If the offset between the wall clock and the store's clock changes by this much, the wall clock is
+# assumed to have been set. NTP's slewing does not trigger this: it changes the rate of both clocks.
 _STEP_MS = 50
-_TRIES = 5  # to read both clocks without being descheduled in between
+# _read() tries this many times to read both clocks without being descheduled in between.
+_TRIES = 5
 APART_MS = 1000
-"""How much a clock may differ from the time that another server sent, which was in transit."""
+"""The tolerance when a local clock is compared with another server's time, to allow for latency."""
 
 
 def ask(monotonic_ns: Callable[[], int]) -> int:
-    """Call monotonic_ns(); in C if it is the machine's clock."""
+    """Return monotonic_ns(). If that is the real clock, call its C function directly, for speed."""
     return boot_ns() if monotonic_ns is _BOOT_NS else monotonic_ns()
 
 
@@ -82,9 +86,14 @@ class StoreClock:
     noted_ms: int
 
     def __init__(self, env: Env, floor_ms: int, noted_ms: int = 0) -> None:
-        """floor_ms: the time of the log's last frame; 0 for a new store."""
+        """Start the clock, no earlier than `floor_ms`.
+
+        floor_ms: the time of the log's last frame; 0 for a new store.
+        noted_ms: the saved value of `ahead_ms`.
+        """
         self._env = env
-        self._batch_ms: int = 0  # of the primary's last batch, if one has come since follow()
+        # This is the time of the primary's last batch; 0 if no batch has arrived since follow().
+        self._batch_ms: int = 0
         self.ahead_ms = self.noted_ms = noted_ms
         self.anchor: tuple[int, int, Callable[[], int]] = (floor_ms, 0, _standing)
         self.heard: tuple[int, int] | None = None
@@ -102,7 +111,7 @@ class StoreClock:
         return self.anchor[2] is _standing
 
     def wall_ms(self) -> int:
-        """Return the current time by the wall clock, which clients count from."""
+        """Return the current time by the wall clock, which is the clock that clients use."""
         if self.is_led:
             return self._env.wall_ms()
         return self.now_ms() - self.ahead_ms
@@ -115,18 +124,19 @@ class StoreClock:
             self._compare(anchor_ms + (now_ns - anchor_ns) // _MS_NS, wall_ms)
 
     def follow(self, time_ms: int) -> None:
-        """Stop at this time, which may be long ago, until hear() or lead()."""
+        """Freeze the clock at `time_ms`, which may be long ago. Only hear() or lead() moves it."""
         self.anchor, self.heard, self._batch_ms = (time_ms, 0, _standing), None, 0
 
     def hear_batch(self, time_ms: int) -> None:
-        """hear() the time of the primary's newest batch."""
+        """Set the clock to the timestamp of the newest batch from the primary; see hear()."""
         self._batch_ms = time_ms
         self.hear(time_ms)
 
     def hear(self, time_ms: int) -> None:
-        """Go to a time that the primary has reached. Only a replica's clock goes back for that.
+        """Set the clock to a time received from the primary.
 
-        It stops at the time of the newest batch, because a heartbeat's time may be older.
+        Only a replica's clock can go back this way. It never goes back before the time of the
+        newest batch, although a heartbeat may carry an older time.
         """
         time_ms = max(time_ms, self._batch_ms)
         if self.is_led or time_ms > self.now_ms():
@@ -138,9 +148,10 @@ class StoreClock:
         self.heard = time_ms, self._env.monotonic_ns()
 
     def lead(self) -> None:
-        """Run by the monotonic clock from now on, starting at the wall clock's time if it is later.
+        """Let the clock run by itself from now on, at the rate of the monotonic clock.
 
-        If the wall clock disagrees with the former primary's clock, the primary's counts.
+        It first jumps forward to the wall clock's time, if that is later. If the wall clock
+        disagrees with the former primary's clock, the primary's time is used instead.
         """
         wall_ms, now_ns = self._read()
         floor_ms = self.now_ms()

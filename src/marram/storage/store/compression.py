@@ -18,7 +18,7 @@ from marram.foundation.options import AUTO, COMPRESSIONS, Options
 
 
 def read_compression(env: Env, directory: str) -> str:
-    """Return a store's method. Raises Corruption, OSError."""
+    """Return the name of a store's compression method. Raises Corruption, OSError."""
     path = f"{directory}/{layout.COMPRESSION}"
     if not env.exists(path):
         return "none"
@@ -31,7 +31,7 @@ def read_compression(env: Env, directory: str) -> str:
 
 
 def write_compression(env: Env, directory: str, name: str) -> None:
-    """Save a store's method, durably. Raises Corruption, OSError."""
+    """Save the name of a store's compression method, durably. Raises Corruption, OSError."""
     if name != read_compression(env, directory):
         layout.write_new(
             env, f"{directory}/{layout.NEW_COMPRESSION}", lambda _: f"{name}\n".encode()

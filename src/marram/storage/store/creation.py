@@ -28,8 +28,10 @@ def create_store(env: Env, directory: str, options: Options) -> None:
         elif layout.is_ours(name) and not (
             name in (layout.LOCK, layout.TABLES) or layout.is_diverged(name)
         ):
-            env.remove(f"{directory}/{name}")  # left by a creation that a crash cut short
-    # Time 0: a replica's clock must continue from its primary's, whatever the wall clock says here.
+            # This file is left over from an earlier creation that crashed.
+            env.remove(f"{directory}/{name}")
+    # Start at time 0. If the store becomes a replica, its clock must follow the primary's, even if
+    # this machine's wall clock is ahead.
     origin = Origin(env.random_bytes(16), epoch=1, sequence=0, time_ms=0)
     write_first_generation(env, directory, options, origin, [])
 
@@ -45,7 +47,7 @@ def write_first_generation(
 ) -> None:
     """Make generation 0 of a store from rows in order: durable when this returns.
 
-    options.engine: the new store's; None for the memory engine.
+    options.engine: the new store's engine; None for the memory engine.
     epoch, closed_ms: as for start_first_log().
     """
     options = with_compression(env, directory, options)
@@ -57,15 +59,17 @@ def write_first_generation(
 def start_first_log(
     env: Env, directory: str, origin: Origin, epoch: int = 0, closed_ms: int = 0
 ) -> None:
-    """Write logfile.0 and then `version`, durably. That makes a store of a checkpoint.0.
+    """Write logfile.0 and then `version`, durably. With checkpoint.0, they form a complete store.
 
-    epoch: the store's, if it is higher than that of its last batch.
-    closed_ms: for a backup, a time after its last batch. The log begins and is closed at that time.
+    epoch: the store's epoch, if that is higher than the epoch of its last batch.
+    closed_ms: for a backup, a time after its last batch. The log's header and a closing mark get
+        this timestamp.
     """
     header = header_at(origin, 0, max(epoch, origin.epoch))
     if closed_ms:
         header = header._replace(time_ms=closed_ms)
-    log = LogWriter.create(env, directory, header, 0, spare=0)  # recovery truncates spare space
+    # Preallocate no spare space, because recovery would truncate it anyway.
+    log = LogWriter.create(env, directory, header, 0, spare=0)
     with closing(log):
         if closed_ms:
             log.mark(origin.sequence, header.epoch, closed_ms)

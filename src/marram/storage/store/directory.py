@@ -1,8 +1,8 @@
-"""Creates a store's directory, durably, and empties it again; never touches a foreign one.
+"""Creates a store's directory durably, and empties it. Never touches a directory with other files.
 
-A copy of a store (a backup, a restore, a conversion) is made in a new directory. If it fails, it
-leaves nothing behind, so the same command can be run again. If a crash interrupts it, a marker file
-stays: the rest then counts neither as a store nor as empty, and the next copy removes it.
+A copy of a store (a backup, a restore, a conversion) is made in a new directory. A failed copy
+leaves nothing behind, so the same command can be run again. After a crash, a marker file remains.
+The directory then counts neither as a store nor as empty, and the next copy clears it.
 
 Not here: the files of a store (creation.py, recovery.py).
 Threading: any thread. Two callers may race to create the same directory, which is harmless.
@@ -22,7 +22,7 @@ from marram.storage.store import recovery
 
 
 def prepare_directory(env: Env, directory: str, options: Options) -> None:
-    """Check that the directory is a store's or may become one; create it if the options say so.
+    """Check that the directory holds a store or may get one. Create it if the options allow.
 
     Raises NotAStore, OSError.
     """
@@ -33,7 +33,8 @@ def prepare_directory(env: Env, directory: str, options: Options) -> None:
         make_directory(env, directory)
         return
     try:
-        holds_store = recovery.is_store(env, directory)  # before LOCK is made in it
+        # Check this before locking, which would create the file LOCK in an unrelated directory.
+        holds_store = recovery.is_store(env, directory)
     except NotADirectoryError:
         raise NotAStore(f"{directory} is not a directory") from None
     if not holds_store and not may_create:
@@ -42,14 +43,16 @@ def prepare_directory(env: Env, directory: str, options: Options) -> None:
 
 @contextlib.contextmanager
 def new_directory(env: Env, directory: str) -> Iterator[Env]:
-    """Create and lock an empty directory for a copy of a store; yield the Env to reach it by.
+    """Create and lock an empty directory for a copy of a store; yield the Env for accessing it.
 
     An error removes what was created. Raises InvalidArgument if the directory is not empty; Locked,
     OSError.
     """
     made = [] if env.exists(directory) else make_directory(env, directory)
     try:
-        _check_room(env, directory)  # before locking: an open store is "not empty", not Locked
+        # Check before locking too, so that an open store is reported as "not empty" and not as
+        # Locked.
+        _check_room(env, directory)
         lock = DirectoryLock.acquire(env, directory, write=False)
         try:
             _check_room(lock.env, directory)
@@ -58,7 +61,8 @@ def new_directory(env: Env, directory: str) -> Iterator[Env]:
         finally:
             lock.release()
     except BaseException:
-        with contextlib.suppress(OSError):  # another program has put something there
+        # Removing a directory fails if another program has put files into it. Leave it then.
+        with contextlib.suppress(OSError):
             for path in made:
                 env.remove_dir(path)
         raise
@@ -77,7 +81,7 @@ def _check_room(env: Env, directory: str) -> None:
 
 @contextlib.contextmanager
 def _marked(env: Env, directory: str) -> Iterator[None]:
-    """Empty the directory, and keep the marker of an unfinished copy in it for the block."""
+    """Empty the directory, and mark it as an unfinished copy while the `with` block runs."""
     try:
         remove_store(env, directory)
         layout.write_new(env, f"{directory}/{layout.COPYING}", lambda file: b"")
@@ -85,7 +89,8 @@ def _marked(env: Env, directory: str) -> Iterator[None]:
         yield
         env.remove(f"{directory}/{layout.COPYING}")
     except BaseException:
-        with contextlib.suppress(OSError):  # then the next copy removes it
+        # If the cleanup fails, the next copy into this directory removes the files.
+        with contextlib.suppress(OSError):
             remove_store(env, directory)
         raise
 
@@ -93,11 +98,13 @@ def _marked(env: Env, directory: str) -> Iterator[None]:
 def remove_store(env: Env, directory: str, *, with_owners: bool = False) -> None:
     """Remove the files of a store, or of an unfinished copy. Raises OSError.
 
-    with_owners: also those of a shared directory, whose processes restore under owner.lock.
+    with_owners: also remove a shared directory's owner.* files. By default they stay, because a
+        process that restores a shared directory holds owner.lock meanwhile.
     """
     names = [name for name in env.list_dir(directory) if name not in layout.KEPT]
     names = [name for name in names if with_owners or not layout.is_owners(name)]
-    if layout.VERSION in names:  # first: without it the rest cannot be opened as a store
+    # Remove `version` first, so that a half-removed store cannot be opened.
+    if layout.VERSION in names:
         env.remove(f"{directory}/{layout.VERSION}")
         env.sync_dir(directory)
     for name in names:
@@ -105,7 +112,8 @@ def remove_store(env: Env, directory: str, *, with_owners: bool = False) -> None
             layout.remove_folder(env, f"{directory}/{name}")
         elif name not in (layout.VERSION, layout.COPYING):
             env.remove(f"{directory}/{name}")
-    if layout.COPYING in names:  # last: it says what the rest is
+    # Remove the marker last, because it identifies the other files as an unfinished copy.
+    if layout.COPYING in names:
         env.sync_dir(directory)
         env.remove(f"{directory}/{layout.COPYING}")
 

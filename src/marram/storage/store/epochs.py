@@ -1,10 +1,11 @@
-"""Where the newest epochs of a store's history have ended, also once their log is deleted.
+"""Records the last sequence number of each recent epoch, so that it outlives the epoch's log.
 
-An epoch has only one history. So its end says which batches of it a failover has discarded: those
-that a returning server has to save, and that a read must not count as reached.
+Only one primary writes in an epoch. So any batch of that epoch beyond the recorded end was
+discarded by a failover. A returning server must save such batches as diverged, and a read must not
+treat their positions as reached.
 
-The first batch of each epoch adds the end of the epoch before to an internal row. An end may be
-missing: releases before 0.8 record none, and neither does a store that has used up its reserve.
+The first batch of each epoch adds the previous epoch's end to an internal row. An end may be
+missing: releases before 0.8 record none, and neither does a store whose disk reserve is used up.
 
 Not here: comparing two logs (cluster/replication/agreement.py).
 Threading: the thread that may read the engine.
@@ -26,7 +27,7 @@ _KEPT: Final = 32
 
 
 def ends(engine: Engine) -> dict[int, int]:
-    """By epoch, the sequence number of its last batch; empty if the row cannot be read."""
+    """Return {epoch: sequence number of its last batch}; empty if the row cannot be read."""
     keyspace, key = ROW
     try:
         stored = engine.spaces[keyspace].get(key)
@@ -36,6 +37,6 @@ def ends(engine: Engine) -> dict[int, int]:
 
 
 def add_end(engine: Engine, epoch: int, sequence: int) -> Change:
-    """The change that records that `epoch` has ended with this batch."""
+    """Return the change that records batch `sequence` as the last batch of `epoch`."""
     kept = [*ends(engine).items(), (epoch, sequence)][-_KEPT:]
     return put(*ROW, b"".join(_END.pack(*end) for end in kept))

@@ -1,21 +1,24 @@
 """Deletes expired keys that no client reads. (A command that finds one deletes it by itself.)
 
-An expired key is removed by a deletion in the log, so recovery and replicas see that too. No thread
-searches for expired keys, yet they don't pile up: each deadline that a batch sets pays for deleting
-two, and each checkpoint first deletes all. (An event loop deletes them between its turns instead.)
+An expired key is removed by a deletion in the log, so recovery and replicas see the removal too. No
+thread searches for expired keys, yet they don't pile up: a writer deletes up to two expired keys
+for each deadline that it sets, and each checkpoint first deletes all of them. (An event loop
+deletes them between its turns instead.)
 
-A server's commands read without the lock, at the time at which their turn or script began. A key
+A server's commands read without the lock, as of the time at which their turn or script began. A key
 that such a command can still see is not deleted.
 
-Rule time-is-in-the-log: a time has passed for good only when a batch says so. Any other clock may
-hide keys, and must be able to take that back. So an engine drops an expired row without a deletion
-only if a flushed batch has logged a time after its deadline. No later batch can renew that row, and
-a flush is neither replayed nor rolled back. A store that leads logs its time before each flush that
-finds expired rows, and its followers drop theirs by the same batch. The memory engine drops them
-in slices after that batch, because its rollback loads all data again.
+Rule time-is-in-the-log: expiry is final only once a batch in the log says so. A clock alone may
+only hide keys, because it may be set back. So an engine drops an expired row without a logged
+deletion only if a flushed batch has logged a time after the row's deadline. That is safe because no
+later batch can renew the row, and a flush is neither replayed nor rolled back. A leader logs its
+time before each flush that finds expired rows, and the same batch lets its followers drop their
+rows. The memory engine needs no flush, because its rollback reloads all data: it drops the rows in
+slices after that batch.
 
-Rule only-leader-sweeps: reads and checkpoints delete nothing in a store that may follow another,
-such as a stopped replica's. That batch would pass for a write which its primary has lost.
+Rule only-leader-sweeps: reads and checkpoints delete nothing in a store that may be a follower,
+such as the store of a stopped replica. Such a deletion would later be mistaken for a write that the
+primary has lost.
 
 The fields of hashes are deleted like keys. The key is deleted with its last field.
 
@@ -38,11 +41,11 @@ from marram.storage.engines.engine import Engine
 from marram.storage.store.commit.group_commit import GroupCommit
 
 PAID_KEYS: Final = knob("store.expiry.paid_keys", 64)
-"""How many deletions writers pay for before a batch makes them: one by one they cost far more."""
+"""How many expired keys a writer deletes in one batch. Deleting them singly costs far more."""
 
 
 class Deleter(Protocol):
-    """What deleting keys needs of the store's Writer."""
+    """The part of the store's Writer that expiry and eviction use to delete keys."""
 
     engine: Engine
     group_commit: GroupCommit
@@ -58,13 +61,14 @@ class Expiry:
     """Deletes the expired keys of one store.
 
     is_active: whether keys that no client reads are deleted. Reads hide them either way.
-    is_paused: likewise, none are deleted while the store has another shard's keys (Store.serve()).
-    is_leading: the store is known to be no follower, so its own clock counts.
-    kept_since_ms: no later time is logged (Store.serve()).
+    is_paused: suspends those deletions while the store has another shard's keys (Store.serve()).
+    is_leading: the store is known not to be a follower, so its own clock decides about expiry.
+    kept_since_ms: an upper bound for time_to_log(), which keeps rows that expire later from being
+        dropped (Store.serve()).
     may_write: returns whether a server that leads may write on its own initiative now.
     count, field_count: how many expired keys and hash fields were deleted, here or by commands.
     on_expire, on_expire_fields: called under the lock with what is about to be deleted.
-    began_ms: returns the time of the commands that are running without the lock.
+    began_ms: returns the start time of the commands that are running without the lock.
     """
 
     __slots__ = (
@@ -85,7 +89,11 @@ class Expiry:
     def __init__(
         self, now_ms: Callable[[], int], watch_clocks: Callable[[], None] | None = None
     ) -> None:
-        """now_ms: the store's clock. watch_clocks: called first, for a store without timers."""
+        """Set up expiry by the store's clock, `now_ms`.
+
+        watch_clocks: checks whether the wall clock was set. delete_due() calls it, because an
+            embedded store has no timer for that.
+        """
         self.count: int = 0
         self.field_count: int = 0
         self.is_active: bool = True
@@ -104,7 +112,7 @@ class Expiry:
         return min(self._now_ms(), self.began_ms())
 
     def time_to_log(self) -> int:
-        """Return the time that the store may declare to have passed for good; 0 for none."""
+        """Return the time that may be logged to make expiry final; 0 if no time may be logged."""
         is_allowed = self.is_leading and self.may_write()
         return min(self.passed_ms(), self.kept_since_ms) if is_allowed else 0
 
@@ -119,8 +127,10 @@ class Expiry:
     ) -> int:
         """Delete up to `limit` expired keys and fields in one batch; return how many.
 
-        now_ms: only those that had expired by then; 0 for now. but: keys to leave alone.
-        searches: if none is known, search the disk a while; that may find some more than `limit`.
+        now_ms: delete only what had expired by this time; 0 means now.
+        but: keys to leave alone.
+        searches: if no expired key is known, search a part of the tables on disk. The search may
+            find somewhat more than `limit` keys.
         Raises StoreFull, Corruption, OSError.
         """
         if writer.group_commit.closed is not None or writer.group_commit.failure is not None:
@@ -145,8 +155,8 @@ class Expiry:
     ) -> list[Change]:
         """Return the changes that delete the expired keys and hash fields which a command found.
 
-        Not all of a hash's expired fields need be deleted. The batch's time is in the log, and
-        keeps the others hidden after a restart (rule own-clock-never-goes-back).
+        Some expired fields of a hash may be left undeleted. They stay hidden even after a restart,
+        because the clock resumes from this batch's time (rule own-clock-never-goes-back).
         """
         keys: list[Change] = []
         hashes: list[tuple[int, DueFields]] = []
@@ -164,7 +174,7 @@ class Expiry:
     def _due(
         self, spaces: Sequence[Space], limit: int, now_ms: int, but: Collection[bytes]
     ) -> tuple[list[Change], list[tuple[int, DueFields]]]:
-        """Return deletions of expired keys, and the expired fields of others, up to `limit`."""
+        """Return deletions for expired keys, and the expired hash fields; up to `limit` in all."""
         keys: dict[Change, None] = {}
         for keyspace, space in enumerate(spaces):
             if len(keys) < limit:
@@ -175,7 +185,9 @@ class Expiry:
         for keyspace, space in enumerate(spaces):
             for found in space.due_fields(now_ms, limit) if limit > 0 else ():
                 limit -= found.gone or 1
-                if not found.gone:  # the lsm engine's due() knows nothing of keys in tables
+                # The hash itself has expired. due() may have missed it, because in the lsm engine
+                # due() does not see keys in tables.
+                if not found.gone:
                     keys[expire_delete(keyspace, found.key)] = None
                 elif found.key not in but:
                     hashes.append((keyspace, found))
@@ -186,7 +198,8 @@ class Expiry:
         removals = [
             edit(keyspace, key, HASH, op(REMOVE, fields), takes_away=True)
             if fields
-            else expire_delete(keyspace, key)  # no field is left
+            # If no field would remain, delete the whole key.
+            else expire_delete(keyspace, key)
             for keyspace, (key, fields, _) in hashes
         ]
         if keys and self.on_expire is not None:
@@ -196,7 +209,7 @@ class Expiry:
         return keys + removals
 
     def _count(self, keys: list[Change], hashes: list[tuple[int, DueFields]]) -> int:
-        """Add these deletions to the figures; return how many keys and fields they are."""
+        """Add these deletions to the statistics; return the number of keys plus fields."""
         field_count = sum(it.gone for _, it in hashes)
         self.count += len(keys)
         self.field_count += field_count

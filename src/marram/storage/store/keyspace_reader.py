@@ -8,8 +8,8 @@ things for its caller:
     expired   the expired keys, and the hashes with expired fields, that the command found. The
               caller deletes them in the log (expiry.py), so that no clock can bring them back
 
-On an event loop, a command does no long work on a large collection, and does not pass many expired
-keys: see Postponed.
+On an event loop, a command must not do long work on a large collection, or skip over many expired
+keys. The reader raises Postponed instead.
 
 Threading: under the store's lock, or on the one thread that also writes (the server's loop).
 """
@@ -45,14 +45,17 @@ from marram.storage.store.room.key_usage import KeyUsage
 from marram.storage.store.room.random_numbers import Random
 from marram.storage.store.write.writer import Writer
 
-_HASH = HASH  # a C constant when compiled: no look-up by name
+# Compiled, this alias is a C constant, which needs no lookup by name.
+_HASH = HASH
 # Limit of the cache of decoded collections, by their encoded size.
 _LIVE_BYTES: Final = knob("store.keyspace_reader.live_bytes", 16 << 20)
 
-_NO_VALUE: Final = Entry(b"", 0, TYPE_STRING)  # Postponed.entry, for a reply from a range
+# This placeholder is Postponed.entry if the reply comes from a range of keys and not from one
+# value.
+_NO_VALUE: Final = Entry(b"", 0, TYPE_STRING)
 
 PASSED_KEYS: Final = knob("store.keyspace_reader.passed_keys", 4096)
-"""A command passes so many expired keys, in a few milliseconds, before it is postponed."""
+"""A command is postponed after skipping this many expired keys, which takes a few milliseconds."""
 
 T = TypeVar("T")
 
@@ -66,8 +69,9 @@ class Postponed(Exception):
     It is raised only on an event loop that does not hold the store's lock. The command has changed
     nothing, and is to run again after work(pause) (server/node/large_values.py).
 
-    job: names the work. entry: None if it brings a value or a count into memory. Otherwise it makes
-    the command's reply from this value, which must not change in place meanwhile.
+    job: the name of the work.
+    entry: the value from which `work` builds the command's reply, and which must not be changed in
+        place meanwhile. None if `work` only loads a value or a count into memory.
     """
 
     def __init__(
@@ -106,8 +110,8 @@ class KeyspaceReader:
         self._engine = engine
         self._writer = writer
         self._positions: LogPositions = writer.positions
-        # HOT: the engine again, if it is the memory engine. Compiled, calls through this attribute
-        # are C calls.
+        # HOT: `_memory` is a typed alias of the engine, if that is the memory engine. Compiled,
+        # calls through this attribute are C calls.
         self._memory: MemoryEngine | None = engine if type(engine) is MemoryEngine else None
         self.keyspace: int = keyspace
         self.now_ms: int = 0
@@ -116,12 +120,13 @@ class KeyspaceReader:
         self.served: bytes | None = None
         self.thresholds: Thresholds = DEFAULT_THRESHOLDS
         self.expired: list[tuple[int, bytes]] = []
-        self._live: dict[tuple[int, bytes], tuple[bytes, Any]] = {}  # decoded from lsm tables
+        # This caches collections decoded from lsm tables, as (encoded, decoded) by (keyspace, key).
+        self._live: dict[tuple[int, bytes], tuple[bytes, Any]] = {}
         self._live_bytes = 0
         self._random = random
 
     def begin(self, now_ms: int) -> None:
-        """Start a command that runs at this time, and has read nothing yet."""
+        """Reset the reader for a new command, which runs at the time `now_ms`."""
         self.now_ms = now_ms
         self.reads_at = 0
         if self.expired:
@@ -143,7 +148,9 @@ class KeyspaceReader:
         stored: Any
         if memory is None:
             stored = self._lookup(key)
-        else:  # HOT: nearly always it is there, and a string
+        else:
+            # HOT: text() handles the common case, an existing string. It returns `...` if a full
+            # lookup is needed.
             space: Space = memory.spaces[self.keyspace]
             stored = space.map.text(key, self.now_ms)
             if stored is ...:
@@ -175,7 +182,8 @@ class KeyspaceReader:
         stored = self._lookup(key)
         if self._has_uncommitted():
             self._note(key)
-        if stored is None or type(stored) is bytes:  # HOT: it has no deadline
+        # HOT: a value that is plain bytes has no deadline to check.
+        if stored is None or type(stored) is bytes:
             return stored
         if self._is_gone(key, stored):
             self.expired.append((self.keyspace, key))
@@ -183,7 +191,7 @@ class KeyspaceReader:
         return stored
 
     def _is_gone(self, key: bytes, stored: Any) -> bool:
-        """Whether the key has expired, or is a hash all of whose fields have."""
+        """Whether the key has expired, or is a hash whose fields have all expired."""
         if is_expired(stored, self.now_ms):
             return True
         if stored.type != _HASH or not 0 < first_due_of(stored.value, _HASH) <= self.now_ms:
@@ -216,7 +224,8 @@ class KeyspaceReader:
     def collection(self, key: bytes, type_: int) -> Any:
         """Return the collection at `key`, which must not be changed; or None. Raises WrongType."""
         memory = self._memory
-        if memory is not None:  # HOT: nearly always it is there, and decoded already
+        # HOT: the collection nearly always exists and is already decoded.
+        if memory is not None:
             space: Space = memory.spaces[self.keyspace]
             live = space.map.live(key, type_, self.now_ms)
             if live is not None:
@@ -245,7 +254,7 @@ class KeyspaceReader:
         return shown
 
     def _decoded(self, key: bytes, stored: Entry) -> Any:
-        """Decode a collection. If the engine cannot keep it, the most recent ones are kept here."""
+        """Decode a collection. If the engine cannot keep the result, cache it in `_live`."""
         place, space = (self.keyspace, key), self._engine.spaces[self.keyspace]
         value, live = self._live.pop(place, (b"", None))
         self._live_bytes -= len(value)
@@ -264,17 +273,17 @@ class KeyspaceReader:
         return live
 
     def reply_from(self, key: bytes, entry: Entry, work: Callable[[Pause | None], T]) -> T:
-        """Return work(pause): a command's reply or batch, for which it reads all of a key's value.
+        """Return the result of `work`, which builds a reply or batch from a key's whole value.
 
-        Raises Postponed if that is large. So `work` may run on another thread, and not use a
-        reader.
+        On an event loop, raises Postponed if the value is large. `work` then runs on another
+        thread, so it must not use a reader.
         """
         if is_large(entry) and self._may_postpone():
             raise Postponed("reply", self.keyspace, key, work, entry)
         return work(None)
 
     def postpone(self, job: str, keyspace: int, work: Callable[[Pause], None]) -> None:
-        """Raise Postponed for work on a whole keyspace; or return, if the command can't wait."""
+        """Raise Postponed for work on a whole keyspace. Just return if postponing is impossible."""
         if self._may_postpone():
             raise Postponed(job, keyspace, b"", work, None)
 
@@ -287,7 +296,7 @@ class KeyspaceReader:
         return not self._writer.may_block and not self._writer.lock.is_mine()
 
     def usage(self) -> KeyUsage:
-        """Return the keys' usage. If no eviction policy records it, the first call starts that."""
+        """Return the keys' LRU or LFU scores. If none are being recorded, start recording now."""
         usage: KeyUsage = self._writer.room.eviction.remember()
         self._writer.usage = usage
         usage.set_time(self.now_ms)
@@ -298,7 +307,8 @@ class KeyspaceReader:
         memory = self._memory
         if memory is None:
             return self._stored(key) is not None
-        space: Space = memory.spaces[self.keyspace]  # HOT: this way the value is not copied
+        # HOT: look up only the deadline, so that the value is not copied.
+        space: Space = memory.spaces[self.keyspace]
         deadline_ms = space.map.deadline(key)
         is_over = 0 < deadline_ms <= self.now_ms
         if space.hashes is not None and not is_over:
@@ -324,13 +334,14 @@ class KeyspaceReader:
             return len(self._engine.spaces[self.keyspace])
         found = 0
         start: bytes | None = b""
-        while start is not None:  # a full scan, but only while slots move between shards
+        # This full scan is needed only while slots move between shards.
+        while start is not None:
             keys, start = self.keys(start)
             found += len(keys)
         return found
 
     def count_in_memory(self, start: bytes, stop: bytes) -> int | None:
-        """Return the number of keys in [start, stop), served or not; None with the lsm engine."""
+        """Return the number of keys in [start, stop), ignoring `served`; None with lsm."""
         if self._memory is None:
             return None
         self._note_all()
@@ -378,8 +389,9 @@ class KeyspaceReader:
     ) -> T:
         """Return make(slices, lookup): a command's reply from the keys of [start, stop), in order.
 
-        wanted: how many keys it probably needs. Raises Postponed if many have expired. So `make`
-        may run again on another thread, and not use a reader.
+        wanted: how many keys `make` probably needs.
+        On an event loop, raises Postponed if many keys have expired. `make` then runs again on
+        another thread, so it must not use a reader.
         """
 
         def slices() -> Iterator[list[bytes]]:
@@ -401,24 +413,29 @@ class KeyspaceReader:
         return make(slices(), self.stored)
 
     def random_key(self, draw: int) -> bytes | None:
-        """Return a key that `draw`, any non-negative integer, picks; None if there are no keys."""
+        """Return a key chosen by the random number `draw` (>= 0); None if there are no keys."""
         self._note_all()
         space = self._engine.spaces[self.keyspace]
         for attempt in range(100):
-            size = space.estimate_count()  # an exact count may take long
+            # Use the estimate, because an exact count may take long.
+            size = space.estimate_count()
             if size == 0:
                 return None
             try:
                 key = space.key_at((draw + attempt) % size)
-            except IndexError:  # the estimate was too high: the last keys are deleted
+            except IndexError:
+                # The estimate was too high, because it included deleted keys.
                 break
             if self._shown([key]) and not is_expired(space.get(key) or b"", self.now_ms):
                 return key
-        # No luck, as with a hundred expired keys in a row: search the keyspace for a live one.
+        # Random picks found no live key, perhaps because many have expired. Scan for one instead.
         return self.reply_from_keys(partial(_one_of_first, draw))
 
     def at(self, keyspace: int) -> KeyspaceReader:
-        """Return a reader of another keyspace at the same time. Its reads count as this one's."""
+        """Return a reader of another keyspace, with the same `now_ms`.
+
+        Its reads are recorded in this reader's `reads_at` and `expired`.
+        """
         return self if keyspace == self.keyspace else _Sibling(self, keyspace)
 
     # -- private ---------------------------------------------------------------------------------
@@ -433,7 +450,8 @@ class KeyspaceReader:
             stored = self._engine.spaces[self.keyspace].get_at_hand(key)
             return self._read(key) if stored is ... else stored
         space: Space = self._memory.spaces[self.keyspace]
-        return space.map.get(key)  # type: ignore[no-any-return]  # HOT: get(), without a call
+        # HOT: this is Space.get(), inlined to save a call.
+        return space.map.get(key)  # type: ignore[no-any-return]
 
     def _read(self, key: bytes) -> Stored | None:
         """Read a large collection from disk."""
@@ -467,7 +485,7 @@ def _from_snapshot(
     served: bytes | None,
     pause: Pause,
 ) -> T:
-    """KeyspaceReader.reply_from_keys(), in the background."""
+    """Do the work of KeyspaceReader.reply_from_keys() on a snapshot, in a background thread."""
     with writer.lock:
         writer.group_commit.check_open()
         engine, now_ms = writer.engine, writer.expiry.passed_ms()
@@ -503,7 +521,7 @@ def _decode(space: Any, lock: Lock, key: bytes, stored: Entry, pause: Pause) -> 
 
 
 def _onward(last: bytes, reverse: bool) -> bytes:
-    """Where the slice after one that ended with `last` starts (in reverse: stops)."""
+    """Return the `start` of the slice that follows key `last`; in reverse, its `stop`."""
     return last if reverse else last + b"\0"
 
 

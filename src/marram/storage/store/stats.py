@@ -1,4 +1,4 @@
-"""The shapes of Store.stats(). They are plain dicts, so the store imports this for types only.
+"""The TypedDicts that Store.stats() returns. The store imports this module only for type checks.
 
 Not here: the numbers, which each part of the store keeps.
 Threading: types only.
@@ -19,7 +19,7 @@ class PositionStats(TypedDict):
 
 
 class KeyspaceStats(TypedDict):
-    """One keyspace that has keys; estimates with the lsm engine."""
+    """The statistics of one non-empty keyspace. With the lsm engine they are estimates."""
 
     keys: int
     volatile_keys: int
@@ -27,7 +27,7 @@ class KeyspaceStats(TypedDict):
 
 
 class EvictionStats(TypedDict):
-    """The memory limit. Without one the bytes are not counted."""
+    """Statistics on the size limit and eviction. `bounded_bytes` is 0 if there is no limit."""
 
     policy: str
     max_bytes: int
@@ -45,7 +45,7 @@ class LogStats(TypedDict):
 
 
 class HistoryStats(TypedDict):
-    """The old logs. "kept" counts what recovery does not need."""
+    """Statistics on old logs. The kept_* fields count the logs that recovery no longer needs."""
 
     oldest_sequence: int
     kept_logs: int
@@ -84,7 +84,7 @@ class CheckpointStats(TypedDict):
 
 
 class RecoveryStats(TypedDict):
-    """What the opening did."""
+    """What recovery did when the store was opened."""
 
     replayed_batches: int
     cut_bytes: int
@@ -107,7 +107,7 @@ class BackupStats(TypedDict):
 
 
 class StoreStats(EngineStats):
-    """All figures of a store."""
+    """All statistics of a store."""
 
     engine: str
     durability: str

@@ -3,7 +3,7 @@
 Writers go on during a switch. Their batches gather in the open commit group, and only their wait
 for durability is longer. The steps:
 
-    1. sync the old log, beside the writers
+    1. sync the old log, while writers continue
     2. take the log (group_commit.py); write a mark that ends it, and sync the rest
     3. create the new log, whose header names the old one's end
     4. give the new log to the writers
@@ -37,7 +37,10 @@ _EPOCH_LIMIT = 2**63
 _WRITING_WAIT_S = 0.001
 
 DELETIONS_BYTES = 2 * LAST_RESERVE
-"""What the log keeps for deletions while a checkpoint takes the rest of the disk; they get half."""
+"""The log space that stays reserved while a checkpoint uses the rest of a nearly full disk.
+
+Ordinary deletions may use half of this space. The other half is LAST_RESERVE.
+"""
 
 
 class LogFiles:
@@ -64,9 +67,12 @@ class LogFiles:
         self._clock = clock
         self._history = history
         self.earlier_bytes: int = recovered.live_log_bytes
-        self._ended_bytes = 0  # of all logs that ended since the store was opened
-        self._epoch_lock = threading.Lock()  # its own, so that an election waits for no checkpoint
-        self._sync_lock = threading.Lock()  # a log is not closed while it is being synced
+        # This is the total size of the logs that have ended since the store was opened.
+        self._ended_bytes = 0
+        # raise_epoch() has its own lock, so that an election never waits for a checkpoint.
+        self._epoch_lock = threading.Lock()
+        # This lock keeps a log from being closed while it is being synced.
+        self._sync_lock = threading.Lock()
         self._syncer: Task | None = None
         self._stop_syncer = threading.Event()
 
@@ -86,13 +92,16 @@ class LogFiles:
         return self.earlier_bytes + self._group_commit.log.end
 
     def written_bytes(self) -> int:
-        """Return a running count of the log's bytes. Only its differences have a meaning."""
+        """Return a running count of the bytes logged.
+
+        Only differences between calls are meaningful.
+        """
         return self._ended_bytes + self._group_commit.log.end
 
     # -- syncing ---------------------------------------------------------------------------------
 
     def sync(self) -> None:
-        """Make what is in the log durable. Raises OSError, after it has stopped the store."""
+        """Sync the current log. If that fails, stop the store and raise the OSError."""
         log = self._group_commit.log
         if log.synced < log.end:
             self._sync_file(log)
@@ -100,7 +109,8 @@ class LogFiles:
     def _sync_file(self, log: LogWriter) -> None:
         with self._sync_lock:
             if log is not self._group_commit.log:
-                return  # it was switched meanwhile, which synced it
+                # Another thread has switched to a new log, and has synced `log` in doing so.
+                return
             began_ns = self._env.monotonic_ns()
             try:
                 if log.synced < log.end:
@@ -111,15 +121,17 @@ class LogFiles:
             self._group_commit.note_sync(began_ns)
 
     def _sync_periodically(self) -> None:
-        # Twice an interval: a writer that finds the last sync a whole interval old syncs by itself.
+        # Sync twice per interval, because a writer has to do the sync itself if the last sync is a
+        # whole interval old.
         while not self._stop_syncer.wait(self._options.interval_ms / 2000):
             if self._group_commit.failure is not None:
                 return
-            with contextlib.suppress(OSError):  # it has stopped the store
+            # On an error, sync() has already stopped the store, and later calls report that.
+            with contextlib.suppress(OSError):
                 self.sync()
 
     def raise_epoch(self, epoch: int) -> None:
-        """Write batches in a higher epoch from here on. That is durable when this returns.
+        """Raise the epoch of all future batches. The new epoch is durable when this returns.
 
         Raises InvalidArgument if the epoch is not higher, StoreFull if the log has no room to
         record it: neither changes anything. Raises StoreFailed.
@@ -153,9 +165,10 @@ class LogFiles:
     # -- switching -------------------------------------------------------------------------------
 
     def switch(self, store_id: bytes, kept_bytes: int | None) -> None:
-        """Continue in a new log. Raises OSError: the old one goes on, or the store has failed.
+        """Switch to a new log file.
 
-        kept_bytes: on a disk that is low, all that the logs may reserve ahead; else None.
+        kept_bytes: if disk space is low, the most that the logs may preallocate; otherwise None.
+        Raises OSError. The old log then stays in use, unless the error has stopped the store.
         """
         group_commit, positions = self._group_commit, self._positions
         group_commit.check_not_failed()
@@ -163,13 +176,14 @@ class LogFiles:
         old = group_commit.take_log()
         try:
             with group_commit.lock:
-                old.reserve(positions.open_bytes, 0)  # for the mark
+                # Reserve space for the mark that ends the old log.
+                old.reserve(positions.open_bytes, 0)
         except BaseException:
             group_commit.give_log()
             raise
         try:
-            # The old log must be whole on disk before the new one has anything, or recovery would
-            # find a hole.
+            # The old log must be completely on disk before anything is written to the new log, or
+            # recovery could find a gap.
             old.mark(positions.last_written, positions.epoch, self._clock.now_ms())
             self._sync_file(old)
         except BaseException as error:
@@ -198,7 +212,7 @@ class LogFiles:
         self.close_ended(old)
 
     def _create(self, header: LogHeader, old: LogWriter, kept_bytes: int | None) -> LogWriter:
-        """Create the log after `old`. Raises OSError, and may leave a file for abandon() then."""
+        """Create the log that follows `old`. After an OSError, abandon() must remove the file."""
         open_bytes = self._positions.open_bytes
         if kept_bytes is None:
             return LogWriter.create(self._env, self._directory, header, open_bytes)
@@ -206,9 +220,12 @@ class LogFiles:
         return LogWriter.create(self._env, self._directory, header, open_bytes + kept_bytes, 0)
 
     def abandon(self, number: int, new: LogWriter | None, error: BaseException) -> None:
-        """Remove a new log after `error`, and give the old one back to the writers, or fail."""
+        """Undo a switch that failed with `error`: remove the new log, and resume in the old log.
+
+        Stops the store if the switch cannot be undone, or if `error` is a permanent I/O error.
+        """
         path = layout.log_path(self._directory, number)
-        # An interrupt may come when the writers have the new log already.
+        # An interrupt may arrive after the writers got the new log. Then it is too late to undo.
         is_final = new is not None and new is self._group_commit.log
         try:
             if not is_final:
@@ -218,7 +235,8 @@ class LogFiles:
                     self._env.remove(path)
                     self._env.sync_dir(self._directory)
         except OSError as second:
-            # The file may be back after a crash, and name an end that the old log has passed.
+            # Stop the store. The new log may reappear after a crash, and its header records where
+            # the old log ends, so the old log must not grow.
             is_final, error = True, second
         if isinstance(error, OSError) and error.errno not in TRANSIENT_ERRORS:
             is_final = True
@@ -230,7 +248,7 @@ class LogFiles:
             log.close()
 
     def shrink(self, kept_bytes: int) -> None:
-        """Free the space reserved in the current log, except for this much. Raises OSError."""
+        """Free the current log's preallocated space, except for `kept_bytes`. Raises OSError."""
         log = self._group_commit.take_log()
         try:
             self._shrink(log, kept_bytes)
@@ -240,7 +258,10 @@ class LogFiles:
         self._group_commit.give_log()
 
     def _shrink(self, log: LogWriter, kept_bytes: int) -> None:
-        """Reserve only the open group's room in a log that the caller holds, and `kept_bytes`."""
+        """Free a log's preallocated space, except for the open group's size plus `kept_bytes`.
+
+        The caller must hold the log (take_log()).
+        """
         with self._group_commit.lock, contextlib.suppress(FileBusy):
             log.give_back(self._positions.open_bytes + kept_bytes)
 
@@ -253,7 +274,7 @@ class LogFiles:
             self._syncer.join()
 
     def is_in_place(self) -> bool:
-        """Whether the current log is still in the directory. If that is unknown, it is not."""
+        """Whether the current log is still in the directory. Returns False if the check fails."""
         try:
             return self._group_commit.log.file.is_in_place()
         except OSError:
@@ -261,14 +282,16 @@ class LogFiles:
 
     def close(self) -> None:
         """Close the current log, once no other thread writes or syncs it. Raises OSError."""
-        while self._group_commit.is_writing():  # only in a store that has failed meanwhile
+        # Another thread can still be writing here only if the store has failed.
+        while self._group_commit.is_writing():
             self._env.wait(_WRITING_WAIT_S)
         self.close_ended(self._group_commit.log)
 
     def finish(self, time_ms: int | None) -> CloseNote:
-        """Write and sync all batches for a clean close; return the end. Raises StoreFailed.
+        """Write and sync all batches for a clean close; return where the log ends.
 
-        time_ms: that of the mark which ends the log; None for no mark.
+        time_ms: the timestamp of the final mark frame; None to write no mark.
+        Raises StoreFailed.
         """
         group_commit, positions = self._group_commit, self._positions
         group_commit.wait(positions.last, None, True)
@@ -277,7 +300,8 @@ class LogFiles:
             log.sync()
             if time_ms is not None:
                 self._mark_end(log, time_ms)
-            with contextlib.suppress(FileBusy):  # the next opening cuts it
+            # If the file is busy, its unused space is cut off when the store is next opened.
+            with contextlib.suppress(FileBusy):
                 log.trim()
         except OSError as error:
             group_commit.fail(error)
@@ -286,10 +310,12 @@ class LogFiles:
 
     def _mark_end(self, log: LogWriter, time_ms: int) -> None:
         try:
-            log.max_growth = 0  # only the mark is to come
+            # Preallocate nothing extra, because the mark is the log's last frame.
+            log.max_growth = 0
             log.reserve(0, 0)
         except OSError as error:
-            if error.errno not in TRANSIENT_ERRORS:  # on a full disk it ends without the mark
+            # A full disk is not an error here: the log then ends without the mark.
+            if error.errno not in TRANSIENT_ERRORS:
                 raise
         else:
             log.mark(self._positions.last, self._positions.epoch, time_ms)

@@ -1,4 +1,4 @@
-"""Group commit: from a numbered batch to its committed position.
+"""Group commit: makes numbered batches durable, and tracks which of them are committed.
 
 positions.py     how far batches have got: open, in flight, replicating, committed
 group.py         a commit group: the batches that share a sync

@@ -1,7 +1,7 @@
 """A commit group: the batches that share a sync, laid out as frames, and the keys they change.
 
-A frame holds batches of one epoch. The batches of a primary keep its epoch, and its time (rule
-batches-keep-their-time).
+All batches in a frame have the same epoch. Batches received from a primary keep the epoch and the
+timestamp that the primary gave them (rule batches-keep-their-time).
 
 Not here: filling a group, and its stages (positions.py).
 
@@ -23,32 +23,35 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # compiled, it is inlined
+# Compiled code inlines this function instead of importing it.
+if not cython.compiled:
     from marram.foundation.coding.raw import first_of
 
 Point = tuple[int, int, int, int, int]
 """A point in the log: (log number, offset, last batch before it, its epoch, history checksum)."""
 
 OWN_TIME: Final = -1
-"""As a frame's time: the time at which it is written."""
+"""A placeholder for Pending.time_ms: the frame gets its timestamp when it is written to the log."""
 
 SHARED_BYTES: Final = knob("store.group.shared_bytes", 16 * 1024 * 1024)
-"""A replica joins its primary's frames into one until that has this size."""
+"""A frame stops accepting more batches at this size, as when a replica merges received frames."""
 
-_SHARED_BYTES = SHARED_BYTES  # C constants when compiled: no look-up by name
+# Compiled, these aliases are C constants, which need no lookup by name.
+_SHARED_BYTES = SHARED_BYTES
 _SPAN_BITS = SPAN_BITS
 
 BATCH_BYTES_MAX: Final = 2**32 - 1 - SHARED_BYTES
-"""The largest batch: its frame, with the batches before it, must stay below 4 GiB."""
+"""The size limit of a batch. A frame must stay below 4 GiB, and may already hold SHARED_BYTES."""
 
-# Beyond this many, a group of a primary's frames marks all keys at once.
+# Once a group has more keys than this, further rows from a primary are not recorded one by one. The
+# group sets `everything` instead.
 _MANY_KEYS = knob("store.group.many_keys", 16 * 1024)
 
-_WIDE = frozenset((DELETE_RANGE, SWAP))  # changes of more than one key
+_WIDE = frozenset((DELETE_RANGE, SWAP))  # the kinds of change that affect many keys
 
 
 def check_size(size_bytes: int) -> None:
-    """Raise InvalidArgument if a batch of this size fits no frame."""
+    """Raise InvalidArgument if a batch of this size is too large for a frame."""
     if size_bytes > BATCH_BYTES_MAX:
         raise InvalidArgument(
             f"a batch of {size_bytes} bytes is too large, the limit is {BATCH_BYTES_MAX}: "
@@ -59,7 +62,7 @@ def check_size(size_bytes: int) -> None:
 class Pending:
     """A frame that is not written yet: `count` batches of one epoch, from number `first` on.
 
-    time_ms: OWN_TIME, or a primary's time.
+    time_ms: the timestamp from the primary, or OWN_TIME for batches that originate here.
     chain: the history checksum after the batches; -1 if it is still to be computed.
     """
 
@@ -79,8 +82,8 @@ class Group:
 
     written: how many of its frames are in the log.
     keys: the keys that it changes, in any keyspace.
-    everything: any key may be changed: by a range deletion, a swap of keyspaces, or one of very
-    many rows from a primary.
+    everything: treat every key as changed. This is set by a range deletion, by a swap of keyspaces,
+        and when a primary sends too many rows to track.
     """
 
     __slots__ = ("everything", "first", "frames", "keys", "last", "size_bytes", "written")
@@ -95,11 +98,14 @@ class Group:
 
     def frame_for(self, first: int, epoch: int, time_ms: int) -> Pending:
         """Return the frame for the next batch, number `first`; start a new one if needed."""
-        if len(self.frames) > self.written:  # an interrupted writer may have written them all
+        # Only an unwritten frame can be extended. An interrupted thread may have written all of
+        # this group's frames before the group was reopened.
+        if len(self.frames) > self.written:
             frame = self.frames[-1]
             if (
                 frame.epoch == epoch
-                and frame.time_ms >> _SPAN_BITS == time_ms >> _SPAN_BITS  # OWN_TIME is apart, too
+                # This also keeps OWN_TIME, which is negative, apart from real timestamps.
+                and frame.time_ms >> _SPAN_BITS == time_ms >> _SPAN_BITS
                 and frame.size_bytes < _SHARED_BYTES
             ):
                 return frame
@@ -119,20 +125,22 @@ class Group:
         self.last = later.last
 
     def mark(self, batch: Batch, is_part: bool) -> bool:
-        """Add a batch's keys; return whether a lock-free reader may see it half applied.
+        """Record a batch's keys; return whether a lock-free reader may see the batch half applied.
 
         is_part: other batches are applied under the same sequence number.
         """
         keys, before = self.keys, len(self.keys)
         if type(batch) is Puts:
             puts: Puts = batch
-            # A key that the group had already counts as changed twice by this batch. Finding out
-            # would cost more than the few readers that needlessly read again.
+            # A batch can be seen half applied if it changes a key twice. A key from an earlier
+            # batch of the group is counted as such a duplicate too: telling the cases apart would
+            # cost more than the few needless retries by readers.
             keys.add_all(puts.keys)
             return len(keys) - before < len(puts.keys) or is_part
         if type(batch) is FramedPuts:
             rows: FramedPuts = batch
-            if before > _MANY_KEYS:  # marking each would be a cache miss
+            # In a set this large, adding each key would cost a CPU cache miss.
+            if before > _MANY_KEYS:
                 self.everything = True
                 return True
             keys.add_rows(first_of(rows.data), rows.places, rows.count)
@@ -140,7 +148,9 @@ class Group:
         is_wide = False
         for change in batch.changes:
             keys.add(change[2])
-            if change[0] in _WIDE and change[2] != change[3]:  # a logged time is an empty range
+            # Ignore empty ranges, which change no key. log_time() in engines/engine.py deletes such
+            # a range to record the time in the log.
+            if change[0] in _WIDE and change[2] != change[3]:
                 is_wide = True
         count = len(batch.changes)
         if is_wide:
@@ -149,10 +159,10 @@ class Group:
 
 
 class Unit:
-    """Batches that will be one batch in the log, as those of a MULTI or a script.
+    """Several batches that are logged as one batch, such as the writes of a MULTI or a script.
 
-    frame: the frame that has its sequence number; None until its first part is written.
-    parts: its batches, encoded.
+    frame: the frame that will contain the combined batch; None until the first part is written.
+    parts: the encoded batches so far.
     """
 
     __slots__ = ("frame", "parts")

@@ -36,7 +36,7 @@ from marram.storage.store.commit.group import Group
 from marram.storage.store.commit.positions import LogPositions
 from marram.storage.store.commit.wait_queue import Waiter, WaitQueue, describe
 
-# Batches that are longer on average are written without joining them.
+# If a frame's batches are larger than this on average, they are written without being concatenated.
 _PIECE_BYTES = knob("store.group_commit.piece_bytes", 4096)
 
 
@@ -47,7 +47,8 @@ class GroupCommit:
     closed: the error that every use raises; None while the store is open.
     failure: the error that stopped the log; None while it works.
     sync_each: every group is synced.
-    sync_within_ns: otherwise a group is synced if the last sync is older than this; 0: never.
+    sync_within_ns: without `sync_each`, a group is synced if the last sync is older than this. 0
+        means never.
     synced_ns: when the last successful sync began.
     """
 
@@ -88,7 +89,7 @@ class GroupCommit:
         self.closed: Closed | None = None
         self.failure: BaseException | None = None
         self._holder: Waiter | None = None
-        # Written by the log holder:
+        # Only the thread that holds the log changes these fields.
         self.log: LogWriter = log
         self.synced_ns: int = env.monotonic_ns()
         self.figures: Figures = Figures()
@@ -102,7 +103,7 @@ class GroupCommit:
         self.check_not_failed()
 
     def check_not_closed(self) -> None:
-        """Raise Closed or Forked. This is enough for what a failed store can still answer."""
+        """Raise Closed or Forked if the store is closed. A failed store passes this check."""
         if self.closed is not None:
             raise type(self.closed)(str(self.closed))
 
@@ -113,13 +114,17 @@ class GroupCommit:
             raise StoreFailed(why) from self.failure
 
     def check_outermost(self) -> None:
-        """What a user's call checks first. Raises RecursionError (rule stack-first), Reentered."""
+        """Check that a public call may begin: enough stack is left, and the call is not reentrant.
+
+        Raises RecursionError (rule stack-first), Reentered.
+        """
         check_stack()
         self.check_not_reentered()
 
     def check_not_reentered(self) -> None:
         """Raise Reentered in a finalizer or signal handler that interrupts a call of the store."""
-        holder = self._holder  # read once: the caller may not have the lock
+        # Read `_holder` only once. The caller may not hold the lock, so the field can change.
+        holder = self._holder
         if self.lock.is_mine() or (
             holder is not None and holder.thread == get_ident() and self._is_log_in_use()
         ):
@@ -128,20 +133,22 @@ class GroupCommit:
     def fail(self, error: BaseException) -> None:
         """Stop the log for good, and wake all waiting threads."""
         if not str(error):
-            error.args = (describe(error),)  # many messages quote it
+            # Give the error a text, because many later error messages include str(error).
+            error.args = (describe(error),)
         with self.lock:
             self.failure = self.failure or error
             self._wake()
 
     def after_fork(self, error: Closed | None) -> None:
-        """In a forked child, which lacks the threads that had the lock or the log.
+        """Release the lock and the log in a forked child, where their holders no longer exist.
 
-        error: what every use raises from now on, if anything.
+        error: if not None, every later use of the store raises this error.
         """
         self.lock.reset()
         self._holder = None
         if error is not None:
-            self.closed = self.failure = error  # so that nothing is written to the parent's log
+            # Setting `failure` keeps the child from writing to the parent's log.
+            self.closed = self.failure = error
 
     # -- making batches durable ------------------------------------------------------------------
 
@@ -170,14 +177,17 @@ class GroupCommit:
             except BaseException as error:
                 self._abandon(waiter, error)
                 if not isinstance(error, OSError) or self.failure is None:
-                    raise  # also a signal handler's TimeoutError, which has not stopped the log
+                    # Propagate every error that has not stopped the log. That includes a signal
+                    # handler's TimeoutError, although it is an OSError.
+                    raise
 
     def flush(self, waiter: Waiter | None = None, may_sync: bool = True) -> bool:
-        """Make the open group durable if that needs no wait for another thread. For event loops.
+        """Make the open group durable, unless that means waiting for another thread.
 
-        Returns False if the caller has to wait() instead: another thread holds the log, this one
-        has the store's lock, or a sync is needed and `may_sync` forbids it. An OSError stops the
-        log, and another Exception reopens the group; only interrupts are raised.
+        This is for event loops. Returns False if the caller must use wait() instead: another thread
+        holds the log, this thread holds the store's lock, or a sync is needed and `may_sync` is
+        False. An OSError stops the log, and any other Exception reopens the group. Only interrupts,
+        such as KeyboardInterrupt, are raised.
         waiter: an idle Waiter(0, True) of this thread, to be reused.
         """
         if self.lock.is_mine() or (not may_sync and self.must_sync()):
@@ -201,8 +211,9 @@ class GroupCommit:
     def write_through(self, data: bytes) -> bool:
         """Store the next batch in the log's mapped memory, if it can be committed at once.
 
-        That is so if no batch is ahead of it, and no sync, replica or listener is involved. Returns
-        False if it has to join the open group instead. The caller has the lock.
+        That requires that no earlier batch is waiting, and that no sync, replica or listener is
+        involved. Returns False if the batch must join the open group instead. The caller holds the
+        lock.
         """
         if self._holder is not None or self.positions.in_flight is not None:
             return False
@@ -216,7 +227,8 @@ class GroupCommit:
         try:
             self.log.write(data, 1, self.positions.last + 1, self.positions.epoch, now_ms)
         except OSError as error:
-            self.fail(error)  # the wait for the batch raises it
+            # The caller gets the error later, when it waits for the batch.
+            self.fail(error)
             return False
         return True
 
@@ -260,7 +272,9 @@ class GroupCommit:
     # -- holding the log in order to change it ---------------------------------------------------
 
     def take_log(self) -> LogWriter:
-        """Wait for the log, and hold it until give_log() or restart(). Writers go on meanwhile.
+        """Wait until the log is free, and hold it until give_log() or restart().
+
+        Meanwhile, other threads can still add batches to the open group.
 
         Raises StoreFailed, Reentered.
         """
@@ -273,7 +287,9 @@ class GroupCommit:
                     group = None
                     if self._is_held_by_other(waiter):
                         self.wait_queue.add(waiter)
-                    elif self.positions.open.written:  # an interrupted holder wrote half of it
+                    elif self.positions.open.written:
+                        # An interrupted holder wrote only a part of the open group. Finish that
+                        # group first.
                         group = self._take_group(waiter)
                     else:
                         self._holder = waiter
@@ -293,16 +309,20 @@ class GroupCommit:
         error: BaseException | None = None,
         switched: Callable[[], None] | None = None,
     ) -> None:
-        """End take_log(): continue in the same log or in `log`, or fail with `error`.
+        """Release the log that take_log() returned.
 
-        switched: called under the lock once `log` is the store's. Raises OSError if `log` has no
-        room for the open group; the caller still holds the old log then.
+        log: if given, the store continues in this new log.
+        error: if given, the store stops with this error instead.
+        switched: called under the lock, once `log` has become the current log.
+        Raises OSError if `log` has no space for the open group. The caller then still holds the old
+        log.
         """
         with self.lock:
             if error is not None:
                 self.fail(error)
             elif log is not None:
-                log.reserve(self.positions.open.size_bytes, 0)  # its room was in the old log
+                # The open group's space was reserved in the old log, so reserve it again.
+                log.reserve(self.positions.open.size_bytes, 0)
                 self.log = log
                 if switched is not None:
                     switched()
@@ -312,11 +332,14 @@ class GroupCommit:
     def restart(
         self, log: LogWriter, sequence: int, epoch: int, *, is_committed: bool = True
     ) -> None:
-        """End take_log(): continue in a log of another history, whose last batch is `sequence`.
+        """Release the log after take_log(), and continue in a log with a different history.
 
-        Threads that wait for later batches get OutcomeUnknown. is_committed: False if set_bound()
-        will say when that batch is committed. The open group must be empty. The caller has the
-        lock, and replaces the engine's map before it releases it.
+        This follows a rollback or the installation of a full copy. The open group must be empty.
+        The caller holds the lock, and must replace the engine's map before releasing the lock.
+
+        sequence: the last batch of the new history. Threads that wait for later batches get
+            OutcomeUnknown.
+        is_committed: if False, batch `sequence` is not committed until set_bound() allows it.
         """
         assert not self.positions.open.size_bytes, "written, and neither in the log nor refused"
         self.log = log
@@ -328,33 +351,40 @@ class GroupCommit:
     # -- a waiter's steps ------------------------------------------------------------------------
 
     def _next_step(self, waiter: Waiter) -> Group | None:
-        """Return the group that the waiter is to write, as the log holder.
+        """Return the group that the waiter must now write as the log holder, or None.
 
-        None if it was put into the wait queue and is to sleep, or is to check its batch again.
+        After None, the waiter must sleep if it was added to the wait queue, and otherwise check its
+        batch again.
         Raises OutcomeUnknown.
         """
         queue, positions = self.wait_queue, self.positions
         with self.lock:
             if waiter.is_asleep():
-                queue.remove(waiter)  # its commit delay is over
+                # The waiter woke up by itself, at the end of its commit delay.
+                queue.remove(waiter)
             is_reached = self._is_reached(waiter)
             if not is_reached:
                 waiter.check_reachable(self.failure, positions.last)
             if is_reached or positions.durable >= waiter.sequence:
-                # Its batch is written. If it was handed the log, it passes that on.
+                # The waiter's batch is already durable. If the log was handed to this waiter, pass
+                # the log on.
                 if self._holder is not None and not self._is_held_by_other(waiter):
                     self._holder = None
                     self._wake()
                 if not is_reached:
-                    queue.add(waiter)  # for replicas
+                    # Sleep until enough replicas have the batch.
+                    queue.add(waiter)
                 return None
-            # A commit delay pays only if the threads that it waits for share a sync.
+            # A commit delay (wait_queue.py) saves syncs, so it is used only if every group is
+            # synced.
             expects_more = self.sync_each and queue.expects_more(
                 positions.in_flight is not None, self.monotonic_ns
             )
             if self._is_held_by_other(waiter):
                 if self.sync_each and not expects_more and not self._is_log_in_use():
-                    return self._take_group(waiter)  # the holder's delay was for this thread
+                    # The holder is delaying its write until more threads arrive, and this thread is
+                    # the last one expected. Take the log over and write now.
+                    return self._take_group(waiter)
             elif expects_more and queue.begin_delay(waiter, self.figures, self.monotonic_ns):
                 self._holder = waiter
             else:
@@ -385,7 +415,9 @@ class GroupCommit:
             if self.failure is None:
                 self.positions.end_flight(self.log)
             if self.sync_each and self._holder is not None and not self._holder.wants_log():
-                self.wait_queue.note_served(self.monotonic_ns)  # an event loop never delays
+                # Only threads that wait for a batch count toward the commit delay. An event loop
+                # calls flush(), which never delays.
+                self.wait_queue.note_served(self.monotonic_ns)
             self._holder = None
             self._wake()
 
@@ -397,7 +429,7 @@ class GroupCommit:
             )
 
     def _abandon(self, waiter: Waiter, error: BaseException) -> None:
-        """Clean up after an error at any of these steps, so that no thread waits for the waiter."""
+        """Clean up after an error in the waiter's thread, so that no other thread stays blocked."""
         with self.lock:
             if self._holder is waiter:
                 if self.positions.in_flight is not None and isinstance(error, OSError):
@@ -405,12 +437,17 @@ class GroupCommit:
                 else:
                     self.positions.cancel_flight()
                 self._holder = None
-                self.positions.advance()  # the group may have become durable just before
+                # The error may have interrupted end_flight() after the group became durable, but
+                # before `committed` was updated.
+                self.positions.advance()
             self.wait_queue.remove(waiter)
             self._wake()
 
     def _is_reached(self, waiter: Waiter) -> bool:
-        """Whether the waiter's batch has got far enough. Without the lock a yes may come late."""
+        """Whether the waiter's batch is committed, or durable if the waiter asks for no more.
+
+        Without the lock, a result of False may be out of date.
+        """
         if waiter.is_lost:
             return False
         reached = self.positions.durable if waiter.is_local else self.positions.committed
@@ -422,14 +459,17 @@ class GroupCommit:
         """Make the waiter the log holder, and return the group to write; None if there is none."""
         if self.positions.open.last < self.positions.open.first or self.failure is not None:
             return None
-        self._holder = waiter  # first: _abandon() cleans up only for the holder
+        # Set the holder before the flight begins. After an interrupt, _abandon() cancels the flight
+        # only if the waiter is the holder.
+        self._holder = waiter
         return self.positions.begin_flight()
 
     def _is_held_by_other(self, waiter: Waiter) -> bool:
         """Whether another thread holds the log.
 
-        The holder may be an outer call of this thread, which a signal handler or a finalizer
-        interrupts. If it was only handed the log, it does not count. If it uses it: Reentered.
+        The holder may be an outer call in this same thread, interrupted by a signal handler or a
+        finalizer. Returns False if that call has not begun to use the log, and raises Reentered if
+        it has.
         """
         holder = self._holder
         if holder is None or holder is waiter:
@@ -439,12 +479,15 @@ class GroupCommit:
         return holder.thread != waiter.thread
 
     def _is_log_in_use(self) -> bool:
-        """Whether the holder writes a group or changes the log: not only woken, or in its delay."""
+        """Whether the holder is writing a group or changing the log file.
+
+        Returns False if the holder has merely been woken, or is in its commit delay.
+        """
         holder = self._holder
         return self.positions.in_flight is not None or (holder is not None and holder.wants_log())
 
     def _wake(self) -> None:
-        """Wake the threads whose batches are done; if the log is free, hand it to another one."""
+        """Wake the threads whose batches are done, and hand the log to a waiter if it is free."""
         queue = self.wait_queue
         if queue.waiters or queue.listeners:
             is_free, is_over = self._holder is None, self.failure is not None

@@ -11,11 +11,15 @@ Three sequence numbers mark the borders: committed <= durable <= last. They only
 store takes over another server's history (restart()).
 
 Rule read-committed: a value is shown to a client only once it is committed. So that a read need not
-wait for unrelated writes, each stage knows the keys that it changes, and committed_at() returns the
-position that a reader of one key must wait for. Readers have no lock. That is safe because a writer
-marks a key before it changes the map, and a reader asks after it read the map; and because a group
-is added to its next stage before it is removed from the previous one. A reader may wait once too
-often, but never once too little.
+wait for unrelated writes, each stage records the keys that it changes, and committed_at() returns
+the position that a reader of one key must wait for. Readers take no lock, which is safe for two
+reasons:
+
+* A writer marks a key before changing the map, and a reader calls committed_at() after reading the
+  map.
+* A group is added to its next stage before it is removed from the previous stage.
+
+So a reader may wait needlessly, but never skips a necessary wait.
 
 Lock-free readers can also see a half-applied batch, if that changes a key more than once.
 `stepwise` is the newest such batch, and is set before the map changes; a reader that overlapped it
@@ -34,20 +38,21 @@ from marram.storage.log.writer import LogWriter
 from marram.storage.store.commit.group import OWN_TIME, Group, Point, Unit, new_group
 from marram.storage.store.commit.uncommitted import ReplicatingKeys
 
-_OWN_TIME = OWN_TIME  # a C constant when compiled: no look-up by name
+# Compiled, this alias is a C constant, which needs no lookup by name.
+_OWN_TIME = OWN_TIME
 
 
 class LogPositions:
     """The commit groups of one open store, and the sequence numbers that they have reached.
 
     last: the newest batch that was applied.
-    durable: the newest one in this node's log, synced as the store's durability asks.
-    committed: the newest one that is durable, and within `bound`.
+    durable: the newest batch in this node's log that is synced as the store's durability requires.
+    committed: the newest batch that is durable, and not beyond `bound`.
     bound: the newest batch that enough replicas have; None if no replicas are waited for.
-    point: the end of the durable part of the log. It is replaced in one step, for readers.
+    point: the end of the durable part of the log. It is replaced atomically, for lock-free readers.
     epoch: the epoch that new batches are written in.
     stepwise: the newest batch that lock-free readers may have seen half applied.
-    former_committed: what was committed of the history before the last restart().
+    former_committed: the value of `committed` just before the last restart().
     group_count: how many groups have become durable.
     open, in_flight: the groups in these stages.
     """
@@ -68,7 +73,7 @@ class LogPositions:
     )
 
     def __init__(self, log: LogWriter, last: int, epoch: int) -> None:
-        """last: the batch that ends `log`."""
+        """Start after batch `last`, which is the last batch in `log`."""
         self.group_count: int = 0
         self.committed: int = 0
         self.restart(log, last, epoch, True)
@@ -108,14 +113,14 @@ class LogPositions:
         return sequence
 
     def append_rest(self, data: bytes) -> None:
-        """Complete the batch of which append() has just been given the beginning."""
+        """Add the remaining bytes of the batch whose beginning was just passed to append()."""
         frame = self.open.frames[-1]
         frame.pieces.append(data)
         frame.size_bytes += len(data)
         self.open.size_bytes += len(data)
 
     def append_part(self, unit: Unit, data: bytes) -> int:
-        """Add an encoded batch to a unit; return the one sequence number of all its parts."""
+        """Add an encoded batch to a Unit; return the sequence number that all its parts share."""
         group, frame = self.open, unit.frame
         if frame is None:
             frame = unit.frame = group.frame_for(self.last + 1, self.epoch, _OWN_TIME)
@@ -166,7 +171,7 @@ class LogPositions:
     def begin_flight(self) -> Group:
         """Close the open group and return it, to be written. No other group may be in flight."""
         group, following = self.open, new_group(self.last)
-        # No calls from here on, so an interrupt comes before both steps or after both.
+        # No call may stand between these two assignments, so that no signal handler can run there.
         self.in_flight = group
         self.open = following
         return group
@@ -180,10 +185,11 @@ class LogPositions:
             self.in_flight = None
 
     def end_flight(self, log: LogWriter) -> None:
-        """Record that the group in flight is durable, and ends `log`."""
+        """Record that the group in flight is durable, and is now the last group in `log`."""
         group = self.in_flight
         assert group is not None
-        # On a replica that is catching up, the bound is past the group already.
+        # Keep tracking the group's keys if it has to wait for replicas. On a replica that is
+        # catching up, `bound` is already past the group.
         if self.bound is not None and self.bound < group.last:
             if self._replicating is None:
                 self._replicating = ReplicatingKeys()
@@ -194,7 +200,10 @@ class LogPositions:
         self.advance()
 
     def skip_stages(self, log: LogWriter) -> None:
-        """Number and commit one batch that was written straight to `log`, and applied."""
+        """Advance all positions past a batch that bypassed the commit groups.
+
+        The batch has already been written to `log` by GroupCommit.write_through(), and applied.
+        """
         sequence = self.last + 1
         self.open.first = sequence + 1
         self.open.last = self.last = sequence
@@ -203,7 +212,7 @@ class LogPositions:
         self.group_count += 1
 
     def advance(self) -> bool:
-        """Commit what is durable and within the bound; return whether `committed` moved."""
+        """Move `committed` up to `durable`, but not past `bound`; return whether it moved."""
         bound = self.bound
         reached = self.durable if bound is None else min(self.durable, bound)
         if reached <= self.committed:
@@ -220,7 +229,7 @@ class LogPositions:
     # -- questions -------------------------------------------------------------------------------
 
     def committed_at(self, key: bytes) -> int:
-        """Return the position that commits the key's newest value; 0 if that is committed."""
+        """Return the sequence number that a reader of `key` must wait for; 0 for no wait."""
         # The stages are read in the order in which a group passes through them.
         group = self.open
         if group.everything or group.keys.has(key):
@@ -228,7 +237,9 @@ class LogPositions:
         in_flight = self.in_flight
         if in_flight is not None and (in_flight.everything or in_flight.keys.has(key)):
             return in_flight.last
-        if self.open is not group:  # cancel_flight() may have moved a group back, past this reader
+        # Check again if the open group has changed. cancel_flight() may have moved a group back to
+        # the open stage after this reader checked that stage.
+        if self.open is not group:
             return self.committed_at(key)
         replicating = self._replicating
         return 0 if replicating is None else replicating.committed_at(key)
@@ -243,7 +254,7 @@ class LogPositions:
 
     @property
     def last_written(self) -> int:
-        """The last batch before the open group: the end of the log, while a thread has taken it."""
+        """The last batch before the open group. After take_log(), this is the log's last batch."""
         return self.open.first - 1
 
     @property
@@ -252,7 +263,7 @@ class LogPositions:
         return self.open.size_bytes
 
     def not_durable(self) -> tuple[Point, list[bytes], int]:
-        """Return `point`, the bytes of all batches after it, and the epoch of the last of them."""
+        """Return `point`, the encoded batches that are not durable yet, and `newest_epoch`."""
         groups = [group for group in (self.in_flight, self.open) if group is not None]
         frames = [frame for group in groups if group.last > self.durable for frame in group.frames]
         return self.point, [data for frame in frames for data in frame.pieces], self.newest_epoch

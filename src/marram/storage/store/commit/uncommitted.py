@@ -12,13 +12,15 @@ from marram.foundation.native.marks import Marks
 
 
 class ReplicatingKeys:
-    """For each such key, the position that commits its newest value."""
+    """Maps each key that awaits replication to the position that commits its newest value."""
 
     __slots__ = ("_everything", "_groups", "_positions")
 
     def __init__(self) -> None:
-        self._positions: dict[int, int] = {}  # by the key's hash
-        self._groups: deque[tuple[int, list[int]]] = deque()  # last position, hashes; oldest first
+        self._positions: dict[int, int] = {}  # hash(key) -> position
+        # Each entry has a group's last position and the hashes of its keys. The oldest group is
+        # first.
+        self._groups: deque[tuple[int, list[int]]] = deque()
         self._everything = 0  # the newest position that changed a range or a whole keyspace
 
     def add(self, last: int, keys: Marks, everything: bool) -> None:

@@ -9,9 +9,10 @@ in which a finalizer has called the store during a wait. Such a thread is woken,
 if it is still free.
 
 Commit delay: if every group is synced, a thread that could write the next group first waits until
-as many threads are back as shared the last one. It does so only if they came back quickly before,
-and for two sync times or _MAX_DELAY_NS at most. So 16 threads share one sync, instead of forming
-two groups that take turns. A single writer never waits.
+as many threads are waiting as shared the previous group. It does so only if those threads have
+recently been quick to write again, and for at most twice the average sync time or _MAX_DELAY_NS. So
+16 threads share one sync, instead of forming two groups that take turns. A single writer never
+waits.
 
 A listener waits for news, and not for a certain batch. It is notified after every commit, when the
 store has taken over another server's history, and when the store closes or fails.
@@ -34,14 +35,16 @@ from marram.foundation.native.gate import Gate, open_all
 from marram.storage.log.figures import Figures
 from marram.storage.store.clock import ask
 
-_MAX_DELAY_NS = 20_000_000  # one sync that hung raises the average for a long time
+# This caps the commit delay, because a single hung sync inflates the average sync time for a long
+# while.
+_MAX_DELAY_NS = 20_000_000
 
 
 class CommitListener(Protocol):
-    """Is notified when there may be new commits."""
+    """An object that is notified when there may be new commits."""
 
     def notify(self) -> None:
-        """Must never block, whatever code it interrupts."""
+        """Signal that there may be new commits. Must never block, whatever code it interrupts."""
         ...
 
 
@@ -55,11 +58,15 @@ class ThreadListener:
 
     def notify(self) -> None:
         """Wake the thread that is in listen(), or that calls it before the next clear()."""
-        with suppress(RuntimeError):  # notified already
+        # release() raises RuntimeError if a notification is already pending.
+        with suppress(RuntimeError):
             self._silence.release()
 
     def clear(self) -> None:
-        """Forget earlier notifications. To miss none: clear(), check for news, then listen()."""
+        """Forget earlier notifications.
+
+        To avoid missing a commit, call clear(), then check for new commits, then call listen().
+        """
         self._silence.acquire(blocking=False)
 
     def listen(self, timeout_s: float | None) -> bool:
@@ -79,7 +86,7 @@ class Waiter:
     is_local: it waits only until the batch is durable on this node.
     deadline_ns: when the wait times out; 0 for never.
     delay_until_ns: when its commit delay ends; 0 if it has none.
-    has_delayed: it has had the one commit delay that a wait may have.
+    has_delayed: a commit delay has been started. Each wait gets at most one.
     gate: where it sleeps; None while it is awake or writing.
     may_be_busy: its thread may be running other code, so it must not be handed the log.
     is_lost: its batch was discarded, because the store took over another server's history.
@@ -109,11 +116,11 @@ class Waiter:
         self.is_lost: bool = False
 
     def wants_log(self) -> bool:
-        """Whether it waits for the log itself, and not for a batch."""
+        """Whether the thread waits to hold the log, rather than for a batch to be committed."""
         return self.sequence == 0
 
     def is_asleep(self) -> bool:
-        """Whether it was put into the WaitQueue, and has not noticed a wake-up since."""
+        """Whether the waiter was added to the WaitQueue, and has not been woken since."""
         return self.gate is not None
 
     def sleep(self, monotonic_ns: Callable[[], int]) -> bool:
@@ -124,7 +131,9 @@ class Waiter:
             self.gate = None
             return True
         self.delay_until_ns = 0
-        return self.has_delayed  # a wait with a timeout has no commit delay
+        # A wait never has both a timeout and a commit delay, so `has_delayed` tells which of the
+        # two has ended.
+        return self.has_delayed
 
     def check_reachable(self, failure: BaseException | None, last: int) -> None:
         """Raise OutcomeUnknown if the batch can no longer be committed; Forked in a forked child.
@@ -151,20 +160,25 @@ class WaitQueue:
 
     def __init__(self) -> None:
         self.waiters: list[Waiter] = []
-        # A set in which each operation is one call into C, so that it needs no lock.
+        # This dict serves as a set. It needs no lock, because each operation is one call into C.
         self.listeners: dict[CommitListener, None] = {}
         self._main = main_thread().ident
-        # For the commit delay:
+        # The next three fields decide whether a commit delay is worthwhile.
         self._expected = 0  # how many threads were waiting when the last group became durable
-        self._served_ns = 0  # when that was; 0 once as many wait again
-        self._return_ns = 0  # how long it takes until they do: a moving average
+        # This is when the last group became durable. It is reset to 0 once `_expected` threads wait
+        # again.
+        self._served_ns = 0
+        # This is a moving average of the time until `_expected` threads wait again.
+        self._return_ns = 0
 
     def add(self, waiter: Waiter) -> None:
         """Add a waiter that is about to sleep()."""
         waiter.may_be_busy = waiter.thread == self._main
         waiter.gate = Gate(not (waiter.may_be_busy or waiter.deadline_ns or waiter.delay_until_ns))
         for other in self.waiters:
-            if other.thread == waiter.thread:  # an outer wait, which this one interrupts
+            # A finalizer or signal handler has interrupted an earlier wait of the same thread. That
+            # outer wait cannot proceed until the new wait ends.
+            if other.thread == waiter.thread:
                 other.may_be_busy = True
         self.waiters.append(waiter)
 
@@ -181,15 +195,16 @@ class WaitQueue:
     # -- waking ----------------------------------------------------------------------------------
 
     def notify_listeners(self) -> None:
-        """Notify the listeners that there may be news."""
+        """Notify the listeners that there may be new commits."""
         for listener in list(self.listeners):
             listener.notify()
 
     def wake(self, durable: int, committed: int, is_free: bool, is_over: bool) -> Waiter | None:
         """Notify the listeners, and wake the waiters whose batches have reached these positions.
 
-        is_free: no thread holds the log. If a waiter is handed it, that one is returned.
-        is_over: nothing more will be committed, so all are woken.
+        is_free: no thread holds the log.
+        is_over: nothing more will be committed, so all waiters are woken.
+        Returns the waiter to which the log is handed, or None.
         """
         self.notify_listeners()
         waiters = self.waiters
@@ -205,23 +220,28 @@ class WaitQueue:
             if is_over or waiter.is_lost or (not waiter.wants_log() and reached >= waiter.sequence):
                 woken.append(waiter)
             elif holder is None and is_free and (waiter.wants_log() or waiter.sequence > durable):
-                woken.append(waiter)  # none can be handed the log, so each tries to take it
+                # No waiter can safely be handed the log, so wake all that need it and let them
+                # compete.
+                woken.append(waiter)
             else:
                 asleep.append(waiter)
         self.waiters = asleep
         _wake_all(woken)
-        if holder is not None:  # last, so that the others can add new batches to its group
+        # Wake the new holder last, so that the other threads can add batches to its group.
+        if holder is not None:
             _wake_all([holder])
         return holder
 
     def _next_holder(self, durable: int) -> Waiter | None:
-        """Choose a waiter that wants the log itself, or else the first whose batch is unwritten.
+        """Choose the waiter to which the log is handed; None if no waiter qualifies.
 
-        None if there is none, or if it may be busy.
+        A waiter that wants the log itself has priority. Otherwise the first waiter with an
+        unwritten batch is chosen. A waiter with `may_be_busy` is never chosen.
         """
         holder: Waiter | None = None
         for waiter in self.waiters:
-            if waiter.wants_log():  # before all writers, or it could starve
+            # This waiter goes before all writers, which could otherwise starve it.
+            if waiter.wants_log():
                 return None if waiter.may_be_busy else waiter
             can_write = waiter.sequence > durable and not (waiter.may_be_busy or waiter.is_lost)
             if holder is None and can_write:
@@ -231,16 +251,16 @@ class WaitQueue:
     # -- the commit delay ------------------------------------------------------------------------
 
     def note_served(self, monotonic_ns: Callable[[], int]) -> None:
-        """Record that a waiter has synced the group with its own batch. Call this before wake()."""
+        """Record the time and the number of waiting threads after a sync, before wake()."""
         if self._served_ns:
             self._note_return(monotonic_ns)
         self._expected = len(self.waiters) + 1
         self._served_ns = ask(monotonic_ns)
 
     def expects_more(self, is_writing: bool, monotonic_ns: Callable[[], int]) -> bool:
-        """Whether fewer threads wait than after the last group, counting the caller.
+        """Whether fewer threads are waiting now than when the last group became durable.
 
-        is_writing: a log holder is writing a group, and counts too.
+        The caller counts as waiting. So does the log holder, if `is_writing` is True.
         """
         if len(self.waiters) + 1 + is_writing < self._expected:
             return True
@@ -251,8 +271,8 @@ class WaitQueue:
     def begin_delay(
         self, waiter: Waiter, figures: Figures, monotonic_ns: Callable[[], int]
     ) -> bool:
-        """Start a waiter's commit delay, if that is likely to pay; return whether it did."""
-        # The main thread would hold the log while it runs signal handlers.
+        """Start a commit delay if that is likely to save a sync; return True if started."""
+        # The main thread never delays, because it would hold the log while it runs signal handlers.
         if waiter.has_delayed or waiter.deadline_ns or waiter.thread == self._main:
             return False
         most_ns = min(2 * figures.recent_sync_ns, _MAX_DELAY_NS)
@@ -264,7 +284,10 @@ class WaitQueue:
         return True
 
     def _note_return(self, monotonic_ns: Callable[[], int]) -> None:
-        """Update the average: the threads are back, or the next group was synced without them."""
+        """Update `_return_ns`, the average time until the last group's threads wait again.
+
+        Called when they all wait again, or when the next group was synced before they did.
+        """
         self._return_ns += (ask(monotonic_ns) - self._served_ns - self._return_ns) // 4
         self._served_ns = 0
 
@@ -274,7 +297,7 @@ def _wake_all(waiters: list[Waiter]) -> None:
 
 
 def describe(error: BaseException) -> str:
-    """Return an error's text for a message. Interrupts and MemoryError have none of their own."""
+    """Return str(error), or a substitute if that is empty, as for interrupts and MemoryError."""
     return str(error) or (
         "not enough memory" if isinstance(error, MemoryError) else type(error).__name__
     )

@@ -1,15 +1,17 @@
-"""The reserve: a file that holds disk space for the steps that free space.
+"""The disk reserve: a file that sets space aside, so that data can be deleted on a full disk.
 
 Deletions, checkpoints and compactions need room before they free any. So the store allocates the
 file `reserve`, which contains nothing, and only those steps shorten it (rule freeing-has-room):
 
-* A deletion takes what the log needs for it, a piece at a time.
-* A checkpoint, a compaction or an installation borrows all of it, if the disk has too little else.
-* A write that adds data takes nothing. On a nearly full disk, the log grows for it only if the
-  reserve can have its full size, too. Only a replica that a commit needs may overdraw it.
+* A deletion takes as much space as the log needs to record it, a piece at a time.
+* A checkpoint, a compaction or the installation of a full copy borrows the whole reserve, if the
+  disk has too little other space.
+* A write that adds data takes nothing. On a nearly full disk, the log grows for such a write only
+  if the full reserve fits as well. The exception is a replica without which the primary cannot
+  commit: it may use a part of the reserve.
 
-The file is not synced, and a store opens without it. If it is empty, it was lent when the last run
-ended, and the free space is its own.
+The file is not synced, and a store can be opened without it. An empty file means that the reserve
+was lent out when the last run ended, so the reserve takes the free space back.
 
 Not here: how large it is (shares.py), and the room that the log keeps for deletions within its own
 file (log/writer.py).
@@ -35,12 +37,13 @@ NO_SPACE: Final = (ENOSPC, EDQUOT)
 
 
 class DiskReserve:
-    """The reserve of one open store, and what it leaves for the log.
+    """The disk reserve of one open store. It also decides how much the log may grow.
 
-    As of the last watch():
-    is_short: the next writes may find no room.
-    credit_bytes: how much the log may grow without a claim().
-    growth_bytes: how much it may grow ahead of need.
+    watch() updates these attributes:
+
+    is_short: the next writes may find the disk full.
+    credit_bytes: how much the log may grow before claim() checks the free space again.
+    growth_bytes: how much the log may preallocate at a time.
     """
 
     def __init__(self, env: Env, directory: str, engine: Engine) -> None:
@@ -51,17 +54,19 @@ class DiskReserve:
         self.is_short: bool = False
         self.credit_bytes: int = 0
         self.growth_bytes: int = PIECE_BYTES
-        self._lock = threading.RLock()  # reentrant: a signal handler may write, and so get here
+        # The lock is reentrant, because a signal handler may write to the store while it is held.
+        self._lock = threading.RLock()
         # Guarded by the lock:
         self._is_open = False
         self._size_bytes = 0
         self._largest_claim = 0
         self._steps = 0  # how many lent() blocks are running
-        self._lent_bytes = 0  # what they have borrowed
-        self._allowed_bytes = 0  # how much the log may grow for new data meanwhile
+        self._lent_bytes = 0  # how much of the reserve the lent() blocks have borrowed
+        # While the reserve is lent out, the log may grow by this much for new data.
+        self._allowed_bytes = 0
 
     def open(self) -> None:
-        """Take over the file that the last run has left. Until then it is not touched."""
+        """Start managing the reserve file. No method changes the file before this call."""
         self._is_open = True
         with self._lock, ignoring(OSError):
             if self._env.exists(self._path):
@@ -73,7 +78,7 @@ class DiskReserve:
                     self._take_back()
 
     def close(self) -> None:
-        """Leave the file as it is from now on, for the next owner of the directory."""
+        """Stop changing the reserve file. The file stays for the directory's next owner."""
         with self._lock:
             self._is_open = False
 
@@ -93,7 +98,7 @@ class DiskReserve:
         return self.free_bytes(LOW_BYTES) < LOW_BYTES
 
     def disk(self) -> Disk:
-        """Return how the disk is divided now. Raises OSError."""
+        """Return the current free space, with the sizes of data and reserve. Raises OSError."""
         with self._lock:
             room_bytes = self._env.free_bytes(self._directory) + self._size_bytes
             return Disk(self.engine.sizes(), room_bytes, self._size_bytes + self._lent_bytes)
@@ -101,7 +106,10 @@ class DiskReserve:
     # -- for writes that add data ----------------------------------------------------------------
 
     def watch(self) -> Disk:
-        """Adjust the file and the attributes to disk(), and return that. Raises OSError."""
+        """Read the free space, update the attributes, and resize the reserve file.
+
+        Returns the result of disk(). Raises OSError.
+        """
         with self._lock:
             disk = self.disk()
             spare_bytes = self._allowed_bytes if self._lent_bytes else disk.spare_bytes()
@@ -109,14 +117,16 @@ class DiskReserve:
             self.credit_bytes = 0 if disk.is_nearly_full() else LOW_BYTES
             self.growth_bytes = disk.log_growth_bytes()
             if not self._steps:
-                with ignoring(OSError):  # then a write that adds data tries again
+                # If resizing fails, a later write that adds data tries again.
+                with ignoring(OSError):
                     self._resize(disk.wanted_file_bytes())
             return disk
 
     def claim(self, least_bytes: int, batch_bytes: int) -> int:
-        """Return how much the log may grow for new data: `least_bytes` or more, or raise OSError.
+        """Return how many bytes the log may grow by for new data, which is at least `least_bytes`.
 
-        batch_bytes: the size of the batch that needs it.
+        batch_bytes: the size of the batch for which the log must grow.
+        Raises OSError (ENOSPC) if the growth would leave too little space for the reserve.
         """
         wanted_bytes = max(least_bytes, self.growth_bytes)
         if wanted_bytes <= self.credit_bytes:
@@ -129,7 +139,9 @@ class DiskReserve:
             except OSError as error:
                 if is_alarm(error):
                     raise
-                return wanted_bytes  # the free space is unknown: the log finds it out
+                # The free space cannot be read. Let the log try to grow, which fails if the disk is
+                # full.
+                return wanted_bytes
             for size_bytes in (wanted_bytes, least_bytes):
                 if self._lent_bytes and size_bytes + LEFT_FREE_BYTES <= self._allowed_bytes:
                     self._allowed_bytes -= size_bytes
@@ -143,7 +155,11 @@ class DiskReserve:
             raise OSError(ENOSPC, why)
 
     def may_overdraw(self, size_bytes: int) -> bool:
-        """Whether that much new data would leave the room to delete half of all, and to free it."""
+        """Whether `size_bytes` of new data may use space that belongs to the reserve.
+
+        New data may use a third of the reserve. The rest suffices to delete half of the store's
+        data and to reclaim its space.
+        """
         with ignoring(OSError):
             disk = self.disk()
             if disk.has_whole_reserve():
@@ -153,9 +169,11 @@ class DiskReserve:
     # -- for the steps that free space -----------------------------------------------------------
 
     def take(self, size_bytes: int, *, is_last: bool) -> bool:
-        """Free space for a deletion of this size; return whether there was any.
+        """Shrink the reserve to make space for logging a deletion; return True if it shrank.
 
-        is_last: it deletes a range, so it may take the piece that the next checkpoint needs anyway.
+        size_bytes: the log space that is needed.
+        is_last: the batch deletes a range. It may then also take the last PIECE_BYTES, which are
+            otherwise kept for the next checkpoint.
         """
         with self._lock:
             left_bytes = max(self._size_bytes - size_bytes - PIECE_BYTES // 4, 0)
@@ -163,33 +181,36 @@ class DiskReserve:
 
     @contextlib.contextmanager
     def lent(self, size_bytes: int) -> Iterator[bool]:
-        """Lend the reserve, if need be, to a step that writes about `size_bytes` to free space.
+        """Lend the reserve, if needed, to a checkpoint or other job that writes about `size_bytes`.
 
-        Yields whether the disk is so full.
+        Yields True if the disk is so full that the reserve is needed.
         """
         is_tight = False
         with self._lock:
             self._steps += 1
         try:
-            with ignoring(OSError):  # the step finds out whether there is room
+            # If the free space cannot be read, run the job anyway. It fails if the disk is full.
+            with ignoring(OSError):
                 is_tight = self._env.free_bytes(self._directory) < 2 * size_bytes + LOW_BYTES
                 if is_tight:
                     self.lend()
             yield is_tight
         finally:
-            with self._lock, ignoring(OSError):  # the space is in use now
+            # Refilling the reserve file may fail, because the lent space may be in use now.
+            with self._lock, ignoring(OSError):
                 self._steps -= 1
                 if self._lent_bytes and not self._steps:
                     self._take_back()
 
     def lend(self) -> bool:
-        """Free all of the reserve until the lent() blocks end; return whether there was any."""
+        """Empty the reserve file until all lent() blocks end; return whether space was freed."""
         with self._lock:
             disk = self.disk()
             if not self._shorten(0):
                 return False
             self._lent_bytes = disk.file_bytes
-            # A writer that saw the margin free has not waited, so it must still find that room.
+            # Keep the margin available for new data. A writer that saw the margin as free did not
+            # wait, and relies on that space.
             spare_bytes, margin_bytes = disk.spare_bytes(), disk.margin_bytes(self._largest_claim)
             self._allowed_bytes = max(spare_bytes // COPIES, min(spare_bytes, margin_bytes))
             return True
@@ -197,7 +218,7 @@ class DiskReserve:
     # -- the file: the caller has the lock -------------------------------------------------------
 
     def _take_back(self) -> None:
-        """End the lending, and refill the file as far as there is room. Raises OSError."""
+        """Refill the reserve file after it was lent out, as far as space allows. Raises OSError."""
         try:
             disk = self.disk()
         finally:

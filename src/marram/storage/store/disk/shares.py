@@ -18,13 +18,16 @@ LOW_BYTES: Final = 2 * GROW_MAX
 """A disk with less free space than twice the log's largest growth is low on space."""
 
 PIECE_BYTES: Final = GROW_MIN
-"""The room for the next log and manifest, or for a run of deletions."""
+"""Enough disk space for the next log and manifest, or for a series of deletions."""
 
 LEFT_FREE_BYTES: Final = 16 * 1024
-"""What the reserve leaves for the small files: a vote, the clock, the closing note."""
+"""The disk space that the reserve leaves free for small files: vote, clock and closing note."""
 
 COPIES: Final = 4
-"""New data takes room so many times: in the log, in a flush, and in the reserve for both."""
+"""Each byte of new data needs this many bytes of disk space.
+
+One is in the log, one is in the flushed table, and the reserve grows by one for each of them.
+"""
 
 _BASE_BYTES: Final = 2 * PIECE_BYTES
 _AMPLE_SHARE: Final = 16
@@ -33,10 +36,10 @@ _AMPLE_MAX_BYTES: Final = 64 * 1024 * 1024
 
 
 class Disk(NamedTuple):
-    """How the room on the disk is divided between the reserve and new data.
+    """Computes how the available disk space is divided between the reserve and new data.
 
-    room_bytes: the free space, with what the reserve's file holds.
-    file_bytes: the size of that file; while it is lent, the size that it had.
+    room_bytes: the free disk space plus the size of the reserve file.
+    file_bytes: the size of the reserve file; while the reserve is lent out, its previous size.
     """
 
     sizes: Sizes
@@ -44,19 +47,19 @@ class Disk(NamedTuple):
     file_bytes: int
 
     def has_whole_reserve(self) -> bool:
-        """Whether the whole reserve fits, or the size of its file shows that it has fitted.
+        """Whether the full reserve fits on the disk, or once did, judging by its file's size.
 
-        It may never have, as when an earlier release has filled the disk.
+        The full reserve may never have fitted, for example if an earlier release filled the disk.
         """
         whole_bytes = _with_deletions(self.sizes.freeing_bytes)
         return max(self.room_bytes - LEFT_FREE_BYTES, 2 * self.file_bytes) >= whole_bytes
 
     def reserve_bytes(self, added_bytes: int = 0) -> int:
-        """Return what new data must leave for the reserve, once the log has grown by that much.
+        """Return the space that must be left for the reserve after the log grows by `added_bytes`.
 
-        The whole reserve is what the engine needs to free space, and an eighth more for deletions.
-        A store without it is not refused for its sake: it keeps what the file has, and at least the
-        room for a flush.
+        The full reserve is the space that the engine needs to reclaim deleted data, plus an eighth
+        for logging deletions. If the full reserve has never fitted, writes are not refused in order
+        to build it up. The result is then the file's present size, and at least enough for a flush.
         """
         sizes = self.sizes
         if self.has_whole_reserve():
@@ -65,18 +68,21 @@ class Disk(NamedTuple):
         return max(_with_deletions(flush_bytes), self.file_bytes)
 
     def spare_bytes(self, added_bytes: int = 0) -> int:
-        """Return the room that is left for new data, once the log has grown by that much."""
+        """Return the disk space that is left for new data after the log grows by `added_bytes`."""
         return self.room_bytes - added_bytes - self.reserve_bytes(added_bytes)
 
     def is_nearly_full(self) -> bool:
-        """Whether the reserve's file needs its full size, and each growth of the log a check."""
+        """Whether the disk is so full that the reserve file must have its full size.
+
+        The free space must then also be checked each time the log grows.
+        """
         return self.spare_bytes() < self.reserve_bytes() + 2 * LOW_BYTES
 
     def wanted_file_bytes(self) -> int:
-        """Return the size that the reserve's file should have. Small differences are left.
+        """Return the size that the reserve file should have, or its present size if that is close.
 
-        On a disk with plenty of room it is only a sixteenth, and a small store has no file. That is
-        for the case that another program fills the disk at once.
+        With plenty of free space, the file holds only a sixteenth of the reserve, in case another
+        program suddenly fills the disk. A small store then has no reserve file.
         """
         full_bytes, file_bytes = self.reserve_bytes(), self.file_bytes
         if not self.is_nearly_full():
@@ -85,25 +91,32 @@ class Disk(NamedTuple):
             is_close = share_bytes <= file_bytes <= share_bytes + _AMPLE_UNIT_BYTES
             return file_bytes if is_close else share_bytes
         if self.spare_bytes() < LEFT_FREE_BYTES:
-            if not file_bytes:  # a new file would take the room that the log needs for deletions
+            # Do not create the file now: it would take the space that the log needs for deletions.
+            if not file_bytes:
                 return 0
             return max(file_bytes, min(full_bytes, self.room_bytes - LEFT_FREE_BYTES))
-        is_tiny = not file_bytes and full_bytes <= 2 * _BASE_BYTES  # the log's own is enough
+        # A tiny store needs no reserve file, because the spare space in its log is enough.
+        is_tiny = not file_bytes and full_bytes <= 2 * _BASE_BYTES
         return file_bytes if is_tiny or full_bytes <= file_bytes <= 2 * full_bytes else full_bytes
 
     def log_growth_bytes(self) -> int:
-        """Return how much the log may take ahead of need. That is missing for a checkpoint."""
+        """Return how much the log may preallocate.
+
+        The amount shrinks as the disk fills up, because a checkpoint cannot use preallocated space.
+        """
         return min(self.sizes.log_growth_bytes, max(GROW_MIN, self.spare_bytes() // 8))
 
     def margin_bytes(self, batch_bytes: int) -> int:
-        """Return the spare room below which batches of this size may soon find none."""
+        """Return the value of spare_bytes() below which batches of this size may soon not fit."""
         return _BASE_BYTES + min(COPIES * (GROW_MIN + batch_bytes), self.reserve_bytes() // 2)
 
     def is_checkpoint_due(self, log_bytes: int, is_short: bool) -> bool:
-        """Whether a checkpoint should free space now. is_short: writes may soon find no room.
+        """Whether a checkpoint should run now, in order to free disk space.
 
-        It should once the logs are larger than the room that is left, and are worth it: they have
-        half of what deletions may take of the reserve.
+        A checkpoint is due once the logs are larger than the space left for new data. The logs must
+        also be worth removing: at least half the size of the reserve's share for deletions.
+
+        is_short: writes may soon find the disk full.
         """
         sizes, reserve_bytes = self.sizes, self.reserve_bytes()
         if sizes.hides_tables and (is_short or self.spare_bytes() < reserve_bytes):
@@ -114,5 +127,5 @@ class Disk(NamedTuple):
 
 
 def _with_deletions(needed_bytes: int) -> int:
-    """Return the size of a reserve for an engine that needs this much, and for deletions."""
+    """Return the size of a reserve: the engine's `needed_bytes`, plus log space for deletions."""
     return needed_bytes + needed_bytes // 8 + _BASE_BYTES

@@ -1,4 +1,4 @@
-"""Stores of earlier releases. Nothing in here is needed to understand today's.
+"""Support for stores of earlier releases. The rest of the store can be understood without it.
 
 upgrade.py       reads such a store through a translation, and upgrades it when it is opened
 formats_0_1.py   the formats of 0.1

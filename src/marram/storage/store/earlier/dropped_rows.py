@@ -1,8 +1,9 @@
 """Finds out whether 0.7 or an earlier release has dropped a row that a replica still needs.
 
-Their lsm engine dropped expired rows by the machine's clock, and left no trace of it in the files.
-So a former primary may lack a key that its successor has renewed in time. Only the batches that it
-has missed can show that, when it catches up for the first time after an opening.
+The lsm engine of those releases dropped expired rows by the machine's clock, without recording
+that. So a former primary may lack a key whose deadline the new primary extended in time. This can
+be detected only when the former primary first catches up after opening: one of the batches that it
+receives then modifies the missing key.
 
 Not here: the full copy that follows (server/replication/upstream_connection.py).
 Threading: the one thread that writes to the store.
@@ -19,7 +20,7 @@ from marram.storage.store.write.frames import batches_of
 
 
 def lacks_old_value(spaces: Sequence[Space], frame: Frame) -> bool:
-    """Whether a frame builds on the value of a key that is missing.
+    """Whether a frame has an EXPIRE, PATCH or EDIT for a key that does not exist here.
 
     An EDIT counts too, although the memory engine also logs one for a new collection.
     Raises ValueError, Corruption, OSError.

@@ -45,17 +45,21 @@ from marram.storage.log.format import (
     pack_header,
 )
 
-# magic, version u16, checksum kind u8, zero u8, store id, file number u64, end of the previous log
-# u64, last sequence number before u64, epoch u64, checksum u32
+# The header of a log or manifest: magic, version u16, checksum kind u8, zero u8, store id, file
+# number u64, end of the previous log u64, last sequence number before this file u64, epoch u64,
+# checksum u32.
 _HEADER: Final = struct.Struct("<8sHBB16sQQQQI")
 _KIND_HISTORY: Final = 5
-_HISTORY: Final = struct.Struct("<QI")  # epoch of the last batch before, history checksum there
+# A history frame's payload has the epoch of the preceding batch, and the history checksum after it.
+_HISTORY: Final = struct.Struct("<QI")
 
-# magic, version u16, checksum kind u8, zero u8, store id, file number u64, checksum u32
+# The header of a table or blob: magic, version u16, checksum kind u8, zero u8, store id, file
+# number u64, checksum u32.
 _TABLE_HEADER: Final = struct.Struct("<8sHBB16sQI")
 _FOOTER_BYTES: Final = {b"marramST": 60, b"marramBL": 72}
 _BLOCK_HEADER_BYTES: Final = 10
-_STORED: Final = slice(2, 6)  # the header's field for the bytes between it and the checksum
+# This field of a block's header holds the number of bytes between the header and the checksum.
+_STORED: Final = slice(2, 6)
 _CHECKSUM_BYTES: Final = 4
 
 _READ_BYTES: Final = 1024 * 1024
@@ -97,7 +101,7 @@ def previous_end(file: File) -> int | None:
 def translated(file: File, kind: FileKind, promised: int = 0, previous: int = 0) -> Frames | None:
     """Return a log or manifest in the current format; None if 0.1 did not write the file.
 
-    promised: the offset up to which another file says that it was synced.
+    promised: the offset up to which this file was synced, according to the next log or to LOCK.
     previous: the length of the previous log, after translation. Raises Corruption, OSError.
     """
     header = _header_of(file, kind)
@@ -105,10 +109,10 @@ def translated(file: File, kind: FileKind, promised: int = 0, previous: int = 0)
 
 
 def resealed(file: File) -> File | None:
-    """Return a table or blob with the current checksums; None if a later release wrote it.
+    """Return a view of a table or blob with current checksums; None if 0.1 did not write the file.
 
-    Raises Corruption if it is neither, or if its header, its footer or a block's size is damaged;
-    OSError.
+    Raises Corruption if the file is neither a table nor a blob, or if its header, its footer or a
+    block's size is damaged; OSError.
     """
     data = file.read(_TABLE_HEADER.size, 0)
     footer_bytes = _FOOTER_BYTES.get(data[:8])
@@ -153,15 +157,18 @@ def _u32(data: bytes) -> int:
 
 
 class _Translated(FileWrapper):
-    """Wraps an open file and changes what is read from it; everything else is the file's own."""
+    """Wraps an open file and translates what is read. Other calls are passed on unchanged."""
 
     def expect(self, size: int, offset: int) -> bytes:
-        """As File.expect(); the caller waits."""
+        """Like File.expect(), but always do a blocking read."""
         return self.read(size, offset)
 
 
 class Frames(_Translated):
-    """A log or manifest that is translated as it is read. A read that goes back starts over."""
+    """A log or manifest that is translated as it is read.
+
+    Reading an earlier offset restarts the translation from the beginning of the file.
+    """
 
     def __init__(
         self, file: File, kind: FileKind, header: _Header, promised: int, previous: int
@@ -174,11 +181,11 @@ class Frames(_Translated):
         self._previous = previous
         self._place = place_start(header.number, header.store_id + kind.scope)
         self._pieces = self._translate()
-        self._data = bytearray()  # what was translated last
-        self._start = 0  # where that begins in the result
+        self._data = bytearray()  # the most recently translated bytes
+        self._start = 0  # the offset of `_data` in the translated file
 
     def size(self) -> int:
-        """Return at least the translated size; reads return zeros after the real end."""
+        """Return an upper bound on the translated size. Reads past the real end return zeros."""
         return self._file.size() + FILE_HEADER_SIZE - _HEADER.size
 
     def read(self, size: int, offset: int) -> bytes:
@@ -191,7 +198,8 @@ class Frames(_Translated):
             piece = next(self._pieces, None)
             if piece is None:
                 break
-            if self._start + len(self._data) <= offset:  # nothing of it is asked for
+            # Discard `_data` if it lies entirely before the requested offset.
+            if self._start + len(self._data) <= offset:
                 self._start += len(self._data)
                 self._data.clear()
             self._data += piece
@@ -207,14 +215,15 @@ class Frames(_Translated):
         return sum(map(len, self._translate(with_tail=False)))
 
     def _translate(self, *, with_tail: bool = True) -> Iterator[bytes]:
-        """The file's new bytes, in order."""
+        """Yield the bytes of the translated file, in order."""
         frames = self._whole_frames()
         first = next(frames, None)
         header = self._new_header(first)
         if header is None:
             return
         yield pack_header(header, self._kind)
-        stop = _HEADER.size  # of what was translated
+        # `stop` is the offset reached in the old file, and `at` the offset in the translated file.
+        stop = _HEADER.size
         at, chain = FILE_HEADER_SIZE, header.chain
         for frame in frames if first is None else joined((first,), frames):
             offset, kind, count, sequence, epoch, time_ms, synced, payload = frame
@@ -224,7 +233,8 @@ class Frames(_Translated):
                     why = "what came before this frame is not what was written"
                     raise Corruption(why, self._file.path, offset)
                 if offset == _HEADER.size:
-                    continue  # the header has it
+                    # Drop the first history frame, whose contents are now in the file header.
+                    continue
                 kind, payload = KIND_MARK, b""
             chain = crc32(payload, chain)
             head = FRAME.pack(
@@ -245,7 +255,8 @@ class Frames(_Translated):
             yield b"".join((head, checksum.to_bytes(_CHECKSUM_BYTES, "little"), payload))
             at += FRAME_HEADER_SIZE + len(payload)
         while with_tail and (piece := self._file.read(_READ_BYTES, stop)):
-            yield piece  # the torn tail
+            # Pass the torn tail on unchanged, so that recovery reports it.
+            yield piece
             stop += len(piece)
 
     def _new_header(self, first: _Frame | None) -> LogHeader | None:
@@ -270,7 +281,7 @@ class Frames(_Translated):
         return None
 
     def _whole_frames(self) -> Iterator[_Frame]:
-        """Yield the frames up to the first incomplete one. Raises Corruption if that was synced."""
+        """Yield the intact frames. Raises Corruption if they end in a part that was synced."""
         offset = base = _HEADER.size
         window = b""
         while True:
@@ -293,7 +304,10 @@ class Frames(_Translated):
         self._judge_tail(offset)
 
     def _fields(self, data: bytes, at: int, offset: int) -> tuple[Any, ...] | None:
-        """Return the fields of the frame header data[at:], from `offset`; None if not intact."""
+        """Return the fields of the frame header at data[at:]; None if the header is not intact.
+
+        offset: the header's offset in the file.
+        """
         if len(data) - at < FRAME_HEADER_SIZE or not data.startswith(FRAME_MAGIC, at):
             return None
         checksum = crc32(data[at : at + FRAME_CHECKED], _seed(offset, self._place))
@@ -301,7 +315,7 @@ class Frames(_Translated):
         return fields if checksum == fields[11] and fields[9] <= offset else None
 
     def _judge_tail(self, end: int) -> None:
-        """Raise Corruption if what follows the last whole frame is damage, and no torn tail."""
+        """Raise Corruption if the bytes from `end` on were synced, and so cannot be a torn tail."""
         promised, at = self._promised, end
         while promised <= end and (data := self._file.read(_READ_BYTES + FRAME_HEADER_SIZE, at)):
             found = data.find(FRAME_MAGIC)
@@ -325,12 +339,14 @@ class _Blocks(_Translated):
         """Use resealed()."""
         super().__init__(file)
         self._place = place
-        self._starts = array("Q")  # of the blocks and the footer, and the end of the file
+        # `_starts` holds the offset of each block, then that of the footer, then the file's size.
+        self._starts = array("Q")
         at = _TABLE_HEADER.size
         while at < footer_at:
             self._starts.append(at)
             header = file.read(_BLOCK_HEADER_BYTES, at)
-            if not header[0]:  # no block is of that kind
+            # No block has the kind 0, so this header is damaged.
+            if not header[0]:
                 break
             at += _BLOCK_HEADER_BYTES + _u32(header[_STORED]) + _CHECKSUM_BYTES
         if at != footer_at:
@@ -338,7 +354,7 @@ class _Blocks(_Translated):
         self._starts.extend((footer_at, file.size()))
 
     def read(self, size: int, offset: int) -> bytes:
-        """As File.read(). Raises Corruption: a block that ends there is damaged."""
+        """Like File.read(). Raises Corruption if a block whose checksum is read is damaged."""
         data = self._file.read(size, offset)
         stop = offset + len(data)
         block = max(0, bisect_right(self._starts, offset) - 1)
@@ -359,7 +375,10 @@ class _Blocks(_Translated):
         return b"".join(parts)
 
     def _checksum(self, start: int, stop: int, body: bytes) -> bytes:
-        """Return the current checksum of the block [start, stop). body: its bytes; b"" to read."""
+        """Verify the block at [start, stop), and return its checksum in the current format.
+
+        body: the block's bytes, or b"" to read them from the file.
+        """
         body = body or self._file.read(stop - start, start)
         if crc32(body, _seed(start, self._place)) != _u32(self._file.read(_CHECKSUM_BYTES, stop)):
             raise Corruption("wrong checksum of a block", self._file.path, start)
@@ -367,7 +386,7 @@ class _Blocks(_Translated):
         return checksum.to_bytes(_CHECKSUM_BYTES, "little")
 
     def _find_damage(self) -> None:
-        """Raise Corruption for a block of a wrong size: the blocks don't end at the footer."""
+        """Find the damaged block and raise Corruption. Called if the block sizes do not add up."""
         for start, stop in pairwise(self._starts):
             self._checksum(start, stop - _CHECKSUM_BYTES, b"")
         raise Corruption("a block of a wrong size", self._file.path, self._starts[-1])

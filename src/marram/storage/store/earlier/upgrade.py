@@ -6,8 +6,8 @@ it creates `upgrade/ready`, and moves them over the old files. A crash before `r
 store: the next opening removes the folder and begins again. A crash after it leaves the new store:
 the next opening moves the files that are still in the folder.
 
-What only reads a store (read_only, verify, convert, restore) changes nothing. It reads old files,
-and those of an interrupted upgrade, through readable().
+Operations that only read a store (read_only, verify, convert, restore) do not upgrade it. They read
+old files, and the files of an interrupted upgrade, through readable().
 
 Not here: the old formats (formats_0_1.py).
 
@@ -36,15 +36,16 @@ from marram.storage.store.earlier import formats_0_1
 _logger = logging.getLogger("marram.recovery")
 
 _READY: Final = "ready"
-_SPARE_BYTES: Final = 1024 * 1024  # for what a file system needs beside the files
+_SPARE_BYTES: Final = 1024 * 1024  # a margin for the file system's own metadata
 
 
 def readable(
     env: Env, directory: str, note: CloseNote | None = None
 ) -> tuple[Env, CloseNote | None]:
-    """Return an Env that shows a store's files in the current formats, and the note that applies.
+    """Return an Env that shows a store's files in the current formats, and the matching CloseNote.
 
-    These are `env` and `note`, unless an earlier release wrote the store. Raises OSError.
+    If the files already have the current formats, `env` and `note` are returned unchanged. Raises
+    OSError.
     """
     if not (_is_ready(env, directory) or _is_earlier(env, directory)):
         return env, note
@@ -55,11 +56,11 @@ def readable(
 def upgrade(
     lock: DirectoryLock, directory: str, options: Options, note: CloseNote | None
 ) -> CloseNote | None:
-    """Upgrade the store if an earlier release wrote it; return the closing note that applies then.
+    """Upgrade the store if an earlier release wrote it. Return None if so, and otherwise `note`.
 
-    That takes the time of two openings and a copy, and temporarily the disk space of a copy.
-    Raises Corruption, UnsupportedFormat, InvalidArgument, OSError: the store is as it was, or the
-    next opening continues.
+    An upgrade takes as long as opening the store twice and copying it, and temporarily needs disk
+    space for the copy. Raises Corruption, UnsupportedFormat, InvalidArgument, OSError. The store is
+    then either unchanged, or the upgrade continues when the store is next opened.
     """
     env, folder = lock.env, f"{directory}/{layout.UPGRADE}"
     if not _is_ready(env, directory):
@@ -70,10 +71,13 @@ def upgrade(
         try:
             _translate(env, directory, options, note)
         except BaseException:
-            with suppress(OSError):  # then the next opening removes it
+            # If the cleanup fails, the folder is removed when the store is next opened.
+            with suppress(OSError):
                 layout.remove_folder(env, folder)
             raise
-        lock.forget_note()  # it is about the old log, so it must be gone before `ready` is there
+        # The closing note holds an offset in the old log, so remove the note before creating
+        # `ready`.
+        lock.forget_note()
         layout.write_new(env, f"{folder}/{_READY}", lambda file: b"")
         env.sync_dir(folder)
     _put_in_place(env, directory)
@@ -89,7 +93,8 @@ def _is_earlier(env: Env, directory: str) -> bool:
     """Whether an earlier release wrote the log of the present generation. Raises Corruption."""
     try:
         path = layout.log_path(directory, layout.read_version(env, directory))
-    except (FileNotFoundError, Corruption):  # recovery or verify will report it
+    except (FileNotFoundError, Corruption):
+        # Leave it to recovery or verify to report the missing or damaged file.
         return False
     return env.exists(path) and _length_before(env, path) is not None
 
@@ -98,7 +103,8 @@ def _length_before(env: Env, path: str) -> int | None:
     """Return the previous log's length from a log's header; None if 0.1 did not write it."""
     file = env.open(path)
     try:
-        with suppress(LaterFormat):  # recovery will report it
+        # Leave it to recovery to report a format of a later release.
+        with suppress(LaterFormat):
             if unpack_header(file.read(FILE_HEADER_SIZE, 0)) is not None:
                 return None
         return formats_0_1.previous_end(file)
@@ -107,7 +113,7 @@ def _length_before(env: Env, path: str) -> int | None:
 
 
 def _translate(env: Env, directory: str, options: Options, note: CloseNote | None) -> None:
-    """Write the whole store to the folder in the current formats, durably."""
+    """Write the whole store to the folder `upgrade` in the current formats, durably."""
     folder = f"{directory}/{layout.UPGRADE}"
     through, note = readable(env, directory, note)
     found = recovery.recover(
@@ -117,7 +123,8 @@ def _translate(env: Env, directory: str, options: Options, note: CloseNote | Non
     found.engine.close()
     generation, logs = found.generation, [header.number for header in found.kept]
     _, tables = engines.state_of(through, directory, generation, found.store_id)
-    del found  # the map may take much memory
+    # Free the recovered map now, because it may take much memory.
+    del found
     paths = [layout.checkpoint_path(directory, generation)]
     paths += [layout.log_path(directory, number) for number in logs]
     paths += [f"{layout.tables_path(directory)}/{name}" for name in tables or ()]
@@ -137,7 +144,8 @@ def _translate(env: Env, directory: str, options: Options, note: CloseNote | Non
     for name in filter(layout.is_diverged, env.list_dir(directory)):
         try:
             layout.copy_file(through, f"{directory}/{name}", f"{folder}/{name}")
-        except Corruption as error:  # no store needs it
+        except Corruption as error:
+            # The store never reads these files, so a damaged one must not stop the upgrade.
             _logger.warning("a file of diverged batches stays as it is: %s", error)
             env.remove(f"{folder}/{name}")
     env.sync_dir(folder)
@@ -160,7 +168,8 @@ def _put_in_place(env: Env, directory: str) -> None:
             is_earlier = _length_before(env, path) is not None
         except Corruption:
             is_earlier = True
-        if is_earlier:  # a stray log, which recovery skipped and would remove
+        # A log that still has the old format is a stray file, which recovery did not use.
+        if is_earlier:
             env.remove(path)
     env.sync_dir(directory)
     env.remove(f"{folder}/{_READY}")
@@ -223,10 +232,11 @@ class EarlierFiles(EnvWrapper):
         return formats_0_1.translated(file, LOG, promised, before)
 
     def _end(self, path: str, end: int) -> int:
-        """Return the end of a log after translation, given its end before."""
+        """Return where a log ends after translation. `end` is where it ends in the old format."""
         if path not in self._ends:
             self._ends[path] = end
-            with suppress(FileNotFoundError, Corruption):  # reading that log will report it
+            # A missing or damaged log is reported later, when that log itself is read.
+            with suppress(FileNotFoundError, Corruption):
                 file = self._env.open(path)
                 try:
                     log = formats_0_1.translated(file, LOG, end)

@@ -1,4 +1,4 @@
-"""Long reads of an open store, which keep no writer waiting.
+"""Long reads of an open store, done without blocking writers.
 
 counting.py  counts and lists keys
 feed.py      the change feed

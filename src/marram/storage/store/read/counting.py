@@ -1,8 +1,8 @@
 """Counting and listing keys without keeping other readers and writers waiting.
 
-The engine usually knows how many keys a keyspace has. If it doesn't, count() has it find out in
-passes, so that the next request is answered at once. A range, and a keyspace that changes too fast
-for those passes, are counted by scanning a snapshot.
+The engine usually knows how many keys a keyspace has. If not, count() runs the engine's counting
+passes, after which the engine can answer later requests at once. A range, or a keyspace that
+changes too fast for those passes, is counted by scanning a snapshot.
 
 Not here: how the lsm engine keeps its count (engines/lsm/counts.py, recount.py).
 Threading: count() and list_keys() from any thread, without the store's lock. The others say
@@ -25,8 +25,9 @@ from marram.storage.engines.contract import Pin, Range, Rows
 if TYPE_CHECKING:
     from marram.storage.store.store import Store
 
-_PASSES: Final = 6  # the most passes that the engine gets before a snapshot is scanned instead
-_ALL: Final = 1 << 30  # as a limit on the number of fields: no limit
+# count() runs at most this many of the engine's counting passes, and then scans a snapshot instead.
+_PASSES: Final = 6
+_ALL: Final = 1 << 30  # passed to due_fields() to mean "no limit"
 
 
 class Counted(NamedTuple):
@@ -49,11 +50,14 @@ class Counted(NamedTuple):
 
     @property
     def is_all(self) -> bool:
-        """Whether it is a whole keyspace, whose size the engine may know."""
+        """Whether all keys of the keyspace are counted. The engine may already know that number."""
         return not self.start and self.stop is None and self.type is None
 
     def among(self, rows: Rows, now_ms: int, served: bytes | None) -> int:
-        """Return how many rows of a scan count. served: as Store.served."""
+        """Return how many of these rows are unexpired, of the wanted type, and in a served slot.
+
+        served: see Store.served.
+        """
         if served is not None:
             rows = [row for row in rows if served[slot_of(row[0])]]
         others = [] if are_plain(rows) else [entry for _, entry in rows if type(entry) is Entry]
@@ -64,13 +68,14 @@ class Counted(NamedTuple):
 
 
 def are_plain(rows: Rows) -> bool:
-    """Whether all values are strings without a deadline. It is much faster than a Python loop."""
+    """Whether all values are strings without a deadline. map() avoids a slow Python loop."""
     return {*map(type, map(itemgetter(1), rows))} <= {bytes}
 
 
 def type_number(name: str | None) -> int | None:
-    """Return the number of a type that is named as Redis names it. Raises InvalidArgument."""
-    name = "zset" if name == "sorted_set" else name  # as the handles' method is called
+    """Return the type number for a Redis type name, such as "hash". Raises InvalidArgument."""
+    # Accept "sorted_set" too, because that is the name of the handles' method.
+    name = "zset" if name == "sorted_set" else name
     if name is not None and name not in TYPE_NUMBERS:
         raise InvalidArgument(f"unknown type {name!r} (choose from: {', '.join(TYPE_NUMBERS)})")
     return None if name is None else TYPE_NUMBERS[name]
@@ -81,9 +86,10 @@ def key_rows(
 ) -> Iterator[Rows]:
     """Yield the rows of a range, to count or list the keys of a type; None for any type.
 
-    Large values are left out. But if hashes are wanted, each is read, because its fields may all
-    have expired. Its row then gets a deadline that has passed.
-    Expired rows are included, so that the caller can pause or stop among many of them.
+    Large values are not read. Hashes are the exception if their type is wanted, because all fields
+    of a hash may have expired. Such a hash is yielded as an expired row.
+
+    Expired rows are included, so that the caller can pause or stop during a long run of them.
     """
     for rows in store.engine.scan_keys(pin, where, 0, store.lock):
         if now_ms and type_ in (None, HASH) and not are_plain(rows):
@@ -113,9 +119,10 @@ def count_at_once(store: Store, counted: Counted) -> int | None:
 
 
 def count(store: Store, counted: Counted) -> tuple[int, int]:
-    """Return the number of keys at one position, and the sequence number of that position.
+    """Count keys in a consistent state; return the count and that state's sequence number.
 
-    The number may be shown once that is committed. Raises Closed, Corruption, OSError.
+    The count may be shown to a client once that sequence number is committed. Raises Closed,
+    Corruption, OSError.
     """
 
     def pause() -> None:
@@ -150,7 +157,7 @@ def count(store: Store, counted: Counted) -> tuple[int, int]:
 
 
 def keys_among(rows: Rows, type_: int | None, now_ms: int, served: bytes | None) -> list[bytes]:
-    """Return the keys of a scan's rows that have a type; with None, those of all collections."""
+    """Return the unexpired keys of type `type_` among `rows`. None selects all collection types."""
     if type_ != TYPE_STRING:
         rows = [row for row in rows if type(row[1]) is Entry and row[1].type != TYPE_STRING]
     return [
@@ -164,7 +171,10 @@ def keys_among(rows: Rows, type_: int | None, now_ms: int, served: bytes | None)
 def list_keys(
     store: Store, where: Range, type_: int | None, limit: int | None
 ) -> tuple[list[bytes], int]:
-    """Return the first keys_among() a range, and the sequence number as count() does."""
+    """Return the first `limit` keys of a type in a range, and the snapshot's sequence number.
+
+    type_: see keys_among().
+    """
     store.group_commit.check_outermost()
     found: list[bytes] = []
     with store.until_closed():

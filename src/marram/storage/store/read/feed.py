@@ -7,16 +7,17 @@ it, the feed starts over with an initial copy.
 An initial copy is a deletion of the whole range, and then a put for each key of one snapshot. The
 changes continue from that snapshot's position. The first snapshot is taken when the feed is made.
 
-An import of slots gets a long collection as edits that build it, over several reads. In one piece
-it might not fit into a message, and decoding it at its next edit would stall the importing leader.
+When a shard imports slots through a feed, a large collection is sent as a series of edits, over
+several reads. In one piece it might not fit into a message, and the importing leader would stall
+when it decodes the collection for the next edit.
 
-Rule caught-up-is-asked: a read does a bounded amount of work, so it may find no event although more
-follow. And a copy has none until its snapshot is committed. Only has_read() tells a caller that it
-has caught up.
+Rule caught-up-is-asked: an empty read does not mean that the reader has caught up. Only has_read()
+tells that. A read does a bounded amount of work, so it may find no event although more follow. And
+an initial copy yields no event until its snapshot is committed.
 
-Rule feed-names-its-history: two stores, or a store and its backup, have different batches at the
-same position. So a feed has a `mark`, the checksum of the history that it has read. A reader that
-passes it on with its position gets LogGone from any other history.
+Rule feed-names-its-history: two stores, or a store and its backup, may have different batches at
+the same position. So a feed has a `mark`, the checksum of the history that it has read. A reader
+that resumes with both position and mark gets LogGone from a store with a different history.
 
 Between two calls a feed holds at most one piece of the log, and during a copy the snapshot.
 
@@ -49,12 +50,13 @@ from marram.storage.store.store import Store
 
 _PIECE_BYTES: Final = knob("store.feed.piece_bytes", 256 * 1024)
 ANSWER_BYTES: Final = knob("store.feed.answer_bytes", 16 << 20)
-"""read() returns early once its values have this size in all."""
-# A read ends once it has examined this much of the log. Decoding a batch takes about as long as
-# reading _BATCH_BYTES, so it counts for that much more.
+"""read() returns early once the values of its events add up to this many bytes."""
+# A read ends once it has examined _READ_BYTES of the log. Each batch counts as _BATCH_BYTES extra,
+# to account for the time of decoding it.
 _READ_BYTES: Final = knob("store.feed.read_bytes", 8 << 20)
 _BATCH_BYTES: Final = 4096
-_LONG_BYTES: Final = knob("store.feed.long_bytes", 8 * 1024)  # of a collection, for an import
+# For an import of slots, a collection of at least this size is sent as a series of edits.
+_LONG_BYTES: Final = knob("store.feed.long_bytes", 8 * 1024)
 
 
 class Feed:
@@ -69,9 +71,11 @@ class Feed:
         may_copy: bool = False,
         holds: bool = False,
     ) -> None:
-        """after: where to begin. None: with an initial copy if `may_copy`, or else from now on.
+        """Start a feed of the changes in `scope`.
 
-        holds: keep the log that was not read yet, as long as the disk has room.
+        after: the position to resume from. If None, start with an initial copy if `may_copy` is
+            set, and otherwise at the current position.
+        holds: keep unread logs from being removed, as long as the disk has space.
         """
         if after is None and not may_copy:
             after = FeedPosition(*store.position, 0, str(store.history.newest()))
@@ -80,17 +84,18 @@ class Feed:
         self._cursor = _Cursor(store, scope, after, holds=holds)
         self.set_may_copy(may_copy)
         self._generator = self._cursor.generate(after)
-        next(self._generator)  # takes the snapshot now
-        self._error: Exception | None = None  # the one that ended the feed
+        # Run the generator to its first yield, so that an initial copy's snapshot is taken now.
+        next(self._generator)
+        self._error: Exception | None = None  # the error that ended the feed
 
     @property
     def position(self) -> str:
-        """How far it has read; "" during an initial copy, which cannot be resumed."""
+        """How far the feed has read; "" during an initial copy, which cannot be resumed."""
         return self._cursor.position
 
     @property
     def mark(self) -> str:
-        """The mark that belongs to `position`, as in FeedPosition."""
+        """The history checksum to pass with `position` when resuming (see FeedPosition)."""
         return str(self._cursor.mark)
 
     @property
@@ -104,12 +109,12 @@ class Feed:
         return self._cursor.examined >= sequence
 
     def has_more(self) -> bool:
-        """Whether another read() would get further now."""
+        """Whether another read() would make progress now."""
         return not self.awaited and not self.has_read(self._store.committed)
 
     @property
     def sequence(self) -> int:
-        """The batch up to which it has read; 0 during an initial copy."""
+        """The sequence number up to which the feed has read; 0 during an initial copy."""
         return int(self.position.partition("-")[2].partition(".")[0] or 0)
 
     def set_may_copy(self, may_copy: bool) -> None:
@@ -117,14 +122,17 @@ class Feed:
         self._cursor.may_copy = may_copy
 
     def read(self, limit: int) -> list[Event]:
-        """Return up to `limit` next events (rule caught-up-is-asked). Waits only for the disk.
+        """Return up to `limit` further events, without waiting for new commits.
+
+        An empty result does not mean that the feed has caught up (rule caught-up-is-asked).
 
         Raises LogGone; StoreFailed if no more events will come; Closed, Corruption, OSError.
-        An error ends the feed, and `position` says where a new one continues: after Moved, at the
-        store's new owner.
+        An error ends the feed. A new feed can resume from `position`; after Moved, it must be
+        opened at the store's new owner.
         """
         if self._store.has_moved:
-            self.close()  # an initial copy would keep the old map in memory
+            # Release the snapshot of an initial copy, which would keep the old map in memory.
+            self.close()
         self._store.check_open()
         if self._error is not None:
             raise self._error
@@ -140,13 +148,17 @@ class Feed:
                 events.append(event)
                 size += len(event.value or b"")
         except Exception as error:
-            if self._store.has_moved:  # the log's files are out of reach, whatever the error
+            # After a hand-over the log files are inaccessible, so report any error as Moved.
+            if self._store.has_moved:
                 if events:
                     return events
                 raise Moved from None
-            self._error = error  # whatever it is, it has ended the generator
+            # Any exception finishes the generator, so later reads must raise it too.
+            self._error = error
             if not events:
-                self._store.check_open()  # close() may have taken the files away
+                # If the store was closed meanwhile, raise Closed instead of the resulting file
+                # error.
+                self._store.check_open()
                 raise
         failure = self._store.failure
         if failure is not None and not events and not self.has_more():
@@ -154,12 +166,12 @@ class Feed:
         return events
 
     def close(self) -> None:
-        """Release its snapshot and its hold on the log; idempotent."""
+        """Release the feed's snapshot and its hold on the log; idempotent."""
         self._generator.close()
 
 
 Events = Generator[Event | None, None, None]
-"""Yields None where a read ends: there is no event, or it has done enough work."""
+"""A generator of events. It yields None when the current read() should return."""
 
 
 class _Cursor:
@@ -179,19 +191,21 @@ class _Cursor:
         self.position = "" if after is None else str(after)
         self.mark: Mark | str = "" if after is None else after.mark
         self.examined = -1  # the last batch whose events were all generated
-        self.pinned = 0  # the position of the last copy
+        self.pinned = 0  # the sequence number of the latest initial copy's snapshot
         self._store = store
         self._scope = scope
-        self._name = f"feed-{id(self):x}"  # of its hold on the log
+        self._name = f"feed-{id(self):x}"  # identifies this feed in History.hold()
         self._pinned_ms = 0
 
     def generate(self, after: FeedPosition | None) -> Events:
         """Generate all events, without end. Raises what Feed.read() raises."""
         pin = self._pin() if after is None else None
         try:
-            if self._holds and after is not None:  # now: a checkpoint may precede the first read
+            # Hold the log right away, because a checkpoint could remove it before the first read.
+            if self._holds and after is not None:
                 self._store.history.hold(self._name, after.sequence - bool(after.part))
-            yield None  # for Feed's constructor
+            # Feed.__init__() runs the generator up to here.
+            yield None
             while True:
                 if after is None:
                     pin = pin or self._pin()
@@ -201,21 +215,25 @@ class _Cursor:
                 try:
                     yield from self._changes(after)
                 except LogGone as error:
-                    if self.is_within_read:  # the next read decides whether to start over
+                    # Deliver the events found so far. The caller may change `may_copy` before the
+                    # next read.
+                    if self.is_within_read:
                         yield from self._end_read()
                     if not self.may_copy:
                         raise LogGone(f"{error}: {self._way_out()}") from error
                     after = None
         finally:
-            with suppress(Forked):  # the parent holds them
+            # In a forked child, the snapshot and the hold belong to the parent.
+            with suppress(Forked):
                 if pin is not None:
                     self._store.release(pin)
                 self._store.history.unhold(self._name)
 
     def _way_out(self) -> str:
-        """Say how to go on after LogGone. The log's beginning helps only a feed that is before it.
+        """Return the advice for the message of LogGone.
 
-        Any other would get events again, or those of another history.
+        Resuming at the oldest logged position is suggested only if the feed is before that
+        position. Any other feed would get duplicate events, or events of another history.
         """
         at, oldest = read_feed_position(self.position), self._store.history.oldest
         if at.sequence - bool(at.part) >= oldest:
@@ -223,7 +241,10 @@ class _Cursor:
         return f"begin with a snapshot, or after {self._store.position_at(oldest)}"
 
     def _end_read(self) -> Iterator[None]:
-        """End a read early; but not for an import of slots, which takes that for the log's end."""
+        """End the current read early, unless the feed is for an import of slots.
+
+        An importer would mistake a short read for the end of the log.
+        """
         if self._scope.slots is None:
             yield None
 
@@ -237,7 +258,8 @@ class _Cursor:
             history.hold(self._name, start)
         tail = history.tail(start)
         try:
-            # Checked after the log was opened, because the history may be replaced in between.
+            # Check the mark only after opening the log. In the other order, the history could be
+            # replaced between the check and the opening.
             self.mark = self._checked_mark(after)
             while True:
                 committed = store.committed
@@ -252,7 +274,9 @@ class _Cursor:
                         yield from self._end_read()
                 if self._holds:
                     history.hold(self._name, tail.position)
-                elif not frames:  # it has caught up, so the copy's hold ends
+                elif not frames:
+                    # The feed has caught up, so release the hold that _pin() placed for the initial
+                    # copy.
                     history.unhold(self._name)
                 if not frames:
                     self.examined = committed
@@ -261,13 +285,17 @@ class _Cursor:
             tail.close()
 
     def _checked_mark(self, after: FeedPosition) -> Mark:
-        """Return the mark of a position's batch. Raises LogGone if it is another history's."""
+        """Return the Mark of the batch at `after`.
+
+        Raises LogGone if `after` is from another history.
+        """
         history = self._store.history
         mark = history.mark(after.sequence)
         if mark is None or mark.epoch > after.epoch:
             raise LogGone(f"{after} belongs to a history that was discarded")
         if is_newly_restored(after.epoch, mark.epoch) and after.epoch != self._store.epoch:
-            # The position is a restored store's. If that is this one, its epoch begins here.
+            # `after` comes from a store that had just been restored. If that was this store, the
+            # next batch must have the epoch of `after`.
             following = history.mark(after.sequence + 1)
             if following is None or following.epoch != after.epoch:
                 raise LogGone(f"{after} belongs to another restore of this store")
@@ -286,9 +314,9 @@ class _Cursor:
             at = end
 
     def _pin(self) -> Pin:
-        """Take the snapshot for a copy, and keep the log after it until that was read, too."""
-        # The time first, and that of the oldest running command: a key that had expired by then
-        # cannot get a later deadline afterwards.
+        """Take the snapshot for an initial copy, and hold the log that follows the snapshot."""
+        # Read the time before taking the snapshot, and use the time of the oldest running command.
+        # Then no later write can extend the deadline of a key that the copy skips as expired.
         self._pinned_ms = self._store.expiry.passed_ms()
         pin = self._store.snapshot()
         self.position, self.mark, self.examined, self.pinned = "", "", -1, pin.position
@@ -298,7 +326,7 @@ class _Cursor:
     def _copy(self, pin: Pin) -> Generator[Event | None, None, FeedPosition]:
         """Generate the initial copy; return the position at which the changes continue."""
         store, (keyspace, prefix, slots, _) = self._store, self._scope
-        # An import gets expired keys too, so that their new shard reports their deletion.
+        # An import of slots gets expired keys too, so that the new shard reports their deletion.
         now_ms = self._pinned_ms if slots is None else 0
         slots = slots or store.served
         while store.committed < pin.position:
@@ -311,7 +339,8 @@ class _Cursor:
             with store.lock:
                 store.check_open()
                 rows, onward = pin.chunk(keyspace, onward, stop, SLICE_KEYS, now_ms)
-            if not rows and onward is not None:  # they have all expired
+            # All keys of this chunk have expired. End the read, to bound its work.
+            if not rows and onward is not None:
                 yield from self._end_read()
             for key, stored in rows:
                 if slots is not None and not slots[slot_of(key)]:
@@ -329,7 +358,7 @@ class _Cursor:
         return place
 
     def _building(self, key: bytes, entry: Entry, ahead_ms: int) -> Iterator[Event]:
-        """Generate the events of one key of a copy."""
+        """Generate the events that recreate one key in an initial copy."""
         value, deadline_ms, type_ = entry
         until_ms, name = wall_time(deadline_ms, ahead_ms), TYPE_NAMES[type_]
         if self._scope.slots is None or type_ == TYPE_STRING or len(value) < _LONG_BYTES:

@@ -29,8 +29,9 @@ _logger = logging.getLogger("marram.store")
 def save_diverged(store: Store, after: int) -> str | None:
     """Write the batches after position `after` to a file, durably; return its path.
 
-    Returns None if they change nothing. Those that the log no longer has are skipped, with a
-    warning. If the disk has no room for the file, the logs before the checkpoint are removed.
+    Returns None if the batches change no data. Batches that are no longer in the log are skipped,
+    with a warning. If the disk has no space for the file, the logs before the checkpoint are
+    removed.
     Raises OSError, Corruption, OutcomeUnknown, StoreFailed, Closed.
     """
     store.check_open()
@@ -66,7 +67,8 @@ def _save(store: Store, after: int) -> str | None:
     )
     path = layout.diverged_path(store.directory, newest.epoch, base.sequence + 1, newest.sequence)
     env = store.env
-    if env.exists(path):  # from an earlier try: the same batches, maybe not all of them
+    # An earlier attempt left this file, which may be incomplete.
+    if env.exists(path):
         env.remove(path)
     try:
         with closing(LogWriter.create_at(env, store.directory, path, header, 0)) as log:
@@ -77,14 +79,16 @@ def _save(store: Store, after: int) -> str | None:
             log.trim()
     except OSError:
         with suppress(OSError):
-            env.remove(path)  # or it would keep the disk full
+            # Remove the partial file, which would keep the disk full.
+            env.remove(path)
         raise
     missing = "" if first_after == after else f" (those up to {first_after} are not in the log)"
     _logger.warning(
         "batches %d to %d %s in the history of the primary and were saved%s: %s",
         after + 1,
         newest.sequence,
-        # The upstream also names the start of our log if its own is too short for a comparison.
+        # If `after` is the start of our log, the upstream's log may just have been too short for a
+        # comparison.
         "may or may not be" if after <= history.oldest else "are not",
         missing,
         path,

@@ -46,7 +46,9 @@ def truncate(store: Store, after: int, *, is_committed: bool = True) -> str | No
         raise InvalidArgument(f"position {after} is not one of 0 to {store.last}")
     generations = store.generations
     with generations.held(), store.refusing("batches that were not committed are rolled back"):
-        store.sync()  # whatever the durability: the new log says that the old one is on disk
+        # Sync whatever the durability setting, because the new log's header will state that the old
+        # log is on disk.
+        store.sync()
         if after < generations.position:
             raise LogGone(
                 f"the state on disk is at {generations.position} already: {after} is before it"
@@ -61,7 +63,10 @@ def truncate(store: Store, after: int, *, is_committed: bool = True) -> str | No
 
 
 def _cut_logs(store: Store, after: int, is_committed: bool) -> None:
-    """Steps 1 to 4. All batches are durable."""
+    """Cut the log after batch `after`, and reload the map (steps 1 to 4 in the module's header).
+
+    All batches must be durable.
+    """
     group_commit, env, directory = store.group_commit, store.env, store.directory
     found, place, frame = store.history.place_of(after)
     old = group_commit.take_log()
@@ -81,7 +86,8 @@ def _cut_logs(store: Store, after: int, is_committed: bool) -> None:
         is_begun = True
         for number in range(old.number, found.number, -1):
             env.remove(layout.log_path(directory, number))
-            env.sync_dir(directory)  # after each, because recovery accepts no gaps
+            # Sync after each removal, so that a crash cannot leave a gap in the sequence of logs.
+            env.sync_dir(directory)
         layout.put_in_place(env, directory, layout.NEW_LOG, f"logfile.{header.number}")
         _reload(store, header, after, is_committed)
     except BaseException as error:
@@ -94,9 +100,13 @@ def _cut_logs(store: Store, after: int, is_committed: bool) -> None:
 
 
 def _write_new_log(store: Store, header: LogHeader, frame: Frame | None, after: int) -> None:
-    """Step 1, durably. frame: the one that `after` lies within, if it is not between two."""
+    """Write the new log durably, under a temporary name (step 1).
+
+    frame: the frame that the rollback splits; None if batch `after` ends a frame.
+    """
     path = f"{store.directory}/{layout.NEW_LOG}"
-    if store.env.exists(path):  # from an earlier try
+    # An earlier attempt may have left this file.
+    if store.env.exists(path):
         store.env.remove(path)
     log = LogWriter.create_at(store.env, store.directory, path, header, 0)
     try:
@@ -111,7 +121,10 @@ def _write_new_log(store: Store, header: LogHeader, frame: Frame | None, after: 
 
 
 def _reload(store: Store, header: LogHeader, after: int, is_committed: bool) -> None:
-    """Step 4. Raises OSError, Corruption."""
+    """Drop the map, and reload it from the checkpoint and the logs (step 4).
+
+    Raises OSError, Corruption.
+    """
     env, directory, engine = store.env, store.directory, store.engine
     number, store_id = store.generations.number, store.generations.store_id
     unload(store)

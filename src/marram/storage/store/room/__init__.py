@@ -1,4 +1,4 @@
-"""Room: whether a write may go in, and which keys are evicted for it.
+"""Admission control: whether a write is accepted, and which keys are evicted for it.
 
 The engines report their sizes (Engine.sizes()), and disk/ knows the disk's free space.
 

@@ -9,4 +9,6 @@ cdef class Eviction:
     cdef object _now_ms, _policy, _rules
     cdef list _hands, _pool
     cdef long long _spare_bytes
-    cdef object _random  # not its type: draw() is passed on, which a C method cannot be
+    # This is not typed as Random: its method below() is passed as a callback, which is impossible
+    # for a C method.
+    cdef object _random

@@ -5,13 +5,14 @@ some keys are sampled for each eviction, as in Redis; a pool keeps the best cand
 samples. A sampled key that has expired comes first. The keys of locks and queues, the claims of
 memoize(), and the keys of slots that are not served here are never chosen.
 
-A sample may consist mostly of such keys, as beside a backlog of jobs. It is then filled up by a
-*hand* that goes round the other keys in order. If the samples still find too few victims, all other
-keys are taken in order, so a write is refused only if there are none. A policy for keys with a
-deadline does not go that far, because it would read the whole store for each write that it refuses.
+A sample may consist mostly of such protected keys, for example if a queue has a large backlog. The
+sample is then filled up by a *hand*: a cursor that cycles through the unprotected keys in order, as
+in the CLOCK algorithm. If sampling still finds too few victims, the unprotected keys are taken in
+key order, so a write is refused only if no key can be evicted. Policies that evict only keys with a
+deadline skip that last step, which would read the whole store for each refused write.
 
-With `evict_together`, the keys that are equal up to the end of their {tag} are one item. It has the
-score of its most used key. All its keys that may be chosen are deleted in one batch, however many.
+With `evict_together`, keys that are equal up to the end of their {tag} form one *item*. An item has
+the score of its most used key. All evictable keys of an item are deleted in one batch.
 
 Not here: the keys' scores (key_usage.py), and when and how much to evict (room.py).
 Threading: under the store's lock.
@@ -35,13 +36,20 @@ from marram.storage.store.room.random_numbers import Random
 
 FEW: Final = knob("store.eviction.few", 1000)
 
-_POOL: Final = 16  # candidates
-_NEXT: Final = 4  # the policy "ttl" examines so many keys for each victim, before it samples
-_NEXT_AHEAD: Final = 1000  # counting so many victims ahead
-_TRIES: Final = 10  # samples without a victim, each twice as large, before the search gives up
-_SPARE_SHIFT: Final = 8  # a large store evicts a 256th of the limit more, to spare the next writes
+_POOL: Final = 16  # how many of the best candidates are kept between samples
+# The policy "ttl" examines up to _NEXT * (victims so far + _NEXT_AHEAD) keys in order of deadline,
+# and then falls back to sampling.
+_NEXT: Final = 4
+_NEXT_AHEAD: Final = 1000
+# Sampling gives up after this many samples in a row without a victim. Each retry doubles the
+# sample.
+_TRIES: Final = 10
+# A large store evicts an extra 1/256 of max_bytes, so that the next writes need no eviction.
+_SPARE_SHIFT: Final = 8
 _ALL_KEYS: Final = 1 << 40
-_HAND_SAMPLES: Final = 8  # the hand passes so many times a sample's keys: neighbours are alike
+# _pass_hand() reads this many times more keys than a random sample would, because adjacent keys
+# tend to have similar scores.
+_HAND_SAMPLES: Final = 8
 _KEPT: Final = (b"marram-locks/", QUEUES)
 _NOT_KEPT: Final = tuple(zip((b"", *map(after_prefix, _KEPT)), (*_KEPT, None), strict=True))
 
@@ -75,7 +83,7 @@ POLICIES: Final[dict[str, Policy | None]] = {
 
 
 class Eviction:
-    """Chooses the victims in one store; a room.Victims."""
+    """Chooses the keys to evict from one store. Implements the protocol room.Victims."""
 
     __slots__ = (
         "_hands",
@@ -90,20 +98,22 @@ class Eviction:
     )
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
-        """now_ms: the store's clock."""
+        """now_ms: a function that returns the time by the store's clock."""
         self.usage: KeyUsage | None = None
         self.served: bytes | None = None
         self._rules = Rules()
         self._policy: Policy | None = None
         self._now_ms = now_ms
         self._spare_bytes = 0
-        self._hands = [b""] * DATABASES  # where each keyspace's hand goes on
+        # For each keyspace, this is the key at which _pass_hand() resumes.
+        self._hands = [b""] * DATABASES
         self._random = Random(now_ms())
-        # (score, a random tie-breaker, keyspace, key); the next victim is the last.
+        # Each candidate is (score, random tie-breaker, keyspace, key). The last entry is evicted
+        # next.
         self._pool: list[tuple[int, int, int, bytes]] = []
 
     def follow(self, rules: Rules) -> None:
-        """Use these rules from now on. The keys' scores are kept if they are of the same kind."""
+        """Use these rules from now on. Switching to or from LFU discards the keys' scores."""
         policy = POLICIES[rules.eviction]
         self._rules, self._policy, self._pool = rules, policy, []
         if policy is not None and policy.by_uses:
@@ -122,7 +132,7 @@ class Eviction:
         return self.usage
 
     def keep_up(self, engine: Engine) -> None:
-        """Adapt to the time and to the number of keys. Call this now and then."""
+        """Update the clock and the table size of `usage`, and `_spare_bytes`. Call periodically."""
         keys = sum([space.estimate_count() for space in engine.spaces])
         self._spare_bytes = self._rules.max_bytes >> _SPARE_SHIFT if keys > FEW else 0
         if self.usage is not None:
@@ -130,7 +140,10 @@ class Eviction:
             self.usage.fit(keys)
 
     def spared_by(self, engine: Engine, changes: Sequence[Change]) -> set[bytes]:
-        """Return the keys that these changes write, with the others of their items."""
+        """Return the keys that must not be evicted to make space for these changes.
+
+        Those are the changed keys and, with `evict_together`, all keys with the same {tag} prefix.
+        """
         own = {change[2] for change in changes}
         if self._rules.evict_together:
             for keyspace, tagged in {(change[1], _tagged(change[2])) for change in changes}:
@@ -155,9 +168,10 @@ class Eviction:
     def _choose(
         self, engine: Engine, chosen: Chosen, size_bytes: int, most: int, own: Collection[bytes]
     ) -> int:
-        """Add keys of this size to `chosen`, until it has `most`; return the bytes still missing.
+        """Add victims to `chosen` until they free `size_bytes`, or `chosen` has `most` entries.
 
         own: the keys of the current write, which are not evicted.
+        Returns how many bytes remain to be freed.
         """
         policy = self._policy
         tries = _TRIES if policy is not None else 0
@@ -165,7 +179,8 @@ class Eviction:
             size_bytes = self._take_next(engine, chosen, size_bytes, most, own)
         sizes = _sizes_of(engine) if tries and size_bytes > 0 else []
         while tries > 0 and size_bytes > 0 and len(chosen) < most:
-            # A fruitless round costs one try; if the keyspaces have no candidates at all, two.
+            # Each round uses up one try, or two if there are no candidates at all. Finding a victim
+            # resets the count.
             tries -= 1 if self._fill(engine, sizes, chosen, own, _TRIES - tries) else _TRIES // 5
             while self._pool:
                 score, _, keyspace, key = self._pool.pop()
@@ -173,9 +188,11 @@ class Eviction:
                 found = space.weigh(key)
                 if found is None or place in chosen or key in own or not self._may_evict(key):
                     continue
-                if self._score(space, key, found[1], {}) > score:  # it was used since
+                # Skip a key that has been used since it was sampled.
+                if self._score(space, key, found[1], {}) > score:
                     continue
-                if policy and policy.among != ANY and not found[1]:  # it lost its deadline
+                # Skip a key whose deadline has been removed, if the policy requires a deadline.
+                if policy and policy.among != ANY and not found[1]:
                     continue
                 size_bytes -= found[0] + self._take(space, keyspace, key, chosen)
                 tries = _TRIES
@@ -187,7 +204,7 @@ class Eviction:
     def _take_in_order(
         self, engine: Engine, chosen: Chosen, size_bytes: int, most: int, own: Collection[bytes]
     ) -> int:
-        """Choose the keys that the samples have missed; return the bytes that are still missing."""
+        """Choose victims in key order, as a last resort; return the bytes still to be freed."""
         for keyspace, space in enumerate(engine.spaces[:DATABASES]):
             start = b""
             while size_bytes > 0 and len(chosen) < most and (keys := _keys_from(space, start, FEW)):
@@ -208,11 +225,14 @@ class Eviction:
         most: int,
         own: Collection[bytes],
     ) -> int:
-        """Choose the keys with the earliest deadlines; return the bytes that are still missing.
+        """Choose the keys with the earliest deadlines; return the bytes that remain to be freed.
 
-        If the engine does not know them, or many may not be evicted, sampling finds the rest.
+        This may find too few, if the engine cannot list those keys or many of them are protected.
+        The caller then falls back to sampling.
         """
-        asked = 1  # most writes need one victim, and lsm looks up each key that it names
+        # Ask for one key at first. Most writes need only one victim, and the lsm engine does a
+        # lookup for each key that soonest() returns.
+        asked = 1
         spaces, sizes = engine.spaces, _sizes_of(engine)
         while (
             size_bytes > 0 and len(chosen) < most and asked <= _NEXT * (len(chosen) + _NEXT_AHEAD)
@@ -222,7 +242,8 @@ class Eviction:
                 for keyspace, _ in sizes
                 for key, deadline_ms in spaces[keyspace].soonest(asked)
             ]
-            # Only the first `asked` are certain: a keyspace's next key may precede the later ones.
+            # Only the first `asked` entries are sure to be the earliest overall. A key that was not
+            # fetched may expire before the remaining entries.
             for _, keyspace, key in sorted(found)[:asked]:
                 if size_bytes <= 0 or len(chosen) >= most:
                     break
@@ -237,7 +258,10 @@ class Eviction:
         return size_bytes
 
     def _take(self, space: Space, keyspace: int, key: bytes, chosen: Chosen) -> int:
-        """Choose a key and the others of its item; return the bytes of those others."""
+        """Add `key` to `chosen`; with `evict_together`, also the keys with the same {tag} prefix.
+
+        Returns the size of those additional keys, in bytes.
+        """
         chosen[keyspace, key] = delete(keyspace, key)
         size_bytes = 0
         if self._rules.evict_together:
@@ -258,10 +282,11 @@ class Eviction:
         own: Collection[bytes],
         tried: int,
     ) -> bool:
-        """Sample keys, and keep the best candidates of these and the pool's in the pool.
+        """Add a sample of keys to the pool, and trim the pool to its best candidates.
 
-        sizes: from _sizes_of(). chosen, own: keys that are no candidates.
-        tried: how many samples before it found no victim.
+        sizes: the result of _sizes_of().
+        chosen, own: keys to leave out.
+        tried: how many samples in a row have found no victim.
         Returns whether the pool has a candidate, or another sample may find one.
         """
         policy, pool = self._policy, self._pool
@@ -294,13 +319,17 @@ class Eviction:
         return is_sample or bool(pool)
 
     def _pass_hand(self, space: Space, keyspace: int, count: int) -> list[tuple[bytes, int]]:
-        """Move a keyspace's hand on; return the candidates that it passes, as Space.sample()."""
+        """Advance the keyspace's cursor in `_hands`, and return the evictable keys that it passes.
+
+        The result has pairs of key and deadline, like that of Space.sample().
+        """
         assert self._policy is not None
         count = min(_HAND_SAMPLES * count, FEW)
         keys = _keys_from(space, self._hands[keyspace], count)
         self._hands[keyspace] = keys[-1] + b"\0" if len(keys) == count else b""
         keys = [key for key in keys if self._may_evict(key)]
-        if not space.volatile:  # no lookups are needed
+        # No key in this keyspace has a deadline, so there is no need to look deadlines up.
+        if not space.volatile:
             return [(key, 0) for key in keys]
         found = [(key, (space.weigh(key) or (0, 0))[1]) for key in keys]
         return found if self._policy.among == ANY else [each for each in found if each[1]]
@@ -308,12 +337,14 @@ class Eviction:
     def _score(self, space: Space, key: bytes, deadline_ms: int, items: dict[bytes, int]) -> int:
         """Return a key's score under the policy. The lowest is evicted first.
 
-        items: the scores of items of several keys that are known already; this adds to it.
+        items: a cache of scores by {tag} prefix, for `evict_together`. This call adds to it.
         """
         assert self._policy is not None
         tagged = _tagged(key) if self._rules.evict_together else b""
         if deadline_ms and not tagged and deadline_ms <= self._now_ms():
-            return -1  # in the tables of the lsm engine, an expired key is found only so
+            # Evict expired keys first. The lsm engine's regular expiry misses keys that are in
+            # tables.
+            return -1
         if not self._policy.by_uses or self.usage is None:
             return deadline_ms if self._policy.by_deadline else 0
         if not tagged:
@@ -330,15 +361,16 @@ class Eviction:
 
 
 def _sizes_of(engine: Engine) -> list[tuple[int, int]]:
-    """Return each keyspace that has keys, and about how many."""
+    """Return (keyspace, estimated number of keys) for each keyspace that is not empty."""
     sizes = [space.estimate_count() for space in engine.spaces[:DATABASES]]
     return [(keyspace, size) for keyspace, size in enumerate(sizes) if size > 0]
 
 
 def _is_claim(key: bytes) -> bool:
-    """Return whether a key is the lease on a memoized result, which is stored only if that lasts.
+    """Return whether a key is the lease that memoize() holds while it computes a result.
 
-    A function's record also ends with /claim, but has no {tag}.
+    The result is stored only if the lease still exists, so the lease must not be evicted. The key
+    of a memoized function's own record may also end with /claim, but has no {tag}.
     """
     return key.endswith(b"/claim") and key.startswith(b"marram-memo/") and b"}" in key
 
@@ -360,6 +392,6 @@ def _keys_from(space: Space, start: bytes, limit: int) -> list[bytes]:
 
 
 def _keys_below(space: Space, tagged: bytes) -> list[bytes]:
-    """Return the keys of an item; none for b"", which is no item."""
+    """Return all keys that start with the prefix `tagged`; no keys if `tagged` is empty."""
     keys: list[bytes] = space.keys(tagged, after_prefix(tagged), _ALL_KEYS, False) if tagged else []
     return keys

@@ -3,10 +3,11 @@
 The scores are kept in a hash table of their own, for either engine, with 8 bytes a slot and two to
 four slots a key. Nothing of it is on disk: after a restart all keys count as used at the start.
 
-    a slot, 64 bits        score, 48 bits | 16 bits of the key's hash, never 0
-    score, by time         ms << 12 | the use's number in that ms, so no two tie. The ms count from
-                           198 days before the start, so that RESTORE can give a key an earlier use
-    score, by frequency    Redis's logarithmic counter, 8 bits | the minute of the last use
+    a slot, 64 bits    score (48 bits) | 16 bits of the key's hash, never 0
+    an LRU score       time of the last use in ms << 12 | a counter that breaks ties within that ms
+    an LFU score       Redis's logarithmic counter (8 bits) | the minute of the last use
+
+LRU times count from 198 days before the table's creation, so that RESTORE can backdate a key's use.
 
 A key's hash selects four slots. If other keys have all four, the one with the lowest score is
 replaced; that key was about to be evicted anyway. A key without a slot scores as if it was not used
@@ -28,18 +29,20 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # compiled, they are inlined
+# Compiled code inlines these functions instead of importing them.
+if not cython.compiled:
     from marram.foundation.coding.raw import doubled, free_numbers, zeros
 
 FREQUENCY_NEW: Final = 5
-"""The counter of a new key, so that it is not evicted at once; as in Redis."""
+"""The initial LFU counter of a key. As in Redis, it keeps a new key from being evicted at once."""
 
-_NEW = FREQUENCY_NEW  # a C constant when compiled: no look-up by name
+# Compiled, this alias is a C constant, which needs no lookup by name.
+_NEW = FREQUENCY_NEW
 _SLOTS_MIN: Final = 1 << 16
 _SLOTS_MAX: Final = 1 << 27
 _MINUTE_MS: Final = 60_000
-_SPAN_MS: Final = 1 << 35  # 398 days: half of what a score by time has room for
-_START = 1 << 34 + 12  # the score by time of a use at the start
+_SPAN_MS: Final = 1 << 35  # 398 days, half the time range of an LRU score
+_START = 1 << 34 + 12  # the LRU score of a key that was last used at `_start_ms`
 
 
 class KeyUsage:
@@ -68,7 +71,8 @@ class KeyUsage:
         self.log_factor: int = log_factor
         self.decay_minutes: int = decay_minutes
         self._start_ms = now_ms
-        self._now = 0 if by_frequency else _START  # the minute; the score of the last use
+        # With LFU, `_now` is the current minute. With LRU, it is the score of the most recent use.
+        self._now = 0 if by_frequency else _START
         self._random = Random(now_ms)
         self._count = _SLOTS_MIN
         self._slots = zeros(_SLOTS_MIN)
@@ -78,7 +82,7 @@ class KeyUsage:
         free_numbers(self._slots)
 
     def fit(self, keys: int) -> None:
-        """Grow to at least two slots for each of so many keys, keeping the scores."""
+        """Grow the table to at least 2 * `keys` slots, keeping the scores."""
         while self._count < 2 * keys and self._count < _SLOTS_MAX:
             self._slots = doubled(self._slots, self._count)
             self._count *= 2
@@ -93,7 +97,10 @@ class KeyUsage:
         self._now = max(self._now, now)
 
     def _move_start(self, by_ms: int) -> None:
-        """Count from a later start, before the scores overflow. Earlier uses count as made then."""
+        """Advance `_start_ms` by `by_ms` and rebase the LRU scores, so that they do not overflow.
+
+        A key that was last used before the new start counts as used at the new start.
+        """
         self._start_ms += by_ms
         less = min(by_ms, _SPAN_MS) << 12
         self._now = self._now - less if self._now > _START + less else _START
@@ -124,19 +131,22 @@ class KeyUsage:
             self.touch(key)
 
     def set_idle(self, key: bytes, idle_ms: int) -> None:
-        """Date a key's last use back, as far as the scores reach. No effect by frequency."""
+        """Set a key's last use to `idle_ms` ago, or to the earliest time that a score can hold.
+
+        This does nothing with LFU.
+        """
         if not self.by_frequency:
             self._set_score(key, max(0, self._now - (idle_ms << 12)))
 
     def set_frequency(self, key: bytes, counter: int) -> None:
-        """Set a key's logarithmic counter, 0 to 255. No effect by time."""
+        """Set a key's logarithmic counter, 0 to 255. This does nothing with LRU."""
         if self.by_frequency:
             self._set_score(key, counter << 40 | self._now)
 
     # -- asking ----------------------------------------------------------------------------------
 
     def note(self, batch: Batch) -> None:
-        """write() each key that a batch writes."""
+        """Record a write of each key that the batch creates or modifies."""
         if isinstance(batch, Single):
             if type(batch) is not Delete:
                 self.write(batch.key)
@@ -185,7 +195,7 @@ class KeyUsage:
         self._slots[~place if place < 0 else place] = score << 16 | _tag(key)
 
     def _decayed(self, score: int) -> int:
-        """Return a score's counter after its decay."""
+        """Return the LFU counter in `score`, minus 1 for every `decay_minutes` of idle time."""
         counter = score >> 40
         if self.decay_minutes:
             lost = (self._now - (score & 0xFFFFFFFFFF)) // self.decay_minutes
@@ -193,7 +203,7 @@ class KeyUsage:
         return counter
 
     def _counted(self, score: int) -> int:
-        """Return the score after one more use. The larger the counter, the less likely it grows."""
+        """Return the LFU score after one more use. A higher counter is less likely to increase."""
         counter = self._decayed(score)
         above = counter - _NEW if counter > _NEW else 0
         if counter < 255 and self._random.below(above * self.log_factor + 1) == 0:

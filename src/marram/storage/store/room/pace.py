@@ -1,14 +1,16 @@
-"""The pace of writes: starts the steps that free room, and makes writers wait while those are late.
+"""Write throttling: starts checkpoints and compactions, and stalls writers while those lag behind.
 
 A checkpoint is due when the engine says so, from the size of the log, or when the disk runs short.
 Writers are slowed down, and finally blocked, while the engine cannot keep up with them. They are
 also blocked while the disk is short and a checkpoint or a compaction is running (rule refuse-last).
-That begins a margin before the disk is full, because a writer that has read under the store's lock
-cannot wait any more.
+That blocking begins a little before the disk is full, because a writer can no longer wait once it
+has read data under the store's lock.
 
-Rule short-store-frees: a store that is short of disk frees what was deleted by itself, in any role.
-Tombstones are too small to make a flush due by their size. They make it due if they hide much, and
-otherwise every few seconds, because the estimate misses a few large values among many small ones.
+Rule short-store-frees: a store that is short of disk space reclaims the space of deleted data
+without being asked, whether it is a primary or a replica. Tombstones are too small to trigger a
+flush by their own size. So they trigger a flush at once if they are estimated to cover much data,
+and otherwise every few seconds, because the estimate misses a few large values among many small
+ones.
 
 A thread calls wait(). An event loop must not block, so it asks must_wait() and holds its writes
 back by itself (server/node/maintenance/stalls.py).
@@ -33,16 +35,21 @@ from marram.storage.store.commit.group_commit import GroupCommit
 from marram.storage.store.disk.reserve import DiskReserve
 
 LIMIT_KEY: Final = b"\0marram/limit"
-"""The key in keyspace 0 under which a cache that evicts by itself stores its limit, in decimal.
+"""The key in keyspace 0 that holds the size limit of a cache that does its own eviction.
 
-It is a key and not an option because the limit is stored in the cache, and any process changes it.
+The value is a decimal number. It is not an option, because the limit must persist with the cache,
+and any process may change it.
 """
 
-_FAR_BEHIND: Final = 4  # times as long a log
-_DELETED_SHARE: Final = 8  # tombstones hide much if that is this share of the reserve
+# With `is_far_behind`, the log may grow this many times as long before a checkpoint is due.
+_FAR_BEHIND: Final = 4
+# When disk space is short, a flush is due once the data that tombstones cover reaches an eighth of
+# the disk reserve.
+_DELETED_SHARE: Final = 8
 _TOMBSTONES_MS: Final = 10_000
-_MEMTABLE_BYTES: Final = 1 << 20  # a smaller one is not flushed to free memory
-_LATE_WAIT_S: Final = 0.001  # the most by which a write is slowed down before it is blocked
+# free_memory() does not flush a memtable that is smaller than this.
+_MEMTABLE_BYTES: Final = 1 << 20
+_LATE_WAIT_S: Final = 0.001  # the longest delay of a throttled write
 _STALL_WAIT_S: Final = 0.05  # how long a blocked writer waits before it checks again
 
 
@@ -50,8 +57,8 @@ class Pace:
     """Keeps the writers of one open store in step with its checkpoints and compactions.
 
     max_bytes: the limit of the store, for which the engine sizes its log and files; 0 for none.
-    is_far_behind: this is a replica with much to catch up with. It lets its log grow longer between
-    checkpoints: it catches up sooner so, and a quick restart is of no use to it yet.
+    is_far_behind: this store is a replica that lags far behind its primary. Its log may grow longer
+        between checkpoints, because catching up matters more than a quick restart.
     """
 
     def __init__(
@@ -75,24 +82,28 @@ class Pace:
         self._logs = logs
         self._retention = retention
         self._reserve = reserve
-        self._max_log_bytes = 0  # Sizes.max_log_bytes, as of the last look at the disk
+        # This caches Sizes.max_log_bytes. _is_checkpoint_due() refreshes it.
+        self._max_log_bytes = 0
 
     # -- starting steps --------------------------------------------------------------------------
 
     def is_checkpoint_due(self, is_short: bool = False) -> bool:
-        """Size the engine and the reserve for the present, and say if a checkpoint should start.
+        """Return whether a checkpoint should start. Also resize the engine and the disk reserve.
 
-        is_short: a write has found no room, whatever the free space says; a quota shows only so.
+        is_short: a write has just failed for lack of disk space. Such a failure is the only sign of
+            an exhausted quota, which the reported free space does not show.
         """
         try:
             return not self._checkpointer.is_resting() and self._is_checkpoint_due(is_short)
         except OSError as error:
             if is_alarm(error):
                 raise
-            return False  # the free space is unknown for now; the caller's write has not failed
+            # The free space cannot be read right now. That must not fail the caller's write.
+            return False
         except Exception:
-            # Writers ask after their batch was applied, and without the lock. If the store was
-            # closed since, its directory and engine are gone, but the write must not seem to fail.
+            # Writers call this without the lock, after their batch was applied. If the store has
+            # been closed since, its directory and engine are gone, but the write must not appear to
+            # fail.
             if self._group_commit.closed is None:
                 raise
             return False
@@ -103,8 +114,10 @@ class Pace:
         engine.size_for(self.max_bytes or self._stored_limit())
         log_bytes = self._logs.live_bytes() // (_FAR_BEHIND if self.is_far_behind else 1)
         is_due = engine.generation_due(log_bytes, self._options)
-        with ignoring(OSError):  # while the free space is unknown, the engine decides
-            # A signal handler or finalizer that writes would take the two locks in the other order.
+        # If the free space cannot be read, the engine's answer in `is_due` stands.
+        with ignoring(OSError):
+            # Take the store's lock before watch() takes the reserve's lock. Otherwise a signal
+            # handler or finalizer that writes during watch() would take them in the wrong order.
             with self._group_commit.lock:
                 disk = reserve.watch()
             reserve.is_short = is_short = is_short or reserve.is_short
@@ -126,7 +139,7 @@ class Pace:
         return 0
 
     def start_due(self, is_short: bool = False) -> None:
-        """Start the steps that are due. is_short: as for is_checkpoint_due()."""
+        """Start a checkpoint or compaction if one is due. is_short: see is_checkpoint_due()."""
         if self._is_inherited():
             return
         compactor = self._checkpointer.engine.compactor
@@ -138,16 +151,16 @@ class Pace:
             compactor.poke_when_idle()
 
     def compact_expired(self) -> None:
-        """At the store's limit, start the compactions that deadlines have made due.
+        """Start the compactions that are due because rows have expired. Called at the size limit.
 
-        They remove more expired rows from the tables than the search of a refused write finds.
+        Compactions remove more expired rows from the tables than Room._search_expired() finds.
         """
         engine = self._checkpointer.engine
         if engine.compactor is not None and any(space.volatile for space in engine.spaces):
             engine.compactor.poke()
 
     def free_memory(self) -> None:
-        """Start a flush, if the engine has a memtable that is worth it."""
+        """Start a flush, if the engine has a memtable of at least _MEMTABLE_BYTES."""
         sizes = self._checkpointer.engine.sizes()
         if sizes.is_incremental and sizes.checkpoint_bytes >= _MEMTABLE_BYTES:
             self._checkpointer.context.flush()
@@ -162,7 +175,7 @@ class Pace:
         return self._checkpointer.is_running() or (compactor is not None and compactor.is_running())
 
     def is_making_room(self) -> bool:
-        """Whether the disk is short, and a step is running that may free some of it."""
+        """Whether disk space is short, and a running checkpoint or compaction may free some."""
         return self._reserve.is_short and self.is_freeing()
 
     # -- holding writers back --------------------------------------------------------------------
@@ -176,17 +189,17 @@ class Pace:
         return 0.0 if checkpointer.is_resting() else checkpointer.engine.throttle(is_late)
 
     def is_behind(self) -> bool:
-        """Whether wait() may have something to wait for."""
+        """Whether writers should call wait(), because they are throttled or disk space is short."""
         return not self._is_inherited() and (self._reserve.is_short or self.throttle() > 0.0)
 
     def flush_error(self) -> str:
-        """Return why the engine can take no more data, however long a writer waits; else ""."""
+        """Return the last flush's error if it blocks writes and waiting cannot help; else ""."""
         checkpointer = self._checkpointer
         is_stuck = checkpointer.last_error and self.throttle() >= 1.0
         return checkpointer.last_error if is_stuck and not checkpointer.has_hope() else ""
 
     def must_wait(self) -> bool:
-        """Whether writes should be held back now, and that will end without them."""
+        """Whether writes should be held back now, for a stall that background work will end."""
         if not self._is_stalled():
             return False
         self.start_due()
@@ -195,7 +208,7 @@ class Pace:
     def wait(self) -> None:
         """Slow a writer down, or block it until the engine and the disk can take more.
 
-        It does not wait out the pause after a flush that has failed: flush_error() then says so.
+        This does not wait for the retry of a failed flush. flush_error() reports that case.
         """
         env, throttle = self._env, self.throttle()
         if self._is_inherited() or (throttle <= 0.0 and not self._is_stalled()):
@@ -208,20 +221,26 @@ class Pace:
         while self._is_stalled():
             if not self._checkpointer.wait(_STALL_WAIT_S):
                 self._checkpointer.engine.wait(_STALL_WAIT_S)
-                env.wait(_LATE_WAIT_S)  # a caller's own thread may be running the step
+                # Avoid spinning: the checkpoint or compaction may be running in an application
+                # thread, for which the calls above do not wait.
+                env.wait(_LATE_WAIT_S)
             self.start_due()
         self._group_commit.figures.stall_ns += env.monotonic_ns() - started_ns
         self._group_commit.figures.stalls += 1
 
     def _is_stalled(self) -> bool:
-        """Whether writers have to stop for a step that is running, or may start."""
+        """Whether writers must wait for a checkpoint or compaction that is running or can start."""
         if self._group_commit.closed is not None or self._group_commit.failure is not None:
-            return False  # they are refused
+            # A closed or failed store refuses writes, so there is nothing to wait for.
+            return False
         if self.is_making_room():
             return True
         checkpointer = self._checkpointer
         return self.throttle() >= 1.0 and (checkpointer.is_started or not checkpointer.last_error)
 
     def _is_inherited(self) -> bool:
-        """Whether this is a forked child, whose writes get here before they are refused."""
+        """Whether this process is a forked child of the store's owner.
+
+        A child's writes are refused, but only after they have called into this class.
+        """
         return self._forks != fork_count()

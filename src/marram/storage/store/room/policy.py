@@ -1,4 +1,4 @@
-"""What a store does about room: whether a write goes in.
+"""The admission policy: whether a store with little memory or disk space accepts a write.
 
 judge() decides what happens to a batch:
 
@@ -12,10 +12,11 @@ Rule admitted-batches-fit: a batch that adds data is admitted only if the store 
 once its victims are deleted. A store that was above its limit before does not grow. No key is
 evicted for a batch that is refused. The next rule is the exception.
 
-Rule estimates-take-nothing: while the size is an estimate, no key is evicted and no batch is
-refused for it, because the store may be well within its limit. The engine's scan for the exact size
-goes SCAN_FACTOR times as fast as batches add data, which bounds the excess. But each restart or
-large range deletion begins it again, so with an estimate far above the limit, batches wait for it.
+Rule estimates-take-nothing: while the store's size is only an estimate, it causes no eviction and
+no refusal, because the store may be well within its limit. The engine scans for the exact size
+SCAN_FACTOR times as fast as batches add data, which bounds the excess. But each restart or large
+range deletion restarts the scan. So if the estimate is far above the limit, batches wait for the
+scan to finish.
 
 Rule refuse-last: a batch is refused only if no step that is running or due can make room for it:
 a checkpoint, a compaction, or the end of the engine's scan for its exact size. Otherwise it waits.
@@ -33,10 +34,12 @@ from marram.errors import StoreFull
 from marram.foundation.options import Options
 
 SCAN_FACTOR: Final = 16
-"""While the size is an estimate, a batch has so many times its own size measured."""
+"""While the store's size is an estimate, the engine scans this many bytes for each byte added."""
 
-_FAR_SHARE: Final = 8  # an estimate is far above the limit if it is this share more
-_CREDIT_SHARE: Final = 64  # the size is asked for again after this share of the limit at most
+# An estimated size counts as far above max_bytes if it exceeds max_bytes by more than an eighth.
+_FAR_SHARE: Final = 8
+# The store's size is checked again after writes have added at most 1/64 of max_bytes.
+_CREDIT_SHARE: Final = 64
 
 
 class LimitReached(StoreFull):
@@ -59,7 +62,7 @@ class Rules(NamedTuple):
 
 
 def rules_of(options: Options, engine: str) -> Rules:
-    """Return the options' rules. With the memory engine, `memory_limit` limits all data, too."""
+    """Return the Rules for these options. With the memory engine, `memory_limit` caps max_bytes."""
     limits = [options.max_bytes, options.memory_limit if engine == "memory" else 0]
     return Rules(
         min([limit for limit in limits if limit], default=0),
@@ -72,11 +75,13 @@ def rules_of(options: Options, engine: str) -> Rules:
 
 
 class Figures(NamedTuple):
-    """What is known of the room in a store. The defaults stand in no batch's way.
+    """The state of a store's memory and disk, as input for judge(). The defaults mean no shortage.
 
-    held_bytes: the size that max_bytes limits. is_exact: it is not an estimate.
-    evictable_bytes: how much eviction can free, once it has found that it cannot free enough.
-    flush_error, disk_error: why memory cannot be freed, and why the log cannot grow for the batch.
+    held_bytes: the store's size, which max_bytes limits.
+    is_exact: False if `held_bytes` is an estimate.
+    evictable_bytes: how much eviction can free. It is set only after eviction found too few keys.
+    flush_error: why the memtable cannot be flushed, or "".
+    disk_error: why the log cannot grow for the batch, or "".
     is_freeing: a checkpoint or a compaction is running, and none is due.
     """
 
@@ -89,26 +94,35 @@ class Figures(NamedTuple):
 
 
 class Admit(NamedTuple):
-    """The batch goes in. credit_bytes: how much more may be added without a judgement."""
+    """Verdict: accept the batch.
+
+    credit_bytes: how many bytes later batches may add before judge() must be called again.
+    """
 
     credit_bytes: int = 0
 
 
 class Evict(NamedTuple):
-    """The batch goes in if keys of `needed_bytes` are evicted, of an excess of `excess_bytes`."""
+    """Verdict: accept the batch if at least `needed_bytes` can be evicted.
+
+    excess_bytes: by how much the store would exceed max_bytes without any eviction.
+    """
 
     needed_bytes: int
     excess_bytes: int
 
 
 class Wait(NamedTuple):
-    """The batch is judged again after a step. error: for a caller that cannot wait for it."""
+    """Verdict: judge the batch again after the running checkpoint, compaction or size scan.
+
+    error: the exception for a caller that cannot wait.
+    """
 
     error: StoreFull
 
 
 class Refuse(NamedTuple):
-    """The batch does not go in."""
+    """Verdict: refuse the batch, by raising `error`."""
 
     error: StoreFull
 
@@ -117,7 +131,7 @@ Verdict = Admit | Evict | Wait | Refuse
 
 
 def judge(rules: Rules, figures: Figures, added_bytes: int, frees_room: bool) -> Verdict:
-    """Decide about a batch that adds this much to `figures.held_bytes`; see the table above."""
+    """Return the verdict on a batch that adds `added_bytes`; see this module's header."""
     if figures.flush_error and not frees_room:
         why = f"no room in memory, because the last flush has failed: {figures.flush_error}"
         return Refuse(StoreFull(why))

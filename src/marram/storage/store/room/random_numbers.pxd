@@ -1,4 +1,5 @@
-# The types of random_numbers.py. Its constants need one too, or above 63 bits they are Python ints.
+# The C types of random_numbers.py. The constants are typed too, because constants of more than 63
+# bits would otherwise be Python ints.
 
 cimport cython
 

@@ -14,7 +14,7 @@ _STEP, _FIRST_FACTOR, _SECOND_FACTOR = 0x9E3779B97F4A7C15, 0xBF58476D1CE4E5B9, 0
 
 
 class Random:
-    """The same numbers for the same seed, 64 bits."""
+    """A deterministic pseudo-random number generator with a 64-bit seed."""
 
     __slots__ = ("_state",)
 
@@ -22,7 +22,7 @@ class Random:
         self._state = seed
 
     def below(self, limit: int) -> int:
-        """A number in [0, limit), each as likely."""
+        """Return a uniformly distributed number in [0, limit)."""
         self._state = (self._state + _STEP) & _WORD
         number = self._state
         number = ((number ^ (number >> 30)) * _FIRST_FACTOR) & _WORD

@@ -1,20 +1,22 @@
-"""Room: whether a batch may go in. It gathers the figures for policy.judge(), and acts on it.
+"""Admission control: gathers the inputs for policy.judge(), and acts on its verdict on a batch.
 
-A batch needs room in three places, which the Writer asks for in this order:
+The Writer checks three resources for each batch, in this order:
 
-    within max_bytes   admit() takes the batch's size from a credit, and has it judged only when
-                       that is used up. Expired keys are deleted first, and then victims are chosen.
-                       Before a refusal, the tables are searched for more expired keys.
-    in memory          reserve() probes for it, once in many small batches. It asks a server's
-                       OuterLimits then, too.
-    in the log         reserve() lets the file grow, as far as the disk's reserve allows.
+1. The size limit, max_bytes. admit() deducts the batch's size from a *credit*, a number of bytes
+   that are known to fit, and calls judge() only when the credit is used up. At the limit, expired
+   keys are deleted first, and then victims are chosen for eviction. Before a batch is refused, the
+   tables are searched for more expired keys.
+2. Free memory. reserve() probes whether memory can be allocated, once for many small batches. On a
+   server it checks the OuterLimits at the same time.
+3. Log space. reserve() grows the log file, as far as the disk reserve allows.
 
-Victims are deleted in the batch after the one that they make room for, because that one may have
-been computed from them. An eviction is a deletion in the log, so recovery, replicas, watchers and
-snapshots see it as they see DEL. A replica evicts nothing by itself.
+Victims are deleted in a separate batch after the admitted batch, because the admitted batch may
+have been computed from their values. An eviction is a deletion in the log, so recovery, replicas,
+watchers and snapshots see it as they see DEL. A replica evicts nothing by itself.
 
-A unit (EXEC, a script) is refused only if the store is over its limit when it begins, and nothing
-can be evicted. Its parts are never refused for the limit; what they have added is evicted after it.
+A unit (EXEC, a script) is refused only if the store is over its limit when the unit begins, and
+nothing can be evicted. The limit never refuses a write within a unit. Eviction makes up for those
+writes after the unit ends.
 
 Not here: choosing victims (room/eviction.py), and waiting (pace.py).
 Threading: under the store's lock, unless a method says otherwise.
@@ -71,30 +73,35 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.store")
 
 KEYS_MAX: Final = 1000
-"""How many keys a write deletes at most beyond those that it needs the room of."""
+"""The most keys that one write deletes in addition to those that must go for the write to fit."""
 
-_AT_ONCE: Final = knob("store.eviction.at_once", 100)  # the same for shrink()
-_DUE: Final = 200  # expired keys that are deleted in one batch
-_UNLOGGED_BYTES: Final = 128 * 1024  # an eighth of the smallest memtable
-# While a step is freeing space, new data may use the log's spare room for deletions, down to this.
+# One call of shrink() evicts at most this many keys more than the last EXEC or script requires.
+_AT_ONCE: Final = knob("store.eviction.at_once", 100)
+_DUE: Final = 200  # how many expired keys are deleted per batch
+# note_unlogged() sets `has_grown` after this many bytes, an eighth of the smallest memtable.
+_UNLOGGED_BYTES: Final = 128 * 1024
+# While a checkpoint or compaction is freeing space, new data may use the log space that is reserved
+# for deletions, as long as this many bytes remain.
 _OVERDRAWN_SPARE: Final = (RESERVE + LAST_RESERVE) // 2
 
 PROBE: Final = Batch(None, [(PUT, DATABASES, b"", b"", 0, 0)])
-"""Stands for new data, in a question about this store's own room. OuterLimits don't apply to it."""
+"""A dummy batch for checking whether this store has space for new data. It ignores OuterLimits."""
 
 
 class OuterLimits(Protocol):
     """The limits that only a server knows (server/replication/room.py).
 
-    is_needed: this is a replica that may use its reserve for new data.
+    is_needed: this store is a replica without which the primary cannot commit, so it may use its
+        disk reserve for new data.
     """
 
     is_needed: bool
 
     def admit(self, size_bytes: int, pending: int, *, may_refuse: bool) -> int:
-        """Return how many bytes may follow a batch unasked; if it does not fit, less than 0.
+        """Return how many bytes may be written after this batch before admit() is needed again.
 
-        may_refuse: raise StoreFull instead.
+        If the batch does not fit, raise StoreFull if `may_refuse`, or else return a negative
+        number.
         """
         ...
 
@@ -117,7 +124,7 @@ class Victims(Protocol):
         ...
 
     def keep_up(self, engine: Engine) -> None:
-        """Adapt to the time and to the number of keys."""
+        """Adapt to the current time and to the number of keys. Called periodically."""
         ...
 
     def spared_by(self, engine: Engine, changes: Sequence[Change]) -> Collection[bytes]:
@@ -127,21 +134,24 @@ class Victims(Protocol):
     def choose(
         self, engine: Engine, wanted: Evict, most: int, spared: Collection[bytes]
     ) -> tuple[list[Change], int]:
-        """Choose keys of the needed size, and up to `most` more for the excess.
+        """Choose victims that free `wanted.needed_bytes`, leaving out the keys in `spared`.
 
-        Returns their deletions and their size, which is less if there are too few.
+        Up to `most` further keys are chosen to reach `wanted.excess_bytes`. Returns the deletions
+        and the bytes that they free, which may be less than needed if too few keys are evictable.
         """
         ...
 
 
 class Room:
-    """The room of one open store.
+    """Admission control for one open store: enforces the limits on size, memory and disk space.
 
     rules: the limit and the eviction settings; follow() changes them.
-    planned: the deletions that follow the current write.
-    on_evict: called with the deletions before they are written.
-    is_behind: writers may have to wait, as of the last look at `pace`. Also used without the lock.
-    has_grown: the log or the memtable has, since look_ahead(). Likewise.
+    planned: the evictions to carry out after the current write.
+    on_evict: called with the evictions before they are written.
+    is_behind: the last result of pace.is_behind(), True if writers may have to wait. Also accessed
+        without the lock.
+    has_grown: True if the log or the memtable has grown since the last look_ahead(). Also accessed
+        without the lock.
     """
 
     __slots__ = (
@@ -181,7 +191,7 @@ class Room:
         pace: Pace,
         reserve: DiskReserve,
     ) -> None:
-        """now_ms: the store's clock."""
+        """now_ms: a function that returns the time by the store's clock."""
         self.eviction: Victims = eviction
         self.pace: Pace = pace
         self.rules: Rules = Rules()
@@ -197,13 +207,20 @@ class Room:
         self._now_ms = now_ms
         self._expiry = expiry
         self._reserve = reserve
-        self._credit_bytes = 0  # what may be added before a batch is judged again
-        self._unit_bytes = 0  # the most that the parts of the current unit have added
+        # Batches may add this many bytes before the store's size must be checked again.
+        self._credit_bytes = 0
+        # This is an upper bound on the bytes that the current unit (EXEC or script) has added.
+        self._unit_bytes = 0
         self._unlogged_bytes = 0  # see note_unlogged()
-        self._probed_log: LogWriter | None = None  # there was memory for the batches of this log
-        self._probed_until = 0  # up to this offset
-        self._is_weighed = False  # the store's exact size has been known since it was opened
-        self._unweighed_bytes = 0  # added before that; an excess of this size needs no warning
+        # The last check of free memory covers all batches up to offset `_probed_until` of
+        # `_probed_log`.
+        self._probed_log: LogWriter | None = None
+        self._probed_until = 0
+        # `_is_weighed` becomes True when the store's exact size is first known.
+        self._is_weighed = False
+        # This counts the bytes added while the size was an estimate. Exceeding max_bytes by that
+        # much is expected, and logs no warning.
+        self._unweighed_bytes = 0
         self._exceeded_since_ms = 0
         self._exceeded_ms = 0
 
@@ -217,16 +234,17 @@ class Room:
         self.cancel_credit()
 
     def open(self, engine: Engine) -> None:
-        """Warn if the store is above its limit, as far as that is known. Raises OSError.
+        """Log a warning if the store is known to exceed max_bytes. Raises OSError.
 
-        It waits for the exact size if a write would, because a write on an event loop cannot.
+        If writes would have to wait for the scan of the store's exact size, finish that scan now,
+        because a write on an event loop cannot wait.
         """
         if isinstance(judge(self.rules, self._figures(engine), 0, False), Wait):
             self._finish_scan(engine)
         self.eviction.keep_up(engine)
 
     def cancel_credit(self) -> None:
-        """Have the next batch judged: the store's size may have changed without admit()."""
+        """Make the next batch check the store's size, which may have changed outside admit()."""
         self._credit_bytes = 0
 
     # -- max_bytes -------------------------------------------------------------------------------
@@ -234,9 +252,11 @@ class Room:
     def admit(self, writer: Deleter, batch: Batch, is_part: bool) -> None:
         """Check that a batch may be written, and plan its evictions.
 
-        is_part: it is a part of a unit, which was judged when it began. Raises StoreFull.
+        is_part: the batch belongs to a unit (EXEC or script), which was admitted as a whole.
+        Raises StoreFull.
         """
-        if self.planned:  # left by a write that failed after it was admitted
+        # Discard the evictions that were planned for an earlier write, which then failed.
+        if self.planned:
             self.planned = []
         if self.is_behind and not is_part:
             self.check_flushes(batch)
@@ -251,7 +271,10 @@ class Room:
                 self._judge(writer, batch, size_bytes)
 
     def check_flushes(self, batch: Batch | None) -> None:
-        """Raise StoreFull if the engine cannot flush. None stands for a batch that adds data."""
+        """Raise StoreFull if the engine cannot flush, unless the batch frees space.
+
+        batch: None counts as a batch that adds data.
+        """
         if error := self.pace.flush_error():
             frees = batch is not None and frees_room(batch)
             verdict = judge(self.rules, Figures(flush_error=error), 0, frees)
@@ -260,7 +283,7 @@ class Room:
                 raise verdict.error
 
     def check_unit(self, engine: Engine) -> None:
-        """Check that a unit which may add data may begin. Raises LimitReached."""
+        """Raise LimitReached if the store is too full to begin an EXEC or script that adds data."""
         if self.is_stuck(engine):
             raise limit_error(self.rules, 0)
 
@@ -279,9 +302,11 @@ class Room:
         self._delete(writer, planned)
 
     def shrink(self, writer: Deleter) -> bool:
-        """If the store is over its limit, evict what the last unit has added, and some keys more.
+        """Evict keys if the store is over its limit; return whether to call shrink() again.
 
-        Returns whether more should follow. While the excess is an estimate, it only measures.
+        One call frees up to as many bytes as the last unit (EXEC or script) added, and evicts up to
+        _AT_ONCE further keys. While the store's size is an estimate, it only advances the scan for
+        the exact size.
         """
         added_bytes, self._unit_bytes = self._unit_bytes, 0
         if self.max_bytes and added_bytes:
@@ -302,7 +327,7 @@ class Room:
         return self._delete(writer, victims) and size_bytes < excess_bytes
 
     def keep_up(self, engine: Engine) -> None:
-        """Adapt to the time and to the store's size. Call this now and then. Raises OSError."""
+        """Check the store's size and update `eviction`. Call this periodically. Raises OSError."""
         if self.max_bytes or self._exceeded_since_ms:
             self._figures(engine)
         if self._exceeded_since_ms:
@@ -310,16 +335,20 @@ class Room:
         self.eviction.keep_up(engine)
 
     def _judge(self, writer: Deleter, batch: Batch, most_bytes: int) -> None:
-        """admit() for a batch that the credit does not cover. most_bytes: from _most_added()."""
+        """The slow path of admit(), for a batch that may add more than `_credit_bytes`.
+
+        most_bytes: an upper bound on the bytes that the batch adds, from _most_added().
+        """
         engine = writer.engine
         self._credit_bytes = 0
         self.eviction.keep_up(engine)
         self._scan_for(engine, most_bytes)
-        # As if it replaced nothing, which needs no lookups.
+        # First assume that all of the batch's keys are new, because that needs no lookups.
         verdict = judge(self.rules, self._figures(engine), most_bytes, False)
         if not isinstance(verdict, Admit):
             verdict = self._plan(writer, batch)
-        # An event loop cannot wait for the exact size. An estimate refuses nothing, so it goes on.
+        # An event loop cannot wait for the exact size. Its batch is admitted, because an estimate
+        # must not cause a refusal.
         if isinstance(verdict, Wait) and writer.may_block:
             self._finish_scan(engine)
             verdict = self._plan(writer, batch)
@@ -332,7 +361,10 @@ class Room:
             self._credit_bytes = verdict.credit_bytes
 
     def _plan(self, writer: Deleter, batch: Batch) -> Verdict:
-        """Judge a batch by what it adds. If need be, delete expired keys, and choose victims."""
+        """Judge a batch by the net size that it adds.
+
+        If needed, delete expired keys and plan evictions.
+        """
         engine, expiry, rules, changes = writer.engine, self._expiry, self.rules, changes_of(batch)
         added_bytes, spared = _added(changes, engine), self.eviction.spared_by(engine, changes)
         may_exceed = _may_exceed(batch)
@@ -354,15 +386,16 @@ class Room:
         return judge(rules, figures, added_bytes, may_exceed)
 
     def _search_expired(self, writer: Deleter, batch: Batch) -> bool:
-        """Delete expired keys that only a search finds, for a batch; return whether it did."""
+        """Search the tables for expired keys and delete them; return whether any were deleted."""
         changes = changes_of(batch)
-        if _added(changes, writer.engine) > self.max_bytes:  # it will never fit
+        # A batch that is larger than the limit will never fit, so the search would be useless.
+        if _added(changes, writer.engine) > self.max_bytes:
             return False
         spared = self.eviction.spared_by(writer.engine, changes)
         return self._expiry.delete_due(writer, _DUE, 0, spared, searches=True) > 0
 
     def _scan_for(self, engine: Engine, added_bytes: int) -> None:
-        """Keep the engine's scan for the exact size ahead of a batch that adds this much."""
+        """Advance the engine's scan for the store's exact size, in proportion to `added_bytes`."""
         if not engine.is_weighed():
             self._unweighed_bytes += added_bytes
             engine.weigh_more(SCAN_FACTOR * added_bytes)
@@ -399,7 +432,8 @@ class Room:
             self.on_evict(changes)
         try:
             writer.write(Batch(None, changes))
-        except StoreFull:  # the disk is full; the next write that gets through tries again
+        except StoreFull:
+            # The disk is full. Make the next write check the limit and retry the eviction.
             self._credit_bytes = 0
             return False
         self.evicted_keys += len(changes)
@@ -408,14 +442,16 @@ class Room:
     # -- memory and the log ----------------------------------------------------------------------
 
     def reserve(self, engine: Engine, batch: Batch | None, size_bytes: int, pending: int) -> None:
-        """Make sure of memory, and of room in the log, for one more batch of this size.
+        """Check free memory and reserve log space for one more batch of `size_bytes`.
 
-        batch: None stands for one that adds data. pending: its size with that of the batches that
-        are not written yet. Raises StoreFull, which is NoRoomYet if waiting may help; StoreFailed.
+        batch: None counts as a batch that adds data.
+        pending: `size_bytes` plus the size of all batches that are not in the log yet.
+        Raises StoreFull, or its subclass NoRoomYet if waiting may help; StoreFailed.
         """
         log = self._group_commit.log
         if log is not self._probed_log or log.end + pending > self._probed_until:
-            # For the value, for its frame, and for the small batches until the next probe.
+            # Memory is needed for the value, for its copy in the log frame, and for the small
+            # batches that are written before the next check.
             self.check_memory(engine, batch, 2 * size_bytes + LARGE_BYTES)
             unasked_bytes = self.check_limits(batch, size_bytes, pending)
             self._probed_log, self._probed_until = log, log.end + pending + unasked_bytes
@@ -425,17 +461,24 @@ class Room:
         log.unchecked_until = min(log.unchecked_until, self._probed_until)
 
     def check_limits(self, batch: Batch | None, size_bytes: int, pending: int) -> int:
-        """Return how many bytes may follow a batch before the next probe. Raises StoreFull."""
+        """Check a batch against the server's OuterLimits. Raises StoreFull.
+
+        Returns how many more bytes may be written before the next check.
+        """
         if self.limits is None:
             return LARGE_BYTES
         left_bytes = self.limits.admit(size_bytes, pending, may_refuse=False)
-        # Only then look into the batch, which may have a whole frame's rows.
+        # Call _may_exceed() only if the batch does not fit: it may have to scan a whole frame's
+        # rows.
         if left_bytes < 0 and (batch is None or not _may_exceed(batch)):
             left_bytes = self.limits.admit(size_bytes, pending, may_refuse=True)
         return min(LARGE_BYTES, left_bytes)
 
     def narrow(self, size_bytes: int) -> None:
-        """The OuterLimits leave this much now. If that is little, the next batch asks them."""
+        """Note that the OuterLimits now allow only `size_bytes` more.
+
+        If that is less than LARGE_BYTES, the next batch checks the limits again.
+        """
         if size_bytes < LARGE_BYTES:
             with self._group_commit.lock:
                 self._probed_until = self._group_commit.log.unchecked_until = 0
@@ -443,8 +486,8 @@ class Room:
     def check_memory(self, engine: Engine, batch: Batch | None, size_bytes: int) -> None:
         """Raise OutOfMemory unless `size_bytes` and a reserve can be allocated.
 
-        A batch that adds data must leave what the engine's indexes may need to grow, so that
-        deletions still work afterwards. batch: None stands for one that adds data.
+        A batch that adds data must leave enough memory for the engine's indexes to grow, so that
+        deletions still work afterwards. If `batch` is None, it counts as adding data.
         """
         left_bytes = engine.growth_bytes() if batch is None or adds_data(batch) else LARGE_BYTES
         if not self._env.has_memory(size_bytes + left_bytes):
@@ -457,9 +500,10 @@ class Room:
             self._unlogged_bytes, self.has_grown = 0, True
 
     def _grow(self, log: LogWriter, size_bytes: int, pending: int, spare: int) -> OSError | None:
-        """Let the log grow if it must; return the error if there is no room. Raises StoreFailed.
+        """Grow the log if needed; return the OSError if there is no space. Raises StoreFailed.
 
-        spare: as for LogWriter.reserve(). With less than RESERVE it may take the reserve's room.
+        spare: see LogWriter.reserve(). If it is less than RESERVE, the log may also use disk space
+            that is set aside for the disk reserve.
         """
         try:
             missing_bytes = log.missing_bytes(pending, spare)
@@ -479,7 +523,10 @@ class Room:
     def _reserve_on_full_disk(
         self, log: LogWriter, batch: Batch | None, size_bytes: int, pending: int, error: OSError
     ) -> None:
-        """reserve(), after the log could not grow."""
+        """Try other ways to find log space, after growing the log failed with `error`.
+
+        Raises StoreFull if there is no space for the batch.
+        """
         is_full, is_freeing = error.errno in NO_SPACE, False
         if is_full:
             while self.pace.remove_kept_logs():
@@ -487,7 +534,8 @@ class Room:
                     return
             self.pace.start_due(is_short=True)
             self.is_behind, is_freeing = True, self.pace.is_freeing()
-            # A step may have ended since the first try, and then there is none to wait for.
+            # Try once more: a checkpoint or compaction may have freed space and ended since the
+            # first attempt.
             if not is_freeing and self._grow(log, size_bytes, pending, RESERVE) is None:
                 return
         figures = Figures(disk_error=str(error), is_freeing=is_freeing)
@@ -499,18 +547,24 @@ class Room:
         if isinstance(verdict, Admit) and batch is not None:
             if self._grow_into_reserve(log, pending, is_full, clears(batch)):
                 return
-            verdict = judge(self.rules, figures, size_bytes, False)  # it has no privilege left
+            # The disk reserve is used up too, so judge the batch like one that adds data.
+            verdict = judge(self.rules, figures, size_bytes, False)
         elif isinstance(verdict, Wait) and not log.missing_bytes(pending, _OVERDRAWN_SPARE):
-            return  # its caller may be unable to wait; the next write waits in its place
+            # Admit the batch into the log's spare space, because the caller may be unable to wait.
+            # `is_behind` is set, so the next write waits instead.
+            return
         assert isinstance(verdict, Wait | Refuse)
         raise verdict.error from error
 
     def _grow_into_reserve(
         self, log: LogWriter, pending: int, is_full: bool, is_last: bool
     ) -> bool:
-        """Find room for a batch that frees room, in the log's spare space and then in the reserve.
+        """Find log space for a batch that frees space; return whether that succeeded.
 
-        is_full: the disk is, so that the reserve helps. is_last: as for DiskReserve.take().
+        The log's own spare space is used first, and then the disk reserve.
+
+        is_full: the disk is full. The reserve does not help against other errors.
+        is_last: see DiskReserve.take().
         """
         while self._grow(log, 0, pending, LAST_RESERVE) is not None:
             if not (is_full and self._reserve.take(pending, is_last=is_last)):
@@ -520,9 +574,10 @@ class Room:
     # -- keeping pace: without the lock ----------------------------------------------------------
 
     def look_ahead(self) -> None:
-        """If the store has grown, start the steps that are due, and see whether they keep up.
+        """If the store has grown, start any due checkpoint or compaction, and update `is_behind`.
 
-        A write that is part of a longer section under the lock leaves this to the wait after it.
+        This does nothing while the calling thread holds the store's lock. A later call outside the
+        lock then does the work.
         """
         if self.has_grown and not self._group_commit.lock.is_mine():
             self.has_grown = False
@@ -530,7 +585,7 @@ class Room:
             self.is_behind = self.pace.is_behind()
 
     def hold_back(self, may_block: bool) -> None:
-        """If those steps are behind, slow the caller down, or block it until that is over."""
+        """Slow down or block the caller while checkpoints or compactions lag behind."""
         if self.is_behind and not self._group_commit.lock.is_mine():
             if may_block:
                 self.pace.wait()
@@ -544,7 +599,7 @@ class Room:
     # -- figures ---------------------------------------------------------------------------------
 
     def stats(self, engine: Engine) -> EvictionStats:
-        """Return the figures about the limit. Takes the lock."""
+        """Return the statistics on the size limit and on eviction. Takes the lock."""
         with self._group_commit.lock:
             return {
                 "policy": self.rules.eviction,
@@ -560,14 +615,17 @@ class Room:
         return self._exceeded_ms + current_ms, current_ms
 
     def reset(self) -> None:
-        """Reset the figures."""
+        """Reset the eviction statistics."""
         self.evicted_keys = self._exceeded_ms = 0
         if self._exceeded_since_ms:
             self._exceeded_since_ms = self._now_ms()
 
 
 def _may_exceed(batch: Batch) -> bool:
-    """Whether it frees room, or changes only the store's own rows, such as a user's password."""
+    """Whether a batch is admitted even above the limits.
+
+    That holds if it frees space, or changes only internal rows, such as a user's password.
+    """
     return frees_room(batch) or all(change[1] >= DATABASES for change in changes_of(batch))
 
 
@@ -581,14 +639,16 @@ def _most_added(batch: Batch, key_bytes: int) -> int:
         if kind in (PUT, PATCH) or (kind == EDIT and not number):
             total += len(key) + len(value or b"") + key_bytes
             if kind == PATCH:
-                total += number  # the gap before the patch is filled with zeros
+                # `number` is the patch's offset. A gap before that offset is filled with zeros.
+                total += number
     return total
 
 
 def _added(changes: Sequence[Change], engine: Engine) -> int:
     """Return about how much these changes add to a store's size; negative if it shrinks."""
     total = 0
-    sizes: dict[tuple[int, bytes], int] = {}  # of the keys, after the changes so far
+    # This maps (keyspace, key) to the key's size after the changes seen so far.
+    sizes: dict[tuple[int, bytes], int] = {}
     for kind, keyspace, key, value, number, _ in changes:
         if kind not in (PUT, PATCH, EDIT, DELETE):
             continue

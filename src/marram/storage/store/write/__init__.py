@@ -1,4 +1,4 @@
-"""The write path: from a batch to its place in a commit group (commit/), and in the map.
+"""The write path: adds each batch to a commit group (commit/), and applies it to the map.
 
 writer.py        numbers a batch, and applies it to the map
 write_lock.py    keeps other writers out during an exclusive transaction

@@ -25,13 +25,17 @@ from marram.foundation.knobs import knob
 from marram.storage.engines.engine import Engine
 
 _MANY_KEYS = knob("store.invalidation.many_keys", 4096)
-"""A batch of this many puts invalidates all keys: a few such batches reach most counters anyway."""
+"""A batch with at least this many puts invalidates all keys at once.
+
+A few such batches would increment most of the version counters anyway.
+"""
 
 
 def version_writer_for(env: Env, directory: str, engine: Engine) -> KeyVersionWriter | None:
-    """Set up the version counters of a store that was just opened; None if there is no room.
+    """Set up the version counters of a store that was just opened. Raises OSError.
 
-    Without room their file is removed, and no process caches anything. Raises OSError.
+    If that fails, as on a full disk, the counters' file is removed and None is returned. No process
+    caches values then.
     """
     try:
         version_writer = KeyVersionWriter(directory)

@@ -4,14 +4,14 @@ It is a readers-writer lock in FIFO order, whose "readers" are the ordinary writ
 ticket only if they find the lock held, so a store without such transactions pays nothing. The
 order keeps a thread that runs one transaction after another from starving the others.
 
-A write waits before it reads anything, and then runs under the store's lock. A new holder passes
-through that lock too, so it sees every write that was let through. The store's own
-deletions, of expired keys for example, never wait.
+A write waits for the write lock before it reads anything, and then runs under the store's lock. A
+new holder of the write lock also takes the store's lock briefly, so it sees every write that was
+admitted earlier. The store's own deletions, of expired keys for example, never wait.
 
 The lock can follow a shared store to another process (Successor). Its holder then commits there.
 Writes that wait here go on waiting, and raise Moved when their turn comes.
 
-Not here: the same for the clients of a server (server/node/clients.py).
+Not here: the write lock for the clients of a server (server/node/clients.py).
 Threading: any thread. The state is guarded by the store's lock.
 """
 
@@ -31,10 +31,10 @@ from marram.storage.store.commit.group_commit import GroupCommit
 
 
 class Ticket:
-    """A place in the queue, and then the right to write.
+    """A request for the write lock. It waits in the queue, and permits writing once it is granted.
 
-    resource: that of a transaction's handle, whose close() revokes the ticket.
-    wake: called when it is granted or revoked.
+    resource: the Resource of the transaction's handle. Closing the handle revokes the ticket.
+    wake: called when the ticket is granted or revoked.
     """
 
     __slots__ = ("is_exclusive", "is_granted", "resource", "wake")
@@ -46,7 +46,7 @@ class Ticket:
         self.wake: Callable[[], object] | None = None
 
     def grant(self) -> None:
-        """End the wait for it."""
+        """Mark the ticket as granted, and wake the caller that waits for it."""
         self.is_granted = True
         if self.wake is not None:
             self.wake()
@@ -62,22 +62,24 @@ class Successor(Protocol):
         add: Mapping[bytes, int],
         until_ms: Mapping[bytes, int],
     ) -> None:
-        """Write one batch there, as commit_if() does. Raises Conflict if the lock was lost.
+        """Write one batch at the new owner, like commit_if(). Raises Conflict if the lock was lost.
 
         until_ms: the keys' deadlines by the wall clock.
         """
         ...
 
     def release(self) -> None:
-        """End the lock there; idempotent."""
+        """Release the write lock at the new owner; idempotent."""
         ...
 
 
 class WriteLock:
     """The write lock of one store.
 
-    on_change: told, under the store's lock, whenever an exclusive ticket gets it or gives it back.
-    successor: set before a hand-over during which the lock may be held.
+    on_change: called under the store's lock, with True when an exclusive ticket is granted and with
+        False when it is given back.
+    successor: the write lock at the store's next owner. It is set before a hand-over during which
+        this lock may be held.
     """
 
     __slots__ = (
@@ -93,19 +95,25 @@ class WriteLock:
     def __init__(
         self, env: Env, group_commit: GroupCommit, on_change: Callable[[bool], None]
     ) -> None:
-        self._env = env  # for shielded_if_pure
+        self._env = env  # read by the decorator @shielded_if_pure
         self._group_commit = group_commit
         self._on_change = on_change
         self._is_held = False
         self.successor: Successor | None = None
         self._queue: deque[Ticket] = deque()
-        self._granted: set[Ticket] = set()  # one exclusive ticket, or any number of others
+        # This holds either one exclusive ticket, or any number of non-exclusive tickets.
+        self._granted: set[Ticket] = set()
 
     @shielded_if_pure
     def request(self, ticket: Ticket) -> bool:
-        """Queue a ticket; return whether it is granted at once. Call give_back() in any case."""
+        """Queue a ticket; return whether it is granted at once.
+
+        The caller must call give_back() later, whether or not the ticket is granted.
+        """
         with self._group_commit.lock:
-            if isinstance(self._group_commit.closed, Forked):  # the holder may be in the parent
+            # Raise in a forked child. The lock's holder may be a thread of the parent, which would
+            # never release it here.
+            if isinstance(self._group_commit.closed, Forked):
                 self._group_commit.check_not_closed()
             if ticket.resource is not None:
                 ticket.resource.check_not_closing()
@@ -116,24 +124,28 @@ class WriteLock:
     def acquire(self, ticket: Ticket, timeout_s: float) -> None:
         """Queue a ticket, and block until it is granted. Raises Locked.
 
-        Call give_back() in any case.
+        The caller must call give_back() later, also after an error.
         """
         if not self.request(ticket):
             gate = threading.Lock()
             gate.acquire()
-            ticket.wake = gate.release  # before the next test, because another thread may grant it
+            # Set `wake` before checking `is_granted`, or a grant by another thread could be missed.
+            ticket.wake = gate.release
             if not ticket.is_granted and not gate.acquire(True, timeout_s):
                 raise self.timed_out()
 
     def timed_out(self) -> Locked:
-        """Return the error for a wait that took too long. Raises Moved if a move was the cause."""
+        """Return the Locked error for a wait that timed out.
+
+        Raises Moved instead if the cause was a move of the store to another process.
+        """
         if self.successor is None or not self._is_held:
             self._group_commit.check_open()
         return Locked(WRITE_LOCKED)
 
     @shielded_if_pure
     def give_back(self, ticket: Ticket) -> None:
-        """End a ticket, whether it is granted or still waits; idempotent."""
+        """Release a granted ticket, or remove a waiting ticket from the queue; idempotent."""
         with self._group_commit.lock:
             if ticket in self._granted:
                 self._granted.remove(ticket)
@@ -147,9 +159,14 @@ class WriteLock:
 
     @shielded_if_pure
     def revoke(self, resource: Resource) -> None:
-        """End the tickets of a resource that is closing. Those that wait seem to be granted."""
+        """Cancel all tickets of a resource that is closing.
+
+        Waiting tickets are marked as granted to wake their callers, but do not get the lock.
+        """
         with self._group_commit.lock:
-            for ticket in (*reversed(self._queue), *self._granted):  # so that none gets its turn
+            # Cancel the waiting tickets first, from the back of the queue, so that cancelling one
+            # ticket does not grant the lock to another ticket of this resource.
+            for ticket in (*reversed(self._queue), *self._granted):
                 if ticket.resource is resource:
                     self.give_back(ticket)
                     if not ticket.is_granted:
@@ -158,8 +175,9 @@ class WriteLock:
     def let_through(self, timeout_s: float) -> None:
         """Block until one write may run. Raises Locked.
 
-        The caller has the store's lock, which is released meanwhile. If it has entered that twice,
-        the write is part of a longer section that has waited already, or is the store's own.
+        The caller holds the store's lock, which is released during the wait. There is no wait if
+        the caller holds that lock recursively: then either the outer critical section has already
+        waited, or the store itself is writing.
         """
         lock, ticket = self._group_commit.lock, Ticket(False)
         lock.release()
