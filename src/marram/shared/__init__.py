@@ -1,9 +1,19 @@
 """Many processes, one directory: marram.open("data", shared=True).
 
-A store can be open in only one process. A process that is alone has it itself, at embedded speed.
-When another one comes, the store moves to a background owner: a server that needs no
-administration, and listens only on a Unix socket in the directory. When one process is left, the
-store moves back to it. The handles stay the same throughout.
+A store can be open in only one process. A process that is alone in the directory opens the store
+itself, and runs at embedded speed. When another process connects, the store moves to a background
+owner: a server that needs no administration, and listens only on a Unix socket in the directory.
+When one process is left, the store moves back to that process. The handles stay valid throughout.
+
+These terms recur in this package:
+
+    program    an application process, as opposed to a background owner or `marram serve`
+    visitor    a process that connects while a program owns the store
+    starter    the process that launches a background owner
+    side       one of the two ways to run a call: embedded, or as a client of the owner
+    presence   a shared file lock, by which a process shows that it still uses the directory
+
+The modules:
 
     opening.py         marram.open() and open_async(): embedded, shared, or a server
     aio_forwarding.py  runs each call where the store is

@@ -1,7 +1,7 @@
 """AsyncSharedDB: what marram.open_async(directory, shared=True) returns; SharedDB for asyncio.
 
-This module makes the two handles that its calls run on: an AsyncDB, and a client of the background
-owner. Opening the store, also when it comes back, and closing it run on a thread.
+This module creates the two underlying handles on which calls run: an embedded AsyncDB, and a client
+of the background owner. Opening, reopening and closing the store run on a worker thread.
 
 Not here: choosing between them (aio_forwarding.py), and where the store is (sharing.py).
 Threading: on the loop that opened it.
@@ -38,7 +38,7 @@ from marram.storage.store.store import Store
 
 
 class _Sides:
-    """The handles on keyspace 0 from which those of one open_async() are made."""
+    """The embedded handle and the client that all keyspaces of one open_async() derive from."""
 
     def __init__(self, sharing: Sharing) -> None:
         self.sharing = sharing
@@ -116,7 +116,9 @@ class AsyncSharedDB(AsyncForwarding):
             if sides.worker is not None:
                 await sides.worker.end()
             if sides.remote is not None:
-                await sides.remote.close()  # it is shut; this waits for its sockets
+                # The client has already been shut down. This call waits until its sockets are
+                # closed.
+                await sides.remote.close()
 
     def __reduce__(self) -> NoReturn:
         raise Error("an asynchronous handle belongs to its event loop; pass the path and open it")

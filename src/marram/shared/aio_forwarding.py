@@ -1,11 +1,11 @@
-"""The primitives of a handle on a shared directory, for asyncio. They follow the store.
+"""The primitives of a shared directory's handle, for asyncio. Each runs wherever the store is.
 
-Every call runs on one of two handles: an embedded one while this process has the store, and a
-client while a background owner has it. If the store has moved, the call is repeated on the other
-one (rule moved-changes-nothing). A call never changes sides half-way. A snapshot, a scan or a
-transaction stays on the side where it began.
+Every call runs on one of two handles, called *sides*: an embedded handle while this process owns
+the store, and a client while a background owner does. If the store has moved, the call is repeated
+on the other side (rule moved-changes-nothing). A call never changes sides half-way. A snapshot, a
+scan or a transaction stays on the side where it began.
 
-What only a server can do, such as waiting for replicas, moves the store to a background owner.
+A call that needs a server, such as a wait for replicas, moves the store to a background owner.
 
 Not here: making these two handles (handle.py, aio.py), and where the store is (sharing.py).
 Threading: as the subclass.
@@ -87,7 +87,8 @@ class AsyncForwarding(AsyncRemoteDB):
     ) -> Position:
         """Write a consistent copy into a new directory; return its position.
 
-        name: a plain name makes it beside the shared directory; anything else is a path.
+        name: the backup's directory. A plain name creates it next to the shared directory; anything
+            else is a path.
         target: the same as `name`. progress: as for checkpoint().
         """
         path = backup_path(self._sharing.path, name, target)
@@ -149,7 +150,9 @@ class AsyncForwarding(AsyncRemoteDB):
     async def _position(self) -> Position:
         async def here(db: AsyncDB) -> Position:
             position = await db._position()
-            db._check_open()  # afterwards: else the next owner may be further already
+            # Check after reading the position. If the store has moved meanwhile, the new owner may
+            # already be past that position.
+            db._check_open()
             return position
 
         return await self._on_either(here, lambda db: db._position())
@@ -260,7 +263,7 @@ class AsyncForwarding(AsyncRemoteDB):
     async def _forward(
         self, work: Callable[[AsyncHandle], Awaitable[T]], acks: int | Acks | None = None
     ) -> T:
-        """Run `work` where the store is; with acks, at a background owner."""
+        """Run `work` wherever the store is. With `acks`, first move it to a background owner."""
         return await (self._at_owner(work) if acks else self._on_either(work, work))
 
     async def _on_either(
@@ -268,7 +271,7 @@ class AsyncForwarding(AsyncRemoteDB):
         here: Callable[[AsyncDB], Awaitable[T]],
         there: Callable[[AsyncRemoteDB], Awaitable[T]],
     ) -> T:
-        """Run `here` if this process has the store, or else `there`."""
+        """Run `here` if this process owns the store, or else `there`. Retry if the store moves."""
         while True:
             store = self._sharing.store()
             try:
@@ -295,11 +298,14 @@ class AsyncForwarding(AsyncRemoteDB):
 
     @abstractmethod
     async def _call_owner(self) -> None:
-        """Return once a background owner has the store."""
+        """Make the store move to a background owner, and wait until it has."""
 
 
 class _AsyncChunksOfSide:
-    """The chunks of a scan. The first one takes the snapshot, and so chooses the side."""
+    """The chunks of a scan. The first fetch takes a snapshot, locally or at the background owner.
+
+    All later chunks come from that same snapshot.
+    """
 
     __slots__ = ("_at_least", "_db", "_rest", "_wanted")
 

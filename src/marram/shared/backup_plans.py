@@ -1,14 +1,15 @@
 """How the processes of a shared directory agree on one `backup_to`, and pass it to an owner.
 
-A handle that was opened with `backup_to` *asks* for backups. Its plan is in the file owner.backup,
-on which it holds a shared lock (presence.py). So the plan holds exactly while such a handle is
-open, whichever process or release has the store meanwhile.
+A handle that was opened with `backup_to` *asks* for backups. Its settings, a BackupPlan, are in the
+file owner.backup, on which the handle holds a shared lock (presence.py). So the plan is in force
+exactly while such a handle is open, whichever process or release owns the store meanwhile.
 
-Rule uploads-are-asked-for: only a process that has asked uploads, and a background owner that it
-has started, which inherits its environment. Any other process could have another endpoint or other
-credentials. It only keeps the log, and is replaced by the next process that asks (connect.py).
+Rule uploads-are-asked-for: uploads are done only by a process that has asked for them, or by a
+background owner that such a process has started and that inherits its environment. Any other owner
+could have a different endpoint or different credentials. It only keeps the log, and is replaced by
+the next process that asks for backups (connect.py).
 
-owner.lock has a plan under BACKUP if the process that has the store carries it out.
+If the store's owner is uploading, owner.lock has its plan under the key BACKUP.
 
 Not here: what a handle reports, and what its close() waits for (uploads.py).
 Threading: any thread.
@@ -31,12 +32,12 @@ from marram.storage.bucket.plan import BackupPlan
 BACKUP: Final = "backup"
 
 BACKUP_ERROR: Final = "backup_error"
-"""The key in owner.lock of the reason why an owner could not begin to upload."""
+"""Key in owner.lock: the reason why the owner could not begin to upload."""
 
 NEXT_BACKUP: Final = "next_backup"
-"""The key in owner.lock of the plan for an owner that is starting, which removes it.
+"""Key in owner.lock: the backup plan for an owner that is starting. That owner removes the key.
 
-It is no argument of that owner, because one of an earlier release would fail on it.
+The plan is not passed as an argument, because an owner of an earlier release would reject it.
 """
 
 _TEXT_MAX: Final = 1 << 16
@@ -44,7 +45,7 @@ _DAY_S: Final = 24 * 3600
 
 
 def entry(plan: BackupPlan | None, key: str = BACKUP) -> dict[str, object]:
-    """Return what to add to owner.lock for a plan."""
+    """Return the entry that records a backup plan in owner.lock; {} if there is no plan."""
     return {} if plan is None else {key: plan._asdict()}
 
 
@@ -57,18 +58,20 @@ def plan_in(info: Mapping[str, object], key: str = BACKUP) -> BackupPlan | None:
 
 
 def asked_plan(directory: str) -> BackupPlan | None:
-    """Return the plan of the open handles that ask for backups; None if there are none."""
+    """Return the plan of the open handles that have `backup_to`; None if there are none."""
     return _written_plan(directory) if is_anyone_present(f"{directory}/{OWNER_BACKUP}") else None
 
 
 def agree(
     directory: str, wanted: BackupPlan, given: Collection[str], running: BackupPlan | None
 ) -> BackupPlan:
-    """Return the plan for a new handle, and record it if it is the first. Needs owner.lock.
+    """Return the backup plan for a new handle, and save it if no other handle has one.
 
-    given: the names of the handle's arguments. Those left out take the values in use.
-    running: the plan of the process that has the store.
-    Raises InvalidArgument if an argument differs; OSError.
+    The caller holds owner.lock.
+
+    given: the names of the arguments passed to open(). Omitted ones take the values in use.
+    running: the plan of the process that owns the store.
+    Raises InvalidArgument if an argument conflicts with the plan in use; OSError.
     """
     held = asked_plan(directory)
     check_same_archive(directory, wanted, held)
@@ -81,14 +84,15 @@ def agree(
     if held is not None:
         return held._replace(key_file=wanted.key_file, is_home=held.is_home or wanted.is_home)
     plan = wanted._replace(every_s=present.every_s, keep_s=present.keep_s)
-    if _written_plan(directory) != plan:  # else a full disk need not refuse the opening
+    # Write the file only if the plan has changed, so that reopening works on a full disk.
+    if _written_plan(directory) != plan:
         with closing(LockFile(f"{directory}/{OWNER_BACKUP}")) as file:
             file.write(json.dumps(entry(plan)).encode())
     return plan
 
 
 def check_same_archive(directory: str, wanted: BackupPlan, present: BackupPlan | None) -> None:
-    """Raise InvalidArgument if there is a plan already, with another URL or another key."""
+    """Raise InvalidArgument if the `present` plan has a different URL or encryption key."""
     if present is None or wanted.has_archive_of(present):
         return
     if wanted.url != present.url:

@@ -1,4 +1,4 @@
-"""Where the backup of a shared directory goes, and how it is refused, on either side of a move.
+"""Paths and errors of backup() on a shared directory, alike whichever process owns the store.
 
 Threading: any thread.
 """
@@ -17,7 +17,10 @@ from marram.shared.connect import PROGRAMS, read_info
 
 
 def backup_path(directory: str, *given: str | os.PathLike[str] | None) -> str:
-    """Return where a backup goes: beside the directory for a plain name. Raises InvalidArgument."""
+    """Return the backup's path.
+
+    A plain name means a sibling of `directory`. Raises InvalidArgument.
+    """
     names = [name for name in given if name is not None]
     if len(names) != 1:
         raise InvalidArgument("give one name or path for the backup")
@@ -35,14 +38,19 @@ def backup_path(directory: str, *given: str | os.PathLike[str] | None) -> str:
 
 
 class BackupRefused(InvalidArgument, ServerError):
-    """The target cannot take a backup. It is the error of both sides, so either can be caught."""
+    """A backup cannot be written to the target.
 
-    __module__ = "marram.shared.handle"  # where the pickles of 0.3 name it
+    An embedded store raises InvalidArgument for that, and a server raises ServerError. This class
+    is both, so the caller can catch either, wherever the store is.
+    """
+
+    # Pickles from marram 0.3 refer to the class by this module name.
+    __module__ = "marram.shared.handle"
 
 
 @contextmanager
 def refusing_backup() -> Iterator[None]:
-    """Raise BackupRefused for the refusal of either side."""
+    """Convert an InvalidArgument or a ServerError from the `with` block into BackupRefused."""
     try:
         yield
     except (InvalidArgument, ServerError) as error:
@@ -53,7 +61,8 @@ def refusing_backup() -> Iterator[None]:
 def expecting_backup(directory: str, path: str) -> Iterator[None]:
     """Raise InvalidArgument unless this process sees a new backup at `path` after the block.
 
-    With `marram serve` it only logs that, because the caller may mean a volume of that server.
+    If the owner is `marram serve`, only log a warning: the caller may have meant a path on one of
+    that server's volumes.
     """
     was_there = os.path.exists(f"{path}/{VERSION}")
     yield

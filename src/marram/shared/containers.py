@@ -1,11 +1,13 @@
-"""What differs if the processes of a shared directory are in several PID namespaces.
+"""Support for sharing a directory between containers, which have separate PID namespaces.
 
-A background owner shares the fate of the container whose program has started it.
+A background owner runs in the container of the program that started it. That has two consequences:
 
-* It is killed when that container's first process exits, and the writes in flight would be in
-  doubt. So the container's last program ends it in order, and another container starts the next.
-* It is paused with that container, which other containers cannot see. So a thread of each client
-  there asks it for a sign of life, and ends that process's connections after a long silence.
+* The owner is killed when that container's first process exits, which would leave writes in flight
+  with an unknown outcome. So the container's last program shuts the owner down cleanly, and another
+  container starts the next owner.
+* The owner is paused with that container, which other containers cannot see. So each client process
+  in another container pings the owner from a thread, and shuts its own connections down if the
+  owner stays silent for too long.
 
 Not here: ending an owner, and the waits of a new connection (connect.py).
 Threading: any thread.
@@ -30,11 +32,13 @@ from marram.foundation.env.processes import reach
 
 PING: Final = b"*1\r\n$4\r\nPING\r\n"
 
-_LOOKS: Final = 30  # within the limit; counted, because this process may be paused as well
+# The timeout is split into this many short waits. They are counted instead of timed, so that a
+# pause of this process itself is not blamed on the owner.
+_LOOKS: Final = 30
 
 
 def is_left_behind(directory: str) -> bool:
-    """Whether the store is open in this PID namespace, which has none of its clients."""
+    """Whether the store's owner is in this PID namespace, but none of its clients are."""
     log = f"{directory}/{OWNER_LOG}"
     return (
         sys.platform == "linux"
@@ -44,19 +48,20 @@ def is_left_behind(directory: str) -> bool:
 
 
 class _Guards:
-    """The connections to owners in other containers. A directory has a thread while it has any."""
+    """Monitors the connections to owners in other containers, with one thread per directory."""
 
     def __init__(self) -> None:
         self.reset()
 
     def reset(self) -> None:
-        """Forget them all, as a forked child must."""
+        """Forget all connections. A forked child calls this, because it has none of the threads."""
         self._lock = threading.RLock()
         self._sockets: dict[str, WeakSet[socket.socket]] = {}  # guarded by _lock
 
     def add(self, directory: str, sock: socket.socket, limit_s: float) -> None:
-        """End this connection if its owner is silent for limit_s."""
-        with self._lock, suppress(RuntimeError):  # without a thread, it works but has no limit
+        """Monitor `sock`, and shut it down if the owner answers no ping for `limit_s` seconds."""
+        # If no thread can be started, the connection still works, but is not monitored.
+        with self._lock, suppress(RuntimeError):
             if directory not in self._sockets:
                 posix_env().start("marram-guard", partial(self._run, directory, limit_s / _LOOKS))
             self._sockets.setdefault(directory, WeakSet()).add(sock)
@@ -66,7 +71,8 @@ class _Guards:
             if _is_silent(directory, look_s):
                 with self._lock:
                     for sock in self._sockets.pop(directory):
-                        with suppress(OSError):  # it is closed
+                        # The socket may have been closed already.
+                        with suppress(OSError):
                             sock.shutdown(socket.SHUT_RDWR)
                 return
             posix_env().wait(look_s)
@@ -80,14 +86,19 @@ class _Guards:
 
 
 def _is_connected(sock: socket.socket) -> bool:
-    """Whether both ends are open. After its owner, a probe would make a lone program start one."""
+    """Whether both ends of the connection are open.
+
+    Pinging must stop once the owner has exited. A program may own the store by then, and a ping
+    would make that program start a new background owner.
+    """
     with suppress(OSError):
         return sock.send(b"", socket.MSG_NOSIGNAL) == 0
     return False
 
 
 def _is_silent(directory: str, look_s: float) -> bool:
-    with suppress(OSError):  # an owner that has ended has closed its connections itself
+    # An OSError means that the owner has exited, which has already closed its connections.
+    with suppress(OSError):
         if (probe := reach(directory, OWNER_SOCKET)) is not None:
             with probe:
                 probe.sendall(PING)

@@ -1,8 +1,9 @@
 """FollowingSource: the events of a watch on a shared directory, across its moves.
 
-It continues after the same position on the other side, and passes its mark on, because the
-directory may have been replaced (rule feed-names-its-history). A file keeps the log for it
-meanwhile, whichever process has the store (env/watch_files.py).
+After a move, the watch resumes from the same position at the store's new owner. It also passes its
+mark (the history checksum), because the directory may have been replaced (rule
+feed-names-its-history). A file in the directory tells every owner to keep the log that the watch
+has not read yet (env/watch_files.py).
 
 Not here: the handles themselves (handle.py, aio.py).
 Threading: by one thread or task at a time; close() from any thread.
@@ -31,10 +32,10 @@ S = TypeVar("S", bound=Closable)
 
 
 class FollowingSource(Generic[S]):
-    """Base of the sources of a watch that continues on the other side after a move.
+    """The base class of a watch's event source that reconnects when the store moves.
 
-    open_source: takes the position to continue after; returns a source, and the store that it
-    reads, which is None for a background owner's.
+    open_source: takes the position to resume after. Returns a source and the local Store that the
+        source reads, or None in place of the Store if a background owner serves the source.
     """
 
     __slots__ = (
@@ -67,11 +68,11 @@ class FollowingSource(Generic[S]):
 
     @property
     def mark(self) -> str:
-        """The mark that belongs to `position`."""
+        """The history checksum that goes with `position` when the watch resumes."""
         return self._source.mark
 
     def keep_log(self) -> None:
-        """Keep the log that is not read yet, wherever the store is."""
+        """Keep the unread part of the log from being removed, whichever process owns the store."""
         self._hold = _LogHold(self._sharing.name, self.position)
 
     def close(self) -> None:
@@ -82,70 +83,85 @@ class FollowingSource(Generic[S]):
             self._hold.release()
 
     def _move_hold(self) -> None:
-        """Not while events are on their way to the watch: an interrupt here would lose them."""
+        """Advance the hold on the log to the current position.
+
+        Do not call this between fetching events and delivering them: an interrupt in here would
+        lose those events.
+        """
         if self._hold is not None:
             self._hold.move(self.position)
 
     def _passed(self, on_quiet: OnQuiet) -> None:
-        """The source has found no event."""
+        """Advance the hold on the log, and call `on_quiet`, after a read without events."""
         self._move_hold()
         on_quiet()
 
     def _wake(self) -> None:
-        """The handle is closing. That ends its connections, but not always a store that is here."""
+        """Wake a blocked reader and release the log, because the handle is closing.
+
+        A remote source ends with the handle's connections. A local source must be closed here,
+        because the store may stay open for other handles.
+        """
         if self._store is not None:
             self._source.close()
         if self._hold is not None:
             self._hold.release()
 
     def _check_not_woken(self) -> None:
-        """The source has returned no event: raise Closed if _wake() has ended its wait."""
+        """Raise Closed if the source returned no events because the handle is closing."""
         if self._is_open:
             self._sharing.check_not_closing()
 
     def _follow(self, error: Closed) -> None:
-        """Continue after the delivered events if the store has moved; else raise the error."""
+        """If the store has moved, reopen the source at the same position. Else raise `error`."""
         self._sharing.check_moved(error, self._store)
-        old = self._source  # it stays if this fails, so that the next call fails, too
-        # Without a position, an initial copy begins again.
+        # Keep the old source until the new one is open. If opening fails, the next call then gets
+        # the old source's error again.
+        old = self._source
+        # An interrupted initial copy has no position, so it starts over.
         after = MarkedPosition(old.position, old.mark) if old.position else None
         self._source, self._store = self._open_source(after)
         old.close()
-        if not self._is_open:  # close() came meanwhile, and has closed the old source
+        # A concurrent close() may have closed only the old source.
+        if not self._is_open:
             self._source.close()
 
 
 class _LogHold:
-    """A watch's file. It is removed by release(), or when it is garbage collected.
+    """A file that tells the store's owner how much of the log a watch still needs.
 
-    A watch works without it, as on a full disk, but may then get LogGone after a move.
+    The file is removed by release(), or when this object is garbage collected. If the file cannot
+    be written, as on a full disk, the watch still works, but may get LogGone after a move.
     """
 
     def __init__(self, directory: str, position: str) -> None:
         self._directory = directory
         self._is_released = False
-        self._pid = 0  # of the process that has made the file
+        self._pid = 0  # the process that created the file
         self._position: str | None = None
         self.move(position)
 
     def move(self, position: str) -> None:
-        """Keep the log after a position; for "", all of it."""
+        """Keep the log that follows `position`. An empty position keeps the whole log."""
         if position == self._position or self._is_released:
             return
         env = posix_env()
-        if self._pid != env.pid():  # a forked child gets a file of its own
+        # Choose a file name on first use, and a new one in a forked child.
+        if self._pid != env.pid():
             self._path = f"{self._directory}/{OWNER_WATCH}{env.random_bytes(8).hex()}"
             self._presence, self._pid = Presence(self._path), env.pid()
         after = read_feed_position(position.rpartition(":")[2] or "0-0")
         with suppress(OSError):
-            self._presence.show()  # again, if the directory was replaced
+            # show() creates and locks the file again if the directory has been replaced.
+            self._presence.show()
             write_watch_position(env, self._path, after.sequence - bool(after.part))
             self._position = position
-        if self._is_released:  # by another thread, meanwhile
+        # If another thread has called release() meanwhile, remove the file that was just written.
+        if self._is_released:
             self.release()
 
     def release(self) -> None:
-        """Keep the log no longer; idempotent, from any thread."""
+        """Remove the file, so that the log is no longer kept; idempotent, from any thread."""
         self._is_released = True
         self._presence.end()
         if self._pid == posix_env().pid():
@@ -153,5 +169,6 @@ class _LogHold:
                 posix_env().remove(self._path)
 
     def __del__(self) -> None:
-        if not (self._is_released or sys.is_finalizing()):  # else the next store removes the file
+        # At interpreter shutdown, leave the file. The store's next owner removes it.
+        if not (self._is_released or sys.is_finalizing()):
             self.release()

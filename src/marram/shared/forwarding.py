@@ -1,12 +1,12 @@
 # Generated from aio_forwarding.py by tools/generate.py. Don't edit.
-"""The primitives of a handle on a shared directory, for threads. They follow the store.
+"""The primitives of a shared directory's handle, for threads. Each runs wherever the store is.
 
-Every call runs on one of two handles: an embedded one while this process has the store, and a
-client while a background owner has it. If the store has moved, the call is repeated on the other
-one (rule moved-changes-nothing). A call never changes sides half-way. A snapshot, a scan or a
-transaction stays on the side where it began.
+Every call runs on one of two handles, called *sides*: an embedded handle while this process owns
+the store, and a client while a background owner does. If the store has moved, the call is repeated
+on the other side (rule moved-changes-nothing). A call never changes sides half-way. A snapshot, a
+scan or a transaction stays on the side where it began.
 
-What only a server can do, such as waiting for replicas, moves the store to a background owner.
+A call that needs a server, such as a wait for replicas, moves the store to a background owner.
 
 Not here: making these two handles (handle.py, aio.py), and where the store is (sharing.py).
 Threading: as the subclass.
@@ -88,7 +88,8 @@ class Forwarding(RemoteDB):
     ) -> Position:
         """Write a consistent copy into a new directory; return its position.
 
-        name: a plain name makes it beside the shared directory; anything else is a path.
+        name: the backup's directory. A plain name creates it next to the shared directory; anything
+            else is a path.
         target: the same as `name`. progress: as for checkpoint().
         """
         path = backup_path(self._sharing.path, name, target)
@@ -148,7 +149,9 @@ class Forwarding(RemoteDB):
     def _position(self) -> Position:
         def here(db: DB) -> Position:
             position = db._position()
-            db._check_open()  # afterwards: else the next owner may be further already
+            # Check after reading the position. If the store has moved meanwhile, the new owner may
+            # already be past that position.
+            db._check_open()
             return position
 
         return self._on_either(here, lambda db: db._position())
@@ -253,7 +256,7 @@ class Forwarding(RemoteDB):
     # -- choosing the side -------------------------------------------------------------------------
 
     def _forward(self, work: Callable[[Handle], T], acks: int | Acks | None = None) -> T:
-        """Run `work` where the store is; with acks, at a background owner."""
+        """Run `work` wherever the store is. With `acks`, first move it to a background owner."""
         return self._at_owner(work) if acks else self._on_either(work, work)
 
     def _on_either(
@@ -261,7 +264,7 @@ class Forwarding(RemoteDB):
         here: Callable[[DB], T],
         there: Callable[[RemoteDB], T],
     ) -> T:
-        """Run `here` if this process has the store, or else `there`."""
+        """Run `here` if this process owns the store, or else `there`. Retry if the store moves."""
         while True:
             store = self._sharing.store()
             try:
@@ -288,11 +291,14 @@ class Forwarding(RemoteDB):
 
     @abstractmethod
     def _call_owner(self) -> None:
-        """Return once a background owner has the store."""
+        """Make the store move to a background owner, and wait until it has."""
 
 
 class _ChunksOfSide:
-    """The chunks of a scan. The first one takes the snapshot, and so chooses the side."""
+    """The chunks of a scan. The first fetch takes a snapshot, locally or at the background owner.
+
+    All later chunks come from that same snapshot.
+    """
 
     __slots__ = ("_at_least", "_db", "_rest", "_wanted")
 

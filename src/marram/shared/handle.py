@@ -1,6 +1,7 @@
 """SharedDB: what marram.open(directory, shared=True) returns. It follows the store when it moves.
 
-This module makes the two handles that its calls run on: a DB, and a client of the background owner.
+This module creates the two underlying handles on which calls run: an embedded DB, and a client of
+the background owner.
 
 Not here: choosing between them (forwarding.py), and the frequent calls (key_methods.py).
 Threading: any thread. A handle may be pickled, and used after fork().
@@ -49,7 +50,8 @@ class SharedDB(SharedKeyMethods, Forwarding):
 
     __slots__ = ("__weakref__", "_number", "_remotes", "_sharing")
 
-    # SharedKeyMethods comes first for its get() and put(), and only declares these three.
+    # SharedKeyMethods is the first base class, so that its get() and put() are used. It has only
+    # stubs for these three members, so take them from Forwarding.
     _resource = Forwarding._resource
     _forward = Forwarding._forward
     _on_either = Forwarding._on_either
@@ -57,7 +59,11 @@ class SharedDB(SharedKeyMethods, Forwarding):
     def __init__(
         self, sharing: Sharing, keyspace: int = 0, remotes: dict[int, PooledDB] | None = None
     ) -> None:
-        """Use marram.open(). remotes: by keyspace, shared by the handles of one open()."""
+        """Use marram.open() instead of calling this.
+
+        remotes: the clients of the background owner, by keyspace. All handles from one open() share
+            this dict.
+        """
         self._local = self._direct = None
         self._sharing = sharing
         self._remotes = {} if remotes is None else remotes
@@ -101,7 +107,8 @@ class SharedDB(SharedKeyMethods, Forwarding):
         return figures
 
     def __copy__(self) -> SharedDB:
-        return SharedDB(copy(self._sharing), self._number)  # which is closed on its own
+        # The copy gets its own Sharing, so that it is closed independently of this handle.
+        return SharedDB(copy(self._sharing), self._number)
 
     def __reduce__(self) -> tuple[Callable[..., SharedDB], tuple[Sharing, int]]:
         return SharedDB, (self._sharing, self._number)
@@ -120,7 +127,7 @@ class SharedDB(SharedKeyMethods, Forwarding):
         timeout_s: float,
         acks: Acks | None,
     ) -> Outcome:
-        """memoize() comes this way; commit_if() has its own (key_methods.py)."""
+        """The conditional write for memoize(). The public commit_if() is in key_methods.py."""
         if add or acks:
             return super()._commit_if(expected, writes, add, ttl_ms, timeout_s, acks)
         return self._on_either(
@@ -156,10 +163,12 @@ class SharedDB(SharedKeyMethods, Forwarding):
 
     def _embedded(self, store: Store) -> DB:
         local = self._local
-        if type(local) is not DB or local._store is not store:  # isinstance() of an ABC is slow
+        # Compare the type directly, because isinstance() is slow for abstract base classes.
+        if type(local) is not DB or local._store is not store:
             self._direct = None
             local = self._local = DB(store, self._number, partial(_wait, store), self._sharing)
-            if self._sharing.is_closing:  # another thread closed it, and found nothing to forget
+            # A concurrent close() may have called _forget_store() before `_local` was set.
+            if self._sharing.is_closing:
                 self._forget_store()
         return local
 
@@ -211,7 +220,9 @@ class _Source(FollowingSource[Source]):
                 self._sharing.store()
                 self._move_hold()
                 events = self._source.more(wait_s, lambda: self._passed(on_quiet))
-                if not events:  # rule events-move-without-calls
+                # If there are events, return them without another call, in which an interrupt could
+                # lose them (rule events-move-without-calls).
+                if not events:
                     self._check_not_woken()
                 return events
             except Closed as error:
@@ -220,10 +231,14 @@ class _Source(FollowingSource[Source]):
 
 
 def _wait(store: Store, sequence: int) -> None:
-    """Wait for a commit; and for the engine, if the store can't because an event loop uses it."""
+    """Wait until batch `sequence` is committed, and then apply write throttling if needed.
+
+    While an event loop also uses the store, write() does not throttle, because it must not block.
+    """
     store.wait(sequence)
     if not store.writer.may_block:
-        with suppress(Error):  # the write is committed, so it must not seem to fail
+        # The write is already committed, so an error here must not make it appear to fail.
+        with suppress(Error):
             store.room.pace.wait()
 
 

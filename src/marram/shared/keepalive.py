@@ -4,12 +4,13 @@ A keeper is a thread with an idle connection, so the owner neither exits nor han
 When that connection ends, the keeper connects again, which starts the next owner.
 
 Many programs give up at the first refused connection. So a keeper that starts an owner keeps a copy
-of its listening socket. If that owner is killed, clients wait in the socket's queue, and the next
-owner inherits the socket. A pipe that only the owner has open shows that it has really ended. In
-every other case the keeper closes its copy first, or it would wait for an answer from itself.
+of the owner's listening socket. If that owner is killed, clients wait in the socket's backlog, and
+the next owner inherits the socket. The keeper detects the owner's exit by EOF on a pipe that only
+the owner has open. If the keeper does not start the next owner on that socket, it closes its copy
+before it reconnects. Otherwise it would connect to its own copy, and never get an answer.
 
-* A forked child has keepers of its own, because its parent may end first.
-* If the URL leads through a link in /tmp (links.py), the keeper renews that.
+* A forked child has keepers of its own, because its parent may exit first.
+* If the URL leads through a symbolic link in /tmp (links.py), the keeper recreates a removed link.
 * A keeper ends with its process, or when the directory is removed.
 
 `marram run` replaces itself with the program, so its keeper has a process of its own: keep_for().
@@ -46,7 +47,8 @@ from marram.shared.connect import (
 
 _logger = logging.getLogger("marram.store")
 
-_ENDING_S: Final = 1.0  # a killed owner has closed all of its descriptors by then
+# A killed owner is assumed to have closed all its file descriptors within this time.
+_ENDING_S: Final = 1.0
 _LINK_S: Final = 1.0
 _LINK_AFTER_ERROR_S: Final = 30.0
 _PAUSE_S: Final = 0.5
@@ -75,30 +77,34 @@ def keep(path: str, options: dict[str, Any], linger_s: float) -> None:
 
 
 class _IdleConnection:
-    """A connection on which nothing is sent, so that `fd` is readable only at its end."""
+    """A connection on which nothing is sent, so that `fd` becomes readable only at EOF."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.fd = sock.detach()
         self._status = os.fstat(self.fd)
 
     def close(self) -> None:
-        """Close it, unless a daemon has closed all descriptors, and the number is another's now."""
+        """Close `fd`, if it still refers to this connection.
+
+        A process that daemonizes closes all its descriptors, so the number may have been reused.
+        """
         with suppress(OSError):
             if os.path.samestat(os.fstat(self.fd), self._status):
                 os.close(self.fd)
 
 
 class Keeper(OwnerConnector):
-    """The keeper of one directory."""
+    """Keeps a background owner running for one directory, and restarts it if it exits."""
 
     def __init__(self, path: str, options: dict[str, Any], linger_s: float) -> None:
         super().__init__(path, options, linger_s, 0)
         self.connection: _IdleConnection | None = None
         self._pipe = ExitStack()  # closes _owner_ended
-        # If this keeper has started the owner: the socket, and the read end of the owner's pipe.
+        # If this keeper started the owner, `_listener` is a copy of the owner's listening socket,
+        # and `_owner_ended` is a pipe that reaches EOF when the owner exits.
         self._listener: Descriptor | None = None
         self._owner_ended: Descriptor | None = None
-        self._inode = 0  # of owner.sock then
+        self._inode = 0  # the inode of owner.sock when `_listener` was created
 
     def start(self, connection: _IdleConnection | None) -> None:
         """Start the thread, which takes over this connection to the owner."""
@@ -106,7 +112,7 @@ class Keeper(OwnerConnector):
         posix_env().start("marram-keeper", self._run)
 
     def release(self) -> None:
-        """Close the copy of the socket, if there is one."""
+        """Close this keeper's copy of the listening socket and its pipe, if it has them."""
         if self._listener is not None:
             self._listener.close()
         self._pipe.close()
@@ -134,7 +140,10 @@ class Keeper(OwnerConnector):
                 pause_s = min(2 * pause_s, _PAUSE_MAX_S)
 
     def _renew_link(self) -> float | None:
-        """Make the URL's link again if it has one; return when to do that next, if ever."""
+        """Recreate the symbolic link in the URL's path, if needed.
+
+        Returns the seconds until the next check; None if the URL uses no link.
+        """
         try:
             is_direct = plain_path(self.name, OWNER_SOCKET) == f"{self.name}/{OWNER_SOCKET}"
         except OSError as error:
@@ -143,20 +152,26 @@ class Keeper(OwnerConnector):
         return None if is_direct else _LINK_S
 
     def _prepare_successor(self) -> None:
-        """After the connection has ended: start an owner on the kept socket, or release that."""
+        """Start a new owner on `_listener` if the old one has died; otherwise close `_listener`.
+
+        Called when the idle connection has ended.
+        """
         listener = self._listener
         if listener is not None and self._wait_for_end(timeout_s=_ENDING_S) and self._has_files():
             with closing(self._open_lock()) as lock:
-                # A process that has the lock is about to replace the socket.
+                # Do not wait for owner.lock: any process that holds it is about to replace the
+                # socket.
                 if lock.take() and self._socket_inode() == self._inode:
                     self._start_on(listener, self._next_options())
                     return
         self.release()
-        if not self._has_files():  # `rm -r` may be at work, and new files would make it fail
+        # Pause if files are missing. An `rm -r` may be in progress, and would fail if a new owner
+        # created files now.
+        if not self._has_files():
             posix_env().wait(_PAUSE_S)
 
     def _wait_for_end(self, *fds: int, timeout_s: float | None = None) -> bool:
-        """Wait for the end of the owner's pipe or of one of `fds`; return False at the timeout."""
+        """Wait for EOF on the owner's pipe or on one of `fds`; return False on timeout."""
         ends = fds if self._owner_ended is None else (*fds, self._owner_ended.fd)
         return bool(wait_readable(ends, timeout_s))
 
@@ -169,7 +184,8 @@ class Keeper(OwnerConnector):
     # -- as a connector --------------------------------------------------------------------------
 
     def _is_answered(self, sock: socket.socket) -> bool:
-        # An owner on the kept socket has reported READY. If it has ended since, a PING would hang.
+        # Skip the PING if this keeper started the owner, which has then reported READY. If that
+        # owner has died since, `_listener` keeps the socket open and a PING would hang.
         return self._listener is not None or super()._is_answered(sock)
 
     def _start(self, options: dict[str, Any]) -> None:
@@ -179,7 +195,7 @@ class Keeper(OwnerConnector):
         self._start_on(self._listener, options)
 
     def _start_on(self, listener: Descriptor, options: dict[str, Any]) -> None:
-        """Start an owner on the kept socket, or release that. Needs owner.lock."""
+        """Start an owner on `listener`, which is closed on failure. The caller holds owner.lock."""
         try:
             self._pipe.close()
             self._owner_ended, alive = self._pipe.enter_context(pipe())
@@ -193,12 +209,16 @@ class Keeper(OwnerConnector):
 
 
 def _restart_in_child() -> None:
-    """The threads are gone, and so are the copies of the sockets (env/processes.py)."""
+    """Start new keepers in a forked child.
+
+    The child has neither the keepers' threads nor their listening sockets (env/processes.py).
+    """
     global _lock  # noqa: PLW0603 - a thread of the parent may have held it
     _lock = threading.RLock()
     for path, old in list(_keepers.items()):
         _keepers[path] = Keeper(path, old.options, old.linger_s)
-        _keepers[path].start(old.connection)  # both processes see it end
+        # The child can share the parent's idle connection, because both processes see its EOF.
+        _keepers[path].start(old.connection)
 
 
 in_child(_restart_in_child)
@@ -219,7 +239,8 @@ def keep_for(pid: int, path: str, options: dict[str, Any], linger_s: float) -> N
 def main(text: str) -> None:
     """Run keep_for()'s process. text: its arguments as JSON."""
     pid, status_fd, *arguments = json.loads(text)
-    # A service manager sends SIGTERM to all processes, and the program needs an owner to finish.
+    # Ignore SIGTERM. A service manager sends it to all processes at once, and the program still
+    # needs an owner while it shuts down.
     signal.signal(signal.SIGTERM, lambda *_: None)
     with open(status_fd, "wb") as status:
         try:

@@ -1,8 +1,8 @@
 """The frequent calls of a shared handle: get(), put(), commit_if(), and those of queues and locks.
 
-While the store is here, they call the embedded methods in C, and are as fast as an exclusive
-store's. While an owner has it, they take the short way there (client/direct.py). Every other case,
-such as the first call after a move, takes the handle's general path.
+While this process owns the store, these methods call the embedded methods in C, and are as fast as
+on an unshared store. While a background owner has the store, they use the client's fast path
+(client/direct.py). Every other case, such as the first call after a move, takes the general path.
 
 Not here: all other methods, and finding the store (handle.py).
 Threading: any thread.
@@ -42,12 +42,13 @@ else:
 
 T = TypeVar("T")
 
-_fork = mark  # HOT: compiled, a variable of C
-_open_blocks = OPEN  # HOT: likewise
+# HOT: compiled, these two aliases are C variables, which need no lookup by name.
+_fork = mark
+_open_blocks = OPEN
 
 
 class WriteLock(Protocol):
-    """Keeps all other writers out, until a method is called or it is garbage-collected."""
+    """A held write lock. It blocks other writers until commit, rollback or garbage collection."""
 
     def commit_with(
         self, writes: dict[bytes, bytes | None], add: dict[bytes, int], cached: Collection[bytes], /
@@ -59,15 +60,15 @@ class WriteLock(Protocol):
         ...
 
     def rollback(self) -> None:
-        """Write nothing; idempotent."""
+        """Release the lock without writing; idempotent."""
         ...
 
 
 class SharedKeyMethods:
     """The hot path of SharedDB.
 
-    _local: the embedded handle that it last used; None if the store was in another process then.
-    _direct: the DirectCalls that it last used; None if the store was in this process then.
+    _local: the embedded handle, if the last call found the store in this process; else None.
+    _direct: the client's DirectCalls, if the last call went to a background owner; else None.
     """
 
     __slots__ = ("_direct", "_local")
@@ -77,9 +78,9 @@ class SharedKeyMethods:
 
     @property
     def owner_calls(self) -> DirectCalls | None:
-        """The short way to the background owner; None unless the last call went there.
+        """The client's fast path to the background owner; None unless the last call went there.
 
-        Its methods raise Moved once the store has come back.
+        Its methods raise Moved once the store has moved back to this process.
         """
         return self._direct
 
@@ -100,8 +101,9 @@ class SharedKeyMethods:
                 and local._writer.usage is None
                 and local._positions.last == local._positions.committed
             ):
-                # HOT: KeyMethods._get() for a plain value. No other thread can run, and move the
-                # store, before it is read. That saves the `try`, which is a twentieth of the call.
+                # HOT: this inlines KeyMethods._get() for a plain value. The GIL is held throughout,
+                # so no other thread can move the store during the read. That makes the `try`
+                # unnecessary, which would cost 5 % of the call.
                 spaces = cython.cast(MemoryEngine, local._writer.engine).spaces
                 entry = cython.cast(Space, spaces[local._keyspace]).map.get(key)
                 if type(entry) is bytes:
@@ -238,9 +240,10 @@ class SharedKeyMethods:
     def _lock_writes(
         self, timeout: Duration | None, keys: list[bytes]
     ) -> tuple[WriteLock, dict[bytes, bytes | None]]:
-        """Wait for the write lock: an exclusive transaction whose writes the caller collects.
+        """Acquire the write lock, for an exclusive transaction whose writes the caller buffers.
 
-        Also return the values of `keys`, unless get() needs no message for them. Raises Locked.
+        Returns the lock and the prefetched values of `keys`. A key is left out if get() can read it
+        without a request to the owner. Raises Locked.
         """
         while True:
             local, direct = self._local, self._direct
@@ -251,7 +254,8 @@ class SharedKeyMethods:
                     return direct.lock(timeout, keys)
             except Closed as error:
                 self._check_moved(error, None if local is None else local._store)
-            self._forward(type)  # finds the side
+            # Forward a dummy call, which locates the store and sets `_local` or `_direct`.
+            self._forward(type)
 
     @property
     def _resource(self) -> Resource:

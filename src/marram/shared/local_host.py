@@ -1,7 +1,8 @@
-"""A process that is alone in a shared directory: it has the store itself, until another one comes.
+"""Hosts a shared directory's store in this process, until another process needs it too.
 
-It listens on owner.sock, as a background owner does, but never answers. The process's watcher
-(watcher.py) sleeps on that socket. When a visitor connects, a job hands the store over:
+This process listens on owner.sock, as a background owner does, but serves no requests. The watcher
+thread (watcher.py) waits on that socket. When another process (a *visitor*) connects, a job on its
+own thread hands the store over:
 
     1. it starts a background owner, which inherits the socket and loads its modules. Meanwhile
        this process goes on, and makes a checkpoint if its log is long. The visitor waits in the
@@ -14,13 +15,13 @@ It listens on owner.sock, as a background owner does, but never answers. The pro
 If this process is killed after step 1, the pipe closes too, and the owner goes on. If no owner can
 be started, the visitors get the reason, and this process keeps the store.
 
-A job also gives the store up, without a successor, if the store has failed, its handles were
-garbage collected, or new processes could no longer find this one (owner.py says when). The next
-call then opens what is there. Another job syncs the log for durability="interval", so that an idle
-store has no thread of its own.
+A job also releases the store, without starting an owner, if the store has failed, its handles were
+garbage collected, or new processes could no longer find this process (owner.py says when). The next
+call then opens the directory again. Another job syncs the log for durability="interval", so that an
+idle store needs no thread of its own.
 
 Not here: when a process opens the store itself (sharing.py), and the handles (handle.py).
-Threading: any thread. `_lock` serializes the ways in which it ends; `store` is read without it.
+Threading: any thread. `_lock` serializes closing and handing over; `store` is read without it.
 """
 
 from __future__ import annotations
@@ -70,22 +71,24 @@ _TRANSACTION_S: Final = 0.1  # how long an exclusive transaction gets to end bef
 _JOIN_S: Final = 5.0
 _STARTING: Final = "it is starting a background owner"
 _UPLOADING: Final = "it is closing the store, and waits for its bucket"
-# Such a log is replayed in about 3 ms.
+# A log up to this size is replayed in about 3 ms, so it needs no checkpoint before a move.
 _SHORT_LOG_BYTES: Final = knob("shared.local_host.short_log_bytes", 256 << 10)
-_DATA_PER_LOG: Final = 32  # a log this much smaller than the data adds a tenth to the opening
-# A larger checkpoint would keep the visitor waiting for too long.
+# A log of 1/32 of the data's size makes opening only 10 % slower, so it needs no checkpoint either.
+_DATA_PER_LOG: Final = 32
+# No checkpoint above this size is made before a move: the connecting process would wait too long.
 _CHECKPOINT_MAX_BYTES: Final = knob("shared.local_host.checkpoint_max_bytes", 1 << 30)
 
 
 def needs_checkpoint(store: Store) -> bool:
-    """Whether a checkpoint before a move is worth it: calls pause while the log is replayed."""
+    """Whether to make a checkpoint before a move, to shorten the pause for replaying the log."""
     stats = store.stats()
     rewritten_bytes = stats["data_bytes"] if stats["engine"] == MEMORY else 0
     return bool(
         stats["log"]["bytes"] > max(_SHORT_LOG_BYTES, rewritten_bytes // _DATA_PER_LOG)
         and rewritten_bytes <= _CHECKPOINT_MAX_BYTES
         and not store.checkpointer.is_resting()
-        # A feed may still need the log on the other side. These hold it there by themselves.
+        # A checkpoint could remove logs that a change feed needs after the move. Only backups and
+        # watches with a file of their own keep their logs at the next owner.
         and all(
             name.startswith(("backup to ", OWNER_WATCH)) for name in stats["history"]["followers"]
         )
@@ -98,16 +101,16 @@ class Users(Protocol):
     presence: Presence
 
     def is_used(self) -> bool:
-        """Whether there is one left."""
+        """Whether any of the handles is still open."""
         ...
 
     def hand_back_s(self) -> float:
-        """Record a hand-over; return how long its owner is to wait before it hands back."""
+        """Record a hand-over; return how long the new owner must wait before handing back."""
         ...
 
 
 class _Job:
-    """Work that runs on a thread of its own each time that it is started."""
+    """A restartable background job. Each run gets a new thread."""
 
     def __init__(self, name: str) -> None:
         self.is_running = False
@@ -116,7 +119,10 @@ class _Job:
         self._thread_id = 0
 
     def start(self, work: Callable[[], None], then: Callable[[], None] = lambda: None) -> None:
-        """Call work(), unless it is still running; and then(), once it can be started again."""
+        """Run work() on a new thread, unless the job is still running.
+
+        then: called after work(), when the job can already be started again.
+        """
 
         def run() -> None:
             self._thread_id = threading.get_ident()
@@ -130,19 +136,24 @@ class _Job:
             self.is_running = True
             try:
                 self._task = posix_env().start(self._name, run)
-            except RuntimeError:  # no more threads: the other directories have to wait
+            except RuntimeError:
+                # No thread can be started, so do the work on the watcher's thread. That delays the
+                # other directories.
                 run()
 
     def join(self) -> None:
-        """Wait for its end. The limit is for a finalizer in it that needs the caller's lock."""
+        """Wait up to _JOIN_S for the job to end.
+
+        The timeout prevents a deadlock if a finalizer on the job's thread needs the caller's lock.
+        """
         if self._task is not None and self._thread_id != threading.get_ident():
             self._task.join(_JOIN_S)
 
 
 class LocalHost:
-    """Keeps a shared directory's store in this process. It is Watched (watcher.py).
+    """Keeps a shared directory's store in this process. Implements watcher.Watched.
 
-    store: None from the moment at which it is handed over, given up or closed.
+    store: the open store; None once it is handed over, given up or closed.
     """
 
     def __init__(
@@ -155,16 +166,17 @@ class LocalHost:
     ) -> None:
         """Take over the open store, and the socket that listens at owner.sock. Raises OSError.
 
-        listener: None where sockets are not available. No visitor can come then.
-        linger_s: for the background owner (owner.py).
-        backup: the plan that the store's backup follows, and that owner's will.
+        listener: None if sockets are not available. No other process can connect then.
+        linger_s: passed to the background owner at a hand-over (owner.py).
+        backup: the plan of the store's continuous backup, which that owner will continue.
         """
         self.backup = backup
         self.store: Store | None = store
-        self.write_lock = store.writer.get_write_lock()  # it may be held after a hand-over, too
+        # Keep a reference of our own: a transaction may hold the write lock after a hand-over.
+        self.write_lock = store.writer.get_write_lock()
         self.options = {**asdict(store.options), "engine": store.engine.name}
         self._directory = store.directory
-        # Resolved now, because a symbolic link in the path may point elsewhere by the end.
+        # Resolve the path now, because a symbolic link in it may change while the store is open.
         self._real_path = resolved(store.directory)
         self._listener = listener
         if listener is not None:
@@ -175,12 +187,14 @@ class LocalHost:
         self._lock = threading.RLock()
         self._has_successor = False  # a background owner has inherited the socket
         self._moving, self._syncing = _Job("marram-move"), _Job("marram-sync")
-        # Twice an interval: a writer that finds the last sync a whole interval old syncs by itself.
+        # Sync twice per interval, because a writer has to do the sync itself if the last sync is a
+        # whole interval old.
         self._sync_every_ns, self._sync_at_ns = store.options.sync_within_ns // 2, 0
         store.logs.stop_syncing()
         store.set_address(f"resp=unix:{store.directory}/{OWNER_SOCKET}")
         self._write_info({})
-        with self._lock:  # a job that starts at once needs _watcher
+        # Hold the lock, so that a job that starts at once waits until `_watcher` is set.
+        with self._lock:
             self._watcher = watch(self, f"{self._real_path}/{OWNER_LOCK}")
 
     def close(self) -> None:
@@ -204,19 +218,26 @@ class LocalHost:
                 self.give_up()
 
     def give_up(self) -> None:
-        """Unlock the directory. Calls of the handles raise Moved, and find the store again."""
-        if self._forks != fork_count():  # a greenlet of the parent is being ended in its child
+        """Close the store and unlock the directory, while the handles stay open.
+
+        Their next calls get Moved internally, and then locate or reopen the store.
+        """
+        # Do nothing in a forked child, which gets here when an inherited greenlet is killed.
+        if self._forks != fork_count():
             return
-        with self._lock, suppress(OSError):  # rule options-hold; check_options() is the fallback
+        # Signal that this process still has handles, so that the next owner keeps the options (rule
+        # options-hold). If that fails, check_options() detects a change later.
+        with self._lock, suppress(OSError):
             if self.store is not None and self._users.is_used() and self._is_info_as_written():
                 self._users.presence.show()
         try:
             self._end(Store.hand_over)
-        except (Error, OSError) as error:  # the directory is unlocked all the same
+        except (Error, OSError) as error:
+            # hand_over() unlocks the directory even if it fails, so only log the error.
             _logger.error("%s could not be closed cleanly: %s", self._directory, error)
 
     def at_exit(self) -> None:
-        """The process is ending with the store open: sync it, and leave no socket behind."""
+        """Sync the store and remove owner.sock, if the process exits with the store still open."""
         with self._lock, suppress(Error):
             if self.store is not None:
                 self._remove_socket()
@@ -229,7 +250,7 @@ class LocalHost:
         )
 
     def _upload_if_unused(self) -> None:
-        """Upload the rest if the handles were garbage collected: no next call will do that."""
+        """Finish the backup's uploads if all handles were garbage collected without close()."""
         backup = None if self.store is None or self._users.is_used() else self.store.backup
         if backup is not None and (why := backup.upload_now()):
             _logger.error("%s", lack_text(backup.figures()["url"], why))
@@ -242,14 +263,17 @@ class LocalHost:
             try:
                 end(store)
             finally:
-                # Only now, so that a process which finds no socket finds the directory unlocked.
+                # Remove the socket only after the store is closed, so that a process that finds no
+                # socket also finds the directory unlocked.
                 self._remove_socket()
                 if self._listener is not None:
                     self._listener.close()
                 self._watcher.remove(self)
 
     def _remove_socket(self) -> None:
-        if not self._has_successor and self._is_info_as_written():  # else it is another's
+        # Leave owner.sock alone if a background owner has inherited it, or another process has
+        # taken the directory over.
+        if not self._has_successor and self._is_info_as_written():
             remove_socket(self._real_path)
 
     # -- owner.lock, which is not kept open, to save a descriptor ----------------------------------
@@ -258,7 +282,8 @@ class LocalHost:
         more = {**entry(self.backup), **more}
         with closing(LockFile(f"{self._real_path}/{OWNER_LOCK}")) as file:
             file.write(encode_info({**self.options, ALONE: posix_env().pid(), **more}))
-        self._written = self._info_state()  # only now: Windows may set the time at the close
+        # Read the file's status after closing it, because Windows may update the mtime on close.
+        self._written = self._info_state()
 
     def _is_info_as_written(self) -> bool:
         """Whether owner.lock is where it was, and no other process has written to it."""
@@ -272,7 +297,7 @@ class LocalHost:
         return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns
 
     def _tell_visitors(self, step: str) -> None:
-        """Note in owner.lock why they are waiting; "" once they are not."""
+        """Write to owner.lock what connecting processes are waiting for. "" clears that status."""
         with self._lock, suppress(OSError):
             if self.store is not None and self._is_info_as_written():
                 self._write_info({STEP: step, **entry(self.backup if step else None, NEXT_BACKUP)})
@@ -305,28 +330,32 @@ class LocalHost:
     # -- the jobs ----------------------------------------------------------------------------------
 
     def _sync(self) -> None:
-        with self._lock, suppress(OSError):  # it has stopped the store
+        # On an OSError, sync() has already stopped the store, and later calls report that.
+        with self._lock, suppress(OSError):
             if self.store is not None and self.store.failure is None:
                 self.store.logs.sync()
 
     def _wake_watcher(self) -> None:
-        self._watcher.wake()  # not looked up earlier: the first look() may come during __init__()
+        # This method defers the lookup of `_watcher`, which may not be set yet at the first look().
+        self._watcher.wake()
 
     def _attend(self) -> None:
         try:
             with self._lock:
                 self.check()
-                # Asked again: the watcher may have seen an earlier socket with the same number.
+                # Check again for a pending connection. The watcher may have seen an earlier socket
+                # that had the same descriptor number.
                 listener = None if self.store is None else self._listener
                 if listener is None or not wait_readable([listener.fd], 0):
                     return
             self._let_visitors_in(listener)
-        except BaseException:  # a bug here: no visitor would be let in any more
+        except BaseException:
+            # After an unexpected error, release the store, or other processes could never get in.
             self.give_up()
             raise
 
     def _let_visitors_in(self, listener: Descriptor) -> None:
-        """Hand the store over to a background owner; if none starts, send the visitors away."""
+        """Hand the store over to a background owner. If none starts, refuse the connections."""
         hand_back_s = self._users.hand_back_s()
         for tries_left in reversed(range(START_TRIES)):
             try:
@@ -364,7 +393,8 @@ class LocalHost:
                     owners_end,
                 )
                 self._has_successor = True
-            tells.close()  # so that the pipe and the socket are closed if the owner dies
+            # Close our copies of the owner's ends, so that we get EOF if the owner dies.
+            tells.close()
             owners_end.close()
             self._shorten_log()
             while not wait_readable([status.fd], _LOOK_S):
@@ -378,11 +408,16 @@ class LocalHost:
                     unless_moved.pop_all()
                     lets_go.write(LOCKED)
                     return
-                self._tell_visitors("it is in an exclusive transaction")  # the owner is of 0.3
+                # An owner of marram 0.3 cannot take the write lock over, so keep waiting for the
+                # transaction to end.
+                self._tell_visitors("it is in an exclusive transaction")
                 self.check()
 
     def _hand_over_if_unlocked(self) -> bool:
-        """Return False if an exclusive transaction goes on; else the store is here no longer."""
+        """Give the store up, unless an exclusive transaction is still open after _TRANSACTION_S.
+
+        Returns True if this process no longer owns the store.
+        """
         if self.store is None:
             return True
         lock, ticket = self.write_lock, Ticket(True)
@@ -396,7 +431,10 @@ class LocalHost:
         return True
 
     def _hand_over_with_lock(self, own_end: Descriptor) -> bool:
-        """Hand the store over; return whether a transaction has the lock, and now owns own_end."""
+        """Hand the store over, even during an exclusive transaction.
+
+        Returns True if a transaction still holds the write lock. Its MovedLock then owns `own_end`.
+        """
         store = self.store
         if store is None:
             return False
@@ -406,7 +444,8 @@ class LocalHost:
 
     def _shorten_log(self) -> None:
         store = self.store
-        with suppress(Error):  # closed, or the disk is full: the move just takes longer
+        # If the checkpoint fails, as on a full disk, the move only takes longer.
+        with suppress(Error):
             if store is not None and needs_checkpoint(store):
                 self._tell_visitors("it is writing a checkpoint, which shortens the move")
                 store.checkpoint()
@@ -416,10 +455,13 @@ class LocalHost:
         """Send an error reply to every connection in the socket's queue, and close it."""
         _logger.warning("%s cannot be shared with another process: %s", self._directory, reason)
         reply = b"-%s %s\r\n" % (CANNOT_SHARE, " ".join(reason.split()).encode(errors="replace"))
-        visitors = []  # all are taken first, so that one which comes back gets a new attempt
+        # Accept all pending connections before refusing any, so that a process that reconnects at
+        # once triggers a new attempt to start an owner.
+        visitors = []
         with listener.socket() as queue:
             queue.setblocking(False)
-            with suppress(OSError):  # the queue is empty, or there are no descriptors left
+            # accept() raises when the backlog is empty, or when no file descriptors are left.
+            with suppress(OSError):
                 while True:
                     visitors.append(queue.accept()[0])
         refuse(listener, visitors, reply)

@@ -1,13 +1,13 @@
-"""Loads the client of a background owner, which a process that stays alone never needs.
+"""Imports the client modules lazily, because a process that stays alone never needs them.
 
-The open() or the first call that finds the store in another process loads it. The store may move at
-any time, so it is loaded earlier where that call must not import:
+Normally they are imported by open(), or by the first call that finds the store in another process.
+But the store may move at any time, so they are imported earlier in two cases:
 
-* Before a thread of marram's uses a handle, as it does to renew a lease (rule
+* Before one of marram's threads uses a handle, for example to renew a lease (rule
   threads-import-nothing).
-* Before a fork. A pool's first child moves the store, so its parent's threads import the client
-  just when the next child is forked, which would wait for that import for ever. The children also
-  need not import it one by one, perhaps after they have given up the right to read its files.
+* Before a fork. A pool's first child makes the store move, so the parent's threads would be
+  importing the client just when the next child is forked. That child would wait for the import lock
+  for ever. This also spares each child the import, which might fail after dropping privileges.
 
 Threading: the caller's thread.
 """
@@ -30,7 +30,9 @@ _importing: Final[set[int]] = set()  # the threads that are in load_client()
 def load_client() -> None:
     """Import the client. Raises ImportError (rule one-release-per-process), and Reentered."""
     thread = get_ident()
-    if thread in _importing:  # Python makes other threads wait, but gives this one half a module
+    # Refuse a reentrant call. Python makes other threads wait for an import, but would give this
+    # thread a half-initialized module.
+    if thread in _importing:
         raise Reentered(
             "a signal handler or a finalizer has called the store while the interrupted call was "
             "loading marram's client: call it again after that one has returned"
@@ -43,7 +45,8 @@ def load_client() -> None:
 
 
 def _load_for_child() -> None:
-    with suppress(Exception):  # the child's first call reports it
+    # If the import fails, the child's first call tries again and reports the error.
+    with suppress(Exception):
         load_client()
 
 

@@ -5,17 +5,18 @@ and opens the store itself (local_host.py); all others are clients. The same rul
 back: a background owner exits when one process is left, and that process's next call finds no
 listener.
 
-Rule moved-changes-nothing: a call that finds the store on the other side raises Moved before it has
-changed anything. So its handle can repeat it there, even if it is an increment.
+Rule moved-changes-nothing: a call that finds that the store has moved raises Moved before it has
+changed anything. So the handle can repeat the call at the new owner, even if it is an increment.
 
-A move pauses the calls, and a job that visits every minute should not cause two of them each time.
-So each hand-over asks the owner to stay for twice the time since the previous one.
+Each move pauses all calls, and a cron job that connects every minute should not cause two moves
+each time. So a hand-over asks the new owner to stay for twice the time since the previous
+hand-over.
 
-All handles of a process on one directory share one store. It is closed with the last of them.
-Symbolic links are followed once, by open(). Else a handle's connections could lead to two stores.
+All handles of a process on one directory share one store, which is closed with the last handle.
+open() resolves symbolic links once, so that a changed link cannot lead a handle to a second store.
 
-With `backup_to`, the process uploads while it has the store (backup_plans.py). One that cannot,
-such as a forked child whose parent has used S3, leaves the store to a background owner.
+With `backup_to`, the process uploads while it owns the store (backup_plans.py). A process that
+cannot upload, such as a forked child whose parent has used S3, starts a background owner instead.
 
 Not here: the methods of the handles (handle.py, aio.py).
 Threading: any thread. After fork() the child is a visitor like any other process.
@@ -82,22 +83,26 @@ T = TypeVar("T")
 
 _logger = logging.getLogger("marram.backup")
 
-_RARE_S: Final = 600.0  # visits that are further apart than this are worth their two pauses
+# If hand-overs are at least this far apart, their pauses are tolerable, and the store is handed
+# back without extra delay.
+_RARE_S: Final = 600.0
 
 
 class _Directory:
-    """What the handles of this process on one directory have in common."""
+    """The state that all of this process's handles on one directory share."""
 
     def __init__(self, path: str) -> None:
         self.lock = threading.RLock()  # held while the store is looked for, opened or closed
-        self.host: LocalHost | None = None  # the last one that this process was
-        self.sharings: WeakSet[Sharing] = WeakSet()  # the open ones
-        self.presence = Presence(f"{path}/{OWNER_LOG}")  # shown unless this process has the store
-        self.opened_ns = 0  # when it became that
+        self.host: LocalHost | None = None  # this process's current or most recent LocalHost
+        self.sharings: WeakSet[Sharing] = WeakSet()  # one for each open() that is not closed yet
+        # This shared file lock tells other processes that this one has open handles. It is not held
+        # while this process owns the store.
+        self.presence = Presence(f"{path}/{OWNER_LOG}")
+        self.opened_ns = 0  # when this process last opened the store
         self._handed_over_ns: int | None = None
 
     def hand_back_s(self) -> float:
-        """Record a hand-over; return how long its owner is to wait before it hands back."""
+        """Record a hand-over; return how long the new owner must wait before handing back."""
         last_ns, self._handed_over_ns = self._handed_over_ns, posix_env().monotonic_ns()
         since_s = _RARE_S if last_ns is None else (self._handed_over_ns - last_ns) / 1e9
         return HAND_BACK_S if since_s >= _RARE_S else max(HAND_BACK_S, 2 * since_s)
@@ -111,14 +116,16 @@ class _Directory:
         return next((each.plan for each in self.sharings if each.plan is not None), None)
 
     def close_if_unused(self) -> None:
-        """Close the store unless a handle is left that can use it. Needs the lock."""
+        """Close the store, unless a remaining handle can use it. The caller holds `lock`."""
         host = self.host
         try:
             if not self.is_used():
                 if host is not None:
                     host.close()
             elif host is not None and all(each.refuses(host.options) for each in self.sharings):
-                host.give_up()  # their next call opens it with their own options
+                # The store's durability is too weak for all remaining handles. Release it, so that
+                # their next call reopens it with their own options.
+                host.give_up()
         finally:
             if not self.is_used():
                 self.presence.end()
@@ -128,13 +135,15 @@ _directories: WeakValueDictionary[str, _Directory] = WeakValueDictionary()  # by
 
 
 class Sharing(OwnerConnector, Resource):
-    """One open() of a shared directory: its handles, one for each keyspace, find the store here.
+    """The state of one open() of a shared directory. Its handles use it to locate the store.
 
-    It is also their client's connector, which raises Moved if the store is in this process.
+    It is also the connector of the handles' client. connect() raises Moved if the store is in this
+    process.
 
-    path: the directory as open() was given it; `name` is the same without symbolic links.
-    plan: of its own `backup_to`. The connector's `backup` may be that of another open() here.
-    restore_from, may_create: what open() was given for a store that is missing.
+    path: the directory as given to open(). `name` is the same with symbolic links resolved.
+    plan: the backup plan from this open()'s `backup_to`. The inherited attribute `backup` may come
+        from another open() in this process.
+    restore_from, may_create: the arguments of open() that say what to do if the store is missing.
     """
 
     library = SHARING_LIBRARY
@@ -155,30 +164,38 @@ class Sharing(OwnerConnector, Resource):
         load_for_store(directory, options.get("engine"))
         if plan is not None:
             load_for_buckets()
-            load_client()  # close() may have to ask an owner for the last upload
+            # Import the client now, because close() may need it to ask an owner for the final
+            # upload.
+            load_client()
         OwnerConnector.__init__(self, directory, options, linger_s, near_bytes)
         Resource.__init__(self, posix_env())
         self.plan = plan
         self._asking = Presence(f"{directory}/{OWNER_BACKUP}")
-        self._asking_pid = 0  # of the last process that has used it with a plan
-        self._can_upload = True  # until an attempt has failed in this process
+        self._asking_pid = 0  # the last process that asked for backups through this object
+        self._can_upload = True  # False if this process has proved unable to upload
         self._parts: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
         self.limits: Options = options_from(options)
         self._was_client = False
         self._directory = _directories.setdefault(directory, _Directory(directory))
-        self._checked: ref[LocalHost] | None = None  # the last one whose options were checked
+        # This is the last LocalHost whose options have passed check_options().
+        self._checked: ref[LocalHost] | None = None
         self.presence = self._directory.presence
         with self._directory.lock:
             self._directory.sharings.add(self)
 
     def ask_for_backups(self, wanted: BackupPlan, given: Collection[str]) -> None:
-        """Before find(): agree on a plan with the other handles. Raises as agree() does."""
+        """Agree on a backup plan with the other handles. Call this before find().
+
+        Raises the errors of agree().
+        """
         with self.locked():
-            # owner.lock outlasts its writer, whose plan counts only while it has the store.
+            # owner.lock may be left from an owner that has exited. Use its plan only if some
+            # process has the store open.
             running = plan_in(self._owner_info()) if holder_of(self.name) else None
             self.plan = agree(self.name, wanted, given, running)
             self._keep_asking()
-        load_client()  # as in __init__()
+        # Import the client now, because close() may need it to ask an owner for the final upload.
+        load_client()
 
     def find(self) -> None:
         """Open the store, or wait until its owner answers. Raises what marram.open() does.
@@ -192,12 +209,16 @@ class Sharing(OwnerConnector, Resource):
         else:
             self.adopt_options()
             load_client()
-        # Another process may have just made the store, and the renewal of a lease may open it here.
+        # Import the engine, which is known only now if another process has just created the store.
+        # A thread that renews a lease may later open the store here, and must not import.
         load_for_store(self.name, self.options.get("engine"))
         self.limits = options_from(self.options)
 
     def store(self) -> Store | None:
-        """Return the store if this process has it. Raises Closed, and as check_options() does."""
+        """Return the store if this process owns it, or else None.
+
+        Raises Closed, and the errors of check_options().
+        """
         self.check_not_closing()
         return self._store_here()
 
@@ -208,7 +229,9 @@ class Sharing(OwnerConnector, Resource):
             return None
         if self._checked is None or self._checked() is not host:
             if self.plan is not None and host.backup is None:
-                return None  # _reach() opens it again, with the backup
+                # The store was opened without the backup that this handle needs. Returning None
+                # leads to _reach(), which reopens the store with the backup.
+                return None
             self.check_options(host.options)
             self._keep_asking()
             self._checked = ref(host)
@@ -221,16 +244,16 @@ class Sharing(OwnerConnector, Resource):
         return host is not None and host.store is not None
 
     def check_moved(self, error: Closed, used: Store | None) -> None:
-        """Return if a call that raised `error` can be repeated on the other side; else raise.
+        """Raise `error`, unless it came from a move of the store, so that the call can be retried.
 
-        used: the store that the call ran on; None for a background owner's.
+        used: the local store that the call ran on; None if it ran at a background owner.
         """
         present = self.store()
         if not isinstance(error, Moved) and (used is None or used is present):
             raise error
 
     def call_owner(self) -> None:
-        """Return once a background owner has the store, for what only a server can do."""
+        """Move the store to a background owner and wait for that, for calls that need a server."""
         connector = OwnerConnector(self.name, self.options, self.linger_s, 0)
         connector.backup = self.backup
         connector.connect().close()
@@ -238,13 +261,19 @@ class Sharing(OwnerConnector, Resource):
     # -- closing (rule close-is-a-state) ---------------------------------------------------------
 
     def on_close(self, part: T, end: Callable[[T], None]) -> None:
-        """Have end(part) called when close() begins, if `part` is alive then. It must not wait."""
+        """Have end(part) called when close() begins, unless `part` was garbage collected.
+
+        `end` must not block.
+        """
         self._parts[part] = end
         if self.is_closing:
             end(part)
 
     def _refuse_calls(self) -> None:
-        """The store may stay open for another open(), so it cannot end what this one has begun."""
+        """End the watches, connections and write locks that belong to this open().
+
+        Closing the store would end them, but the store may stay open for another open().
+        """
         notice_fork()
         for reference in self._parts.keyrefs():
             if (part := reference()) is not None:
@@ -257,7 +286,8 @@ class Sharing(OwnerConnector, Resource):
             host.store._close_at_exit()
 
     def _run_shielded(self, job: Callable[[], None]) -> None:
-        # A signal handler may have interrupted the search for the store, which has the lock.
+        # Run the job on this thread if it already holds the directory's lock, as when a signal
+        # handler interrupts _reach(). Another thread would deadlock on that lock.
         if self._directory.lock._is_owned():  # type: ignore[attr-defined]
             job()
         else:
@@ -267,14 +297,17 @@ class Sharing(OwnerConnector, Resource):
         """Finish the uploads, and close the store if no other open() uses it."""
         directory = self._directory
         try:
-            # Not in a process that has never used its copy of a handle, nor if open() has failed.
+            # Skip the final upload if open() failed, or if this process only inherited or unpickled
+            # the handle and never used it.
             if self.plan and self._asking_pid == posix_env().pid() and self._agreed is not None:
                 self._finish_uploads(self.plan)
         finally:
             with directory.lock:
                 directory.sharings.discard(self)
                 self._asking.end()
-                with suppress(BackupFailed):  # it is logged; only _finish_uploads() promises more
+                # A failed upload has already been logged. Only a handle with `backup_to` raises it,
+                # in _finish_uploads().
+                with suppress(BackupFailed):
                     directory.close_if_unused()
                 if not directory.is_used():
                     self.end_unused_owner()
@@ -293,7 +326,10 @@ class Sharing(OwnerConnector, Resource):
             raise BackupFailed(text)
 
     def _close_as_last(self, plan: BackupPlan) -> bool:
-        """Close the store if it is here for this open() alone, which uploads the rest."""
+        """Close the store if this process owns it and no other open() uses it.
+
+        Closing does the final upload. Returns whether that has happened.
+        """
         with self._directory.lock:
             host = self._directory.host
             if host is None or (store := host.store) is None:
@@ -301,10 +337,15 @@ class Sharing(OwnerConnector, Resource):
             if len(self._directory.sharings) > 1 or not plan.has_archive_of(host.backup):
                 return False
             host.close()
-            return not store.has_moved  # else a visitor was faster
+            # A concurrent hand-over may have come first. The caller must then ask the new owner to
+            # upload.
+            return not store.has_moved
 
     def _upload(self, plan: BackupPlan) -> str:
-        """Upload wherever the store is; return why that failed, or "". The handles are shut."""
+        """Have the store's owner upload all writes; return "", or the reason for a failure.
+
+        This uses a new connection, because the handles' connections are already shut down.
+        """
         from marram.api.client.pooled import PooledDB
         from marram.api.client.target import Target
 
@@ -319,13 +360,16 @@ class Sharing(OwnerConnector, Resource):
                 continue
 
     def _is_in_background(self) -> bool:
-        """After close(), an owner that this process has started may not have the store yet."""
+        """See OwnerConnector. Also detect an owner that this process has only just launched.
+
+        owner.lock then still names this process, but the new owner already holds owner.log.
+        """
         if self._owner_info().get(ALONE) == posix_env().pid():
             return is_log_held(f"{self.name}/{OWNER_LOG}")
         return super()._is_in_background()
 
     def local_stats(self, store: Store) -> dict[str, Any]:
-        """Return the statistics of this process's store, with the sections that an owner's have."""
+        """Return the local store's statistics, plus the sections that a background owner adds."""
         return {
             **store.stats(),
             "server": {
@@ -355,7 +399,7 @@ class Sharing(OwnerConnector, Resource):
     # -- as a connector --------------------------------------------------------------------------
 
     def connect(self) -> socket.socket:
-        """See OwnerConnector. It logs an error if this owner does not make the backups."""
+        """See OwnerConnector. Also log an error if the owner does not upload to our `backup_to`."""
         found = super().connect()
         if self.plan is not None:
             self._keep_asking()
@@ -366,17 +410,23 @@ class Sharing(OwnerConnector, Resource):
         return found
 
     def _keep_asking(self) -> None:
-        """Show that this process asks for backups, also if its handle was inherited or pickled."""
+        """Take the shared lock on owner.backup, which signals that this process wants backups.
+
+        An inherited or unpickled handle must take that lock again in its new process.
+        """
         if self.plan is not None:
             self._asking_pid = posix_env().pid()
-            with suppress(OSError):  # the directory was removed, which the next call reports
+            # This fails if the directory was removed, which the next call reports.
+            with suppress(OSError):
                 self._asking.show()
 
     def _reach(self) -> socket.socket:
         notice_fork()
         directory = self._directory
         with directory.lock:
-            if self not in directory.sharings:  # close() has ended, and would not close the store
+            # Raise Closed if close() has already finished. A store opened now would never be
+            # closed.
+            if self not in directory.sharings:
                 self.check_not_closing()
             self.backup = self.plan or directory.plan()
             if directory.host is not None:
@@ -385,7 +435,9 @@ class Sharing(OwnerConnector, Resource):
                     directory.host.give_up()
             if self._store_here() is not None:
                 raise Moved("the store is in this process")
-            found = keep_from_children(super()._reach())  # now: its first reply may take long
+            # Keep the socket from forked children right away, because the wait for its first reply
+            # may be long.
+            found = keep_from_children(super()._reach())
             self._was_client = True
             # An owner hands the store back only to a client with one of these names.
             name = SHARING_LIBRARY if self.backup is None else UPLOADING_LIBRARY
@@ -395,8 +447,8 @@ class Sharing(OwnerConnector, Resource):
     def _start(self, options: dict[str, Any]) -> None:
         """Open the store here and raise Moved; or start a background owner, if that is better."""
         self._prepare(options)
-        # A killed owner's other clients are about to come, and opening the store here would only
-        # make them wait for two recoveries.
+        # A leftover socket means that the owner was killed. Its other clients will reconnect, so
+        # opening the store here would lead to a hand-over, and to a second recovery.
         was_killed = self._was_client and os.path.exists(f"{self.name}/{OWNER_SOCKET}")
         self._can_upload = self.backup is None or _can_upload(self.backup)
         if was_killed or not self._can_host():
@@ -405,13 +457,14 @@ class Sharing(OwnerConnector, Resource):
         try:
             self._open_here(options)
         except Locked:
-            # A holder that cannot be reached, or one that does not share. An owner waits for the
-            # first kind to end, and reports the second.
+            # The directory is locked by an unreachable owner, or by a process that does not share
+            # it. Start a background owner: it waits for an unreachable owner to exit, and otherwise
+            # reports Locked.
             return super()._start(options)
         raise Moved("the store is in this process")
 
     def _prepare(self, options: dict[str, Any]) -> None:
-        """Do what open() has done, because the directory may have been emptied or replaced."""
+        """Restore or create the directory as open() did, in case it was emptied or replaced."""
         check_stack(2)
         if self.restore_from is not None and not os.path.exists(f"{self.name}/{VERSION}"):
             from marram.api.embedded.bucket import restore_if_missing
@@ -440,9 +493,12 @@ class Sharing(OwnerConnector, Resource):
 
     def _open_here(self, options: dict[str, Any]) -> None:
         listener = None
-        # A lone process needs no socket. Test suites forbid them with a RuntimeError.
+        # Go on without a socket if none can be created, because a single process needs none. Test
+        # suites that forbid sockets raise RuntimeError.
         with suppress(Unsupported, RuntimeError):
-            listener = self._listen()  # first: others wait in its queue during the recovery
+            # Listen before opening the store, so that other processes wait in the socket's backlog
+            # during recovery.
+            listener = self._listen()
         try:
             store = self._open_store(options)
             try:
@@ -462,7 +518,10 @@ class Sharing(OwnerConnector, Resource):
 
 
 def _can_upload(plan: BackupPlan) -> bool:
-    """Whether this process can. Under gevent, each request to a cloud would stop all greenlets."""
+    """Whether this process can do the uploads itself.
+
+    Under gevent it cannot upload to a URL, because each request would block all greenlets.
+    """
     try:
         plan.open_archive(posix_env())
     except (Forked, InvalidArgument):
@@ -471,10 +530,11 @@ def _can_upload(plan: BackupPlan) -> bool:
 
 
 def _host_suits_threads() -> bool:
-    """Whether this process can have the store, which needs threads that run.
+    """Whether background threads work in this process, which owning the store requires.
 
-    uWSGI's master forks without the GIL. If a thread has it then, the worker waits for it for ever.
-    gunicorn's master never yields, so if it is patched for gevent, no greenlet lets its workers in.
+    They do not in two kinds of master process. uWSGI's master forks without holding the GIL; if
+    another thread holds the GIL at that moment, the worker hangs. gunicorn's master never yields,
+    so under gevent the greenlet that would hand the store over never runs.
     """
     worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
     if worker_id is not None and worker_id() == 0:
@@ -483,7 +543,10 @@ def _host_suits_threads() -> bool:
 
 
 def _forget_in_child() -> None:
-    """The parent has the store, and its threads, which may have held a lock, are gone."""
+    """Reset the state in a forked child, which does not own the parent's stores.
+
+    The locks are replaced, because a thread of the parent may have held them at the fork.
+    """
     for directory in list(_directories.values()):
         directory.lock, directory.host = threading.RLock(), None
         for sharing in directory.sharings:
@@ -495,7 +558,9 @@ def _at_exit() -> None:
     for path, directory in list(_directories.items()):
         if directory.host is not None:
             directory.host.at_exit()
-        if directory.presence.is_shown:  # its container may end with it
+        # This process's container may stop when the process exits, killing a background owner in
+        # it. So stop such an owner cleanly first (containers.py).
+        if directory.presence.is_shown:
             directory.presence.end()
             OwnerConnector(path, {}, LINGER_S, 0).end_unused_owner()
 

@@ -1,8 +1,8 @@
-"""What a handle that asks for backups reports of them, wherever the store is.
+"""Backup statistics and the final upload for a shared handle, whichever process owns the store.
 
-An owner answers two requests of its local clients, each with JSON (server/app.py). They are forms
-of BACKUP with a name that no backup can have, so an earlier release replies with an error. That
-counts as an owner without `backup_to`, and so does one with another URL or key.
+An owner answers two requests from its local clients, each with JSON (server/app.py). Both are sent
+as BACKUP with a name that no real backup can have, so an owner of an earlier release replies with
+an error. Such an owner is treated as not uploading, and so is an owner with another URL or key.
 
 Not here: which process uploads (backup_plans.py), and the uploads (storage/bucket/continuous.py).
 Threading: any thread.
@@ -45,7 +45,7 @@ def figures_at_owner(plan: BackupPlan) -> Call[BackupStats]:
 
 
 def upload_here(plan: BackupPlan, store: Store) -> str:
-    """Wait until the bucket has all writes; return why it may not, or "". Raises Moved."""
+    """Wait until all writes are uploaded; return "", or the reason for a failure. Raises Moved."""
     if store.backup is None or store.backup.figures()["url"] != plan.url:
         return NOT_UPLOADED
     return store.backup.upload_now()
@@ -57,7 +57,7 @@ def upload_at_owner(plan: BackupPlan) -> Call[str]:
 
 
 def _answer(plan: BackupPlan, reply: Reply) -> tuple[str, BackupStats | None]:
-    """Return an owner's error or "", and its figures if it uploads."""
+    """Parse an owner's reply into its error text, or "", and its backup statistics, or None."""
     found = json.loads(reply) if isinstance(reply, bytes) else {}
     if found.get("archive") != [plan.url, plan.key_id]:
         return NOT_UPLOADED, None

@@ -1,7 +1,7 @@
 """How long the call in progress may wait for a shared directory's owner.
 
-A call meets such a wait when its client has to connect, many layers below the caller. So the limits
-are context variables, which belong to the thread, task or greenlet that sets them.
+These waits happen when the client has to connect, many layers below the caller. So the time limits
+are passed in context variables, which belong to the thread, task or greenlet that sets them.
 
 Not here: the waits themselves (connect.py).
 Threading: any thread.
@@ -21,13 +21,16 @@ LINGER_S: Final = 5.0
 """How long a background owner waits for another client, unless `linger` says otherwise."""
 
 UNTIL_LAST_CLOSE: Final = 0.0
-"""As a linger_s: the last client's close() ends the owner. Without one, it waits for LINGER_S."""
+"""A special value of linger_s: the last client's close() stops the owner.
+
+If the last client exits without close(), the owner lingers for LINGER_S.
+"""
 
 patience_s: Final[ContextVar[float | None]] = ContextVar("patience_s", default=None)
-"""The call's timeout. It limits the wait for a process that has the store and does not react.
+"""The current call's timeout. It limits the wait for an owner that does not respond.
 
-The time that a store takes to move or open does not count: a timeout is meant for rivals, and one
-of 10 ms would otherwise fail whenever a second process comes.
+Time spent moving or opening the store does not count. The timeout is meant for lock contention, and
+a timeout of 10 ms would otherwise expire whenever a second process opens the directory.
 """
 
 _deadline_ns: Final[ContextVar[int | None]] = ContextVar("deadline_ns", default=None)
@@ -49,7 +52,7 @@ def patient_for(timeout_s: float) -> Iterator[None]:
 
 @contextmanager
 def connecting_within(timeout_s: float | None) -> Iterator[None]:
-    """Limit all waits of a block together, whatever their reason; None for no limit."""
+    """Limit the total time that the `with` block waits for an owner; None for no limit."""
     now_ns = posix_env().monotonic_ns()
     token = _deadline_ns.set(None if timeout_s is None else now_ns + int(timeout_s * 1e9))
     try:
@@ -59,7 +62,10 @@ def connecting_within(timeout_s: float | None) -> Iterator[None]:
 
 
 def next_wait_s(wanted_s: float, reason: str) -> float:
-    """Return how much of a wait the deadline allows. Raises TimeIsUp, with the wait's reason."""
+    """Return `wanted_s`, capped at the time that connecting_within() has left.
+
+    Raises TimeIsUp, with `reason` in its message, if no time is left.
+    """
     deadline_ns = _deadline_ns.get()
     if deadline_ns is None:
         return wanted_s
