@@ -344,8 +344,8 @@ def _no_room(*_: object) -> None:
     ("fields", "why"),
     [
         ({"store_id": b"x" * 16}, "belongs to another store"),
-        ({"base_sequence": 1}, "starts after 1, what is before it ends at 2"),
-        ({"base_sequence": 3}, "starts after 3, what is before it ends at 2"),
+        ({"base_sequence": 1}, "starts after 1, but the preceding data ends at 2"),
+        ({"base_sequence": 3}, "starts after 3, but the preceding data ends at 2"),
     ],
 )
 def test_p3_an_intact_log_that_does_not_continue_the_one_before_is_refused(

@@ -104,8 +104,8 @@ def check_same_archive(directory: str, wanted: BackupPlan, present: BackupPlan |
 
 def _refusal(directory: str, present: str) -> InvalidArgument:
     return InvalidArgument(
-        f"{directory} is shared with {present} now: give the same, or open the store after all "
-        "other processes have closed it"
+        f"{directory} is shared with {present} now: every process must use the same setting. "
+        "To change it, open the store after all other processes have closed it"
     )
 
 

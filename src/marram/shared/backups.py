@@ -23,7 +23,7 @@ def backup_path(directory: str, *given: str | os.PathLike[str] | None) -> str:
     """
     names = [name for name in given if name is not None]
     if len(names) != 1:
-        raise InvalidArgument("give one name or path for the backup")
+        raise InvalidArgument("backup() must be given exactly one name or path")
     (name,) = names
     if not isinstance(name, str | os.PathLike):
         raise InvalidType(f"the backup's name must be str or a path, not {type(name).__name__}")

@@ -147,7 +147,9 @@ class Keeper(OwnerConnector):
         try:
             is_direct = plain_path(self.name, OWNER_SOCKET) == f"{self.name}/{OWNER_SOCKET}"
         except OSError as error:
-            _logger.warning("the URL of %s does not lead to it: %s", self.name, error)
+            _logger.warning(
+                "the link in the Redis URL of %s could not be renewed: %s", self.name, error
+            )
             return _LINK_AFTER_ERROR_S
         return None if is_direct else _LINK_S
 

@@ -71,5 +71,5 @@ def next_wait_s(wanted_s: float, reason: str) -> float:
         return wanted_s
     left_s = (deadline_ns - posix_env().monotonic_ns()) / 1e9
     if left_s <= 0:
-        raise TimeIsUp(f"the time to connect is up: {reason}")
+        raise TimeIsUp(f"timed out while connecting: {reason}")
     return min(wanted_s, left_s)

@@ -622,7 +622,7 @@ def test_a_mark_that_does_not_fit_what_came_before_is_corruption() -> None:
     log.chain ^= 1  # as of a writer's bug, or bytes that went bad before their checksum was taken
     log.mark(11, 4, 0)
     log.close()
-    with pytest.raises(Corruption, match="is not what was written") as caught:
+    with pytest.raises(Corruption, match="differs from what was written") as caught:
         list(LogReader(env.open(PATH), HEADER))
     assert caught.value.offset == at
     scan = LogScan(env.open(PATH), HEADER)

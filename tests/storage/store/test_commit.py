@@ -405,7 +405,7 @@ def test_a_part_that_finds_no_room_is_refused_alone() -> None:
 def test_a_unit_that_no_frame_has_room_for_does_not_begin() -> None:
     env = MemoryEnv()
     writer = make_writer(env)
-    with pytest.raises(InvalidArgument, match="write it in several"):
+    with pytest.raises(InvalidArgument, match="split it into smaller batches"):
         writer.begin_unit(2**32)
     writer.group_commit.wait(write(writer, b"a"))
     assert logged_keys(env) == [b"a"]

@@ -194,7 +194,7 @@ def test_removed_logs_are_refused_and_a_copy_holds_the_logs_it_needs() -> None:
     store.checkpoint()
     with pytest.raises(LogGone, match="begin with a snapshot, or after 1-600"):
         told(store, b"", "1-5")
-    with pytest.raises(LogGone, match="2-601 is not here"):  # of a history that went on elsewhere
+    with pytest.raises(LogGone, match="2-601 is not in this store"):  # of a diverged history
         told(store, b"", "2-601")
     keys = [event.key for event in [*first, *copying.read(10_000)]]
     keys += [event.key for event in copying.read(10_000)]

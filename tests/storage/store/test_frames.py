@@ -416,7 +416,7 @@ def test_an_epoch_is_raised_durably_by_a_mark_and_never_lowered() -> None:
     assert (store.epoch, store.position.epoch) == (5, 1)
     disk = env.crash_clone(0.0, 0)
     for epoch in (5, 4, 0, 2**63):
-        with pytest.raises(InvalidArgument, match="not above 5"):
+        with pytest.raises(InvalidArgument, match="must be above 5"):
             store.raise_epoch(epoch)
     put(store, b"c")
     frames = read_all(store, 0)

@@ -286,7 +286,7 @@ class FrameReader:
         if size:
             return False
         raise Corruption(
-            f"the {self._kind.name} is damaged: what came before this frame is not what was "
+            f"the {self._kind.name} is damaged: the data before this frame differs from what was "
             "written",
             self.file.path,
             self.end,
@@ -361,7 +361,11 @@ class LogReader(FrameReader):
     ) -> None:
         super().__init__(file, LOG, header, promised, limit)
         if header.base_sequence >= _SEQUENCE_LIMIT:
-            raise Corruption(f"sequence number {header.base_sequence}", file.path, 0)
+            raise Corruption(
+                f"the log header's sequence number {header.base_sequence} is out of range",
+                file.path,
+                0,
+            )
         self.last_sequence: int = header.base_sequence
         self.epoch: int = header.epoch
         self.time_ms: int = header.time_ms
@@ -417,7 +421,9 @@ class LogReader(FrameReader):
         self.epoch = max(self.epoch, self._frame_epoch)
         if self._first != self.last_sequence + 1:
             raise Corruption(
-                f"batch {self._first} follows {self.last_sequence}", self.file.path, self.end
+                f"the log is out of sequence: batch {self._first} follows {self.last_sequence}",
+                self.file.path,
+                self.end,
             )
         if not self._count:
             return False
@@ -462,7 +468,9 @@ class LogReader(FrameReader):
             sequence += 1
             self.last_sequence = sequence
         if at != stop:
-            raise Corruption("bytes after the last batch", self.file.path, self.end)
+            raise Corruption(
+                "the frame has extra bytes after the last batch", self.file.path, self.end
+            )
         return gathered
 
 

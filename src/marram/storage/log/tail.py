@@ -102,7 +102,9 @@ class LogScan(FrameReader):
             if not self._read_payload(0):
                 raise self._damaged(_DAMAGED)
             if first != self.sequence + 1:
-                raise self._damaged(f"batch {first} follows {self.sequence}")
+                raise self._damaged(
+                    f"the log is out of sequence: batch {first} follows {self.sequence}"
+                )
             self._advance()
             if count:
                 self.epoch = self._frame_epoch

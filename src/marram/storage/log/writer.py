@@ -237,7 +237,7 @@ class FrameWriter:
         """Like write_frame(), for a long payload whose pieces are written without being copied."""
         size = sum(map(len, pieces))
         if size > _SIZE_MAX:
-            raise OverflowError(f"a frame of {size} bytes")
+            raise OverflowError(f"a frame's payload must be under 4 GiB, not {size} bytes")
         if chain < 0:
             chain = self.chain
             for piece in pieces:

@@ -202,13 +202,16 @@ def watch_clocks(env: Env, directory: str, clock: StoreClock) -> None:
     clock.noted_ms = ahead_ms
     _logger.warning(
         "the wall clock was set, or is wrong: the store's clock is %d ms ahead of it now. Keys "
-        "live as long as they should",
+        "still expire after their full time to live",
         ahead_ms,
     )
     try:
         write_ahead(env, directory, ahead_ms)
     except (OSError, Corruption) as error:
-        _logger.warning("that could not be saved: once reopened, keys may expire early: %s", error)
+        _logger.warning(
+            "the clock's offset could not be saved, so keys may expire early after reopening: %s",
+            error,
+        )
 
 
 def _standing() -> int:

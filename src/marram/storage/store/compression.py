@@ -26,7 +26,7 @@ def read_compression(env: Env, directory: str) -> str:
     name = text.decode("ascii", "replace").strip()
     if name not in COMPRESSIONS:
         advice = "remove this file, and set the option `compression` again"
-        raise Corruption(f"the compression is {text!r}; {advice}", path, 0)
+        raise Corruption(f"unknown compression method {text!r}; {advice}", path, 0)
     return name
 
 

@@ -139,7 +139,9 @@ class LogFiles:
         group_commit, positions = self._group_commit, self._positions
         with self._epoch_lock:
             if not positions.epoch < epoch < _EPOCH_LIMIT:
-                raise InvalidArgument(f"epoch {epoch} is not above {positions.epoch}")
+                raise InvalidArgument(
+                    f"the new epoch must be above {positions.epoch} and below 2**63, not {epoch}"
+                )
             try:
                 log = group_commit.take_log()
                 try:

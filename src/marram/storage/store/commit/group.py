@@ -55,7 +55,7 @@ def check_size(size_bytes: int) -> None:
     if size_bytes > BATCH_BYTES_MAX:
         raise InvalidArgument(
             f"a batch of {size_bytes} bytes is too large, the limit is {BATCH_BYTES_MAX}: "
-            "write it in several"
+            "split it into smaller batches"
         )
 
 

@@ -475,7 +475,9 @@ class GroupCommit:
         if holder is None or holder is waiter:
             return False
         if holder.thread == waiter.thread and self._is_log_in_use():
-            raise Reentered("the store cannot wait for a call that this one interrupts")
+            raise Reentered(
+                "a signal handler or finalizer cannot wait for the store call that it interrupts"
+            )
         return holder.thread != waiter.thread
 
     def _is_log_in_use(self) -> bool:

@@ -148,8 +148,8 @@ class Waiter:
             ) from failure
         if self.is_lost or self.sequence > last:
             raise OutcomeUnknown(
-                f"there is no batch {self.sequence}: another history took the place of the one it "
-                "was in"
+                f"there is no batch {self.sequence}: it was discarded when the store switched to "
+                "another history"
             )
 
 

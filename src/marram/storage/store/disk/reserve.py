@@ -151,7 +151,7 @@ class DiskReserve:
                     if not self._lent_bytes and grown.is_nearly_full():
                         self._resize(disk.reserve_bytes(size_bytes))
                     return size_bytes
-            why = f"No space left on device, but for a reserve of {disk.reserve_bytes()} bytes"
+            why = f"No space left on device, except for a reserve of {disk.reserve_bytes()} bytes"
             raise OSError(ENOSPC, why)
 
     def may_overdraw(self, size_bytes: int) -> bool:

@@ -118,7 +118,7 @@ def resealed(file: File) -> File | None:
     footer_bytes = _FOOTER_BYTES.get(data[:8])
     footer_at = file.size() - (footer_bytes or 0)
     if footer_bytes is None or footer_at < _TABLE_HEADER.size:
-        raise Corruption("neither a table nor a blob", file.path, 0)
+        raise Corruption("the file is neither a table nor a blob", file.path, 0)
     _, version, _, _, store_id, number, checksum = _TABLE_HEADER.unpack(data)
     if crc32(data[:-_CHECKSUM_BYTES]) != checksum:
         raise Corruption("wrong checksum of the file header", file.path, 0)
@@ -230,7 +230,7 @@ class Frames(_Translated):
             stop = offset + FRAME_HEADER_SIZE + len(payload)
             if kind == _KIND_HISTORY:
                 if _HISTORY.unpack(payload)[1] != chain:
-                    why = "what came before this frame is not what was written"
+                    why = "the data before this frame differs from what was written"
                     raise Corruption(why, self._file.path, offset)
                 if offset == _HEADER.size:
                     # Drop the first history frame, whose contents are now in the file header.
@@ -389,4 +389,4 @@ class _Blocks(_Translated):
         """Find the damaged block and raise Corruption. Called if the block sizes do not add up."""
         for start, stop in pairwise(self._starts):
             self._checksum(start, stop - _CHECKSUM_BYTES, b"")
-        raise Corruption("a block of a wrong size", self._file.path, self._starts[-1])
+        raise Corruption("a block has a wrong size", self._file.path, self._starts[-1])

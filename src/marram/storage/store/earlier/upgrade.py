@@ -131,7 +131,7 @@ def _translate(env: Env, directory: str, options: Options, note: CloseNote | Non
     size_bytes = sum(layout.size_of(env, path) for path in paths)
     free_bytes = env.free_bytes(directory)
     if free_bytes < size_bytes + _SPARE_BYTES:
-        why = f"an upgrade needs room for a copy, {size_bytes} bytes: there are {free_bytes}"
+        why = f"an upgrade needs room for a copy, {size_bytes} bytes: only {free_bytes} are free"
         raise OSError(ENOSPC, why, directory)
     _logger.warning(
         "upgrading %s from marram 0.1, which cannot open it afterwards: %d bytes",
@@ -146,7 +146,7 @@ def _translate(env: Env, directory: str, options: Options, note: CloseNote | Non
             layout.copy_file(through, f"{directory}/{name}", f"{folder}/{name}")
         except Corruption as error:
             # The store never reads these files, so a damaged one must not stop the upgrade.
-            _logger.warning("a file of diverged batches stays as it is: %s", error)
+            _logger.warning("a damaged file of diverged batches is not upgraded: %s", error)
             env.remove(f"{folder}/{name}")
     env.sync_dir(folder)
     env.sync_dir(directory)

@@ -252,7 +252,9 @@ class _Cursor:
         """Generate the events in the log after a position. Only LogGone ends this."""
         store, history = self._store, self._store.history
         if after.sequence > store.committed or after.epoch > store.epoch:
-            raise LogGone(f"{after} is not here, the newest position is {store.position}")
+            raise LogGone(
+                f"{after} is not in this store, whose newest position is {store.position}"
+            )
         start = after.sequence - bool(after.part)
         if self._holds:
             history.hold(self._name, start)

@@ -43,7 +43,7 @@ def truncate(store: Store, after: int, *, is_committed: bool = True) -> str | No
     """
     store.check_open()
     if not 0 <= after <= store.last:
-        raise InvalidArgument(f"position {after} is not one of 0 to {store.last}")
+        raise InvalidArgument(f"the rollback position must be from 0 to {store.last}, not {after}")
     generations = store.generations
     with generations.held(), store.refusing("batches that were not committed are rolled back"):
         # Sync whatever the durability setting, because the new log's header will state that the old
@@ -51,7 +51,7 @@ def truncate(store: Store, after: int, *, is_committed: bool = True) -> str | No
         store.sync()
         if after < generations.position:
             raise LogGone(
-                f"the state on disk is at {generations.position} already: {after} is before it"
+                f"cannot roll back to {after}: the checkpoint is at {generations.position} already"
             )
         if after == store.last:
             return None
