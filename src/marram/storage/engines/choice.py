@@ -34,7 +34,8 @@ LSM = "lsm"
 def engine_of(env: Env, directory: str, generation: int) -> str:
     """Return the name of the engine that wrote checkpoint.N.
 
-    Raises Corruption if the file is missing, or is of neither; UnsupportedFormat, OSError.
+    Raises Corruption if the file is missing or belongs to neither engine; UnsupportedFormat,
+    OSError.
     """
     path = layout.checkpoint_path(directory, generation)
     file = layout.open_required(env, path)
@@ -46,7 +47,8 @@ def engine_of(env: Env, directory: str, generation: int) -> str:
         return MEMORY
     if data.startswith(MANIFEST.magic):
         return LSM
-    if not has_header(data):  # else it is a table with a damaged magic
+    # A file with a table's header is a table with a damaged magic, not an unsupported manifest.
+    if not has_header(data):
         try:
             unpack_header(data, MANIFEST)
         except UnsupportedFormat as error:
@@ -55,15 +57,18 @@ def engine_of(env: Env, directory: str, generation: int) -> str:
 
 
 def import_engine(env: Env, directory: str, wanted: str | None) -> None:
-    """Import what the store in a directory needs, before a thread of marram's opens it.
+    """Import the modules of a directory's engine, before a marram thread opens the store.
 
-    See rule threads-import-nothing. wanted: the engine that the options name, if any. It needs no
-    lock, and leaves all errors to the opening.
+    See rule threads-import-nothing. This function needs no lock. It ignores errors in the
+    directory, because opening the store reports them.
+
+    wanted: the engine that the options name, if any.
     """
     found = None
     with suppress(Error, OSError, ValueError):
         generation = layout.read_version(env, directory)
-        found = LSM  # in case the store's owner replaces the checkpoint right now
+        # Assume lsm if engine_of() fails: the store's owner may be replacing the checkpoint.
+        found = LSM
         found = engine_of(env, directory, generation)
     if LSM in (wanted, found):
         import_lsm()

@@ -12,9 +12,10 @@ from marram.storage.engines.memory.engine import MemoryEngine
 
 
 class ClosedEngine(MemoryEngine):
-    """Gives a late reader an error, and never an answer."""
+    """Raises `error` for a read that arrives after the store was closed."""
 
-    is_loaded = True  # so that the reader gets as far as the error
+    # Readers check is_loaded first. True lets them go on to `spaces`, which raises the error.
+    is_loaded = True
 
     def __init__(self, error: Closed) -> None:
         self._error = error
@@ -22,4 +23,5 @@ class ClosedEngine(MemoryEngine):
     @property
     def spaces(self) -> Any:  # type: ignore[override]
         """Raises the error."""
-        raise type(self._error)(str(self._error))  # a new one, or its traceback would grow
+        # Raise a copy, because the traceback of a reused exception would grow with each raise.
+        raise type(self._error)(str(self._error))

@@ -72,7 +72,7 @@ class CompactionStats(TypedDict):
 
 
 class PressureStats(TypedDict, total=False):
-    """How far compactions are behind. A store that is only read has none of these."""
+    """How far compactions are behind. The keys are absent if the engine has no compactor."""
 
     compaction_debt_bytes: int
     level0_depth: int

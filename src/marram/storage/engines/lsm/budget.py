@@ -8,8 +8,8 @@ Indexes and filters come before blocks, because a lookup that has to load an ind
 thirty that read a block. So the table cache may take half, and lends the block cache what it does
 not need (cache.py).
 
-In a store with a limit, a memtable is at most a sixteenth of that. The log, the tables and the
-levels follow the memtable's size, so this keeps what they add on disk in proportion to the limit.
+In a store with a size limit, a memtable is at most a sixteenth of that limit. The log, the tables
+and the levels scale with the memtable, so their overhead on disk stays in proportion to the limit.
 
 Not here: keeping to a share, which each part does itself.
 
@@ -29,7 +29,8 @@ _MEMTABLE_MAX = 64 * MIB
 _MEMTABLE_MIN = 1 * MIB
 _MEMTABLES_PER_LIMIT = 16
 _BLOCK_MIN, _BLOCK_MAX = 4 * 1024, 64 * 1024
-_SMALL_BLOCKS_UNTIL = 16  # times the memory limit
+# Blocks have the minimum size until the tables reach this multiple of the memory limit.
+_SMALL_BLOCKS_UNTIL = 16
 
 
 class Budget(NamedTuple):

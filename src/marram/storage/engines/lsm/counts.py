@@ -34,11 +34,16 @@ from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import Counts, Version
 
 GetOlder = Callable[[int, bytes], Stored | None]
-"""get_older(n, key): a key's entry in what is older than memtable n; DELETED or None for none."""
+"""get_older(n, key): a key's entry in the data older than memtable n.
+
+The result is DELETED or None if the key is missing there.
+"""
 
 CountFrom = Callable[[int], tuple[int, int]]
-"""count_from(n): (keys, keys with a deadline) in memtable n and all that is older. If n is past
-the last memtable, in the tables alone."""
+"""count_from(n): (keys, keys with a deadline) in memtable n and all older data.
+
+If n is past the last memtable, only the tables are counted.
+"""
 
 
 class Drift:
@@ -57,7 +62,7 @@ class Drift:
         self.counts = (self.counts[0] + keys, self.counts[1] + volatile)
 
     def after_flush(self, memtables: Sequence[Memtable], keyspace: int) -> Drift:
-        """Note that these memtables became tables; return the Drift to go on with."""
+        """Add the tallies of flushed memtables. Return self, or a new Drift if one is inexact."""
         for memtable in memtables:
             tally = memtable.tallies[keyspace]
             if tally.cleared or tally.is_unknown or tally.unsure_count:
@@ -116,10 +121,11 @@ def estimate(tree: Tree, table_counts: Sequence[Counts], keyspace: int) -> tuple
 def shares(
     version: Version, table_counts: Sequence[Counts], keyspace: int
 ) -> Iterator[tuple[TableMeta, float]]:
-    """Yield the tables that may have rows of a keyspace, each with its estimated share of them.
+    """Yield (table, estimated fraction of its rows) for the tables that overlap a keyspace.
 
-    A table can span keyspaces, and only the file says how many rows each of them has. So they
-    weigh as much as their known counts, and those with unknown counts divide the rest evenly.
+    A table can span keyspaces, and only the file says how many rows each keyspace has. So each
+    keyspace is weighted by its known count, and those with unknown counts share the remaining rows
+    evenly.
     """
     for level in version.occupied:
         for table in level.overlapping(bytes([keyspace]), bytes([keyspace + 1])):
@@ -193,7 +199,10 @@ def resolve_key(memtable: Memtable, keyspace: int, key: bytes, entry: Stored | N
 
 
 def forget(memtables: Sequence[Memtable], table_counts: list[Counts], keyspace: int) -> None:
-    """Account for tables that were dropped unread. A tally may have subtracted their keys."""
+    """Mark a keyspace's counts as unknown, after tables were dropped unread.
+
+    A tally becomes unknown too if it may have subtracted keys of those tables.
+    """
     table_counts[keyspace] = None
     for memtable in memtables:
         tally = memtable.tallies[keyspace]
@@ -203,7 +212,7 @@ def forget(memtables: Sequence[Memtable], table_counts: list[Counts], keyspace: 
 
 
 def take_expired(memtables: Sequence[Memtable], table_counts: list[Counts], row: bytes) -> None:
-    """Account for an expired row that a compaction removed, and that was the tables' newest.
+    """Account for a key whose newest row in the tables expired and was removed by a compaction.
 
     row: its stored key. The tables have one key less. If a memtable has subtracted that key
     already, its tally is corrected, so that the key is not subtracted twice.

@@ -1,4 +1,4 @@
-"""Finds out from a table's rows when they expire. The manifest has only the first and last time.
+"""Reads the deadlines of a table's rows. The manifest has only the earliest and the latest.
 
 The compactor asks when a table is worth rewriting, a full store asks for expired keys, and eviction
 asks which keys expire next. The results stay in the table's notes (notes.py). All functions may
@@ -28,14 +28,15 @@ from marram.storage.engines.lsm.versions.version import Version, stop_after
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow, stored_key
 
 _SAMPLES: Final = 128
-_GOLDEN: Final = 0.6180339887  # its multiples spread evenly, and follow no period of the keys
+# Multiples of the golden ratio spread the samples evenly, even if the rows have a periodic pattern.
+_GOLDEN: Final = 0.6180339887
 
 # One search for expired keys reads this many rows at most, which takes some milliseconds.
 _SEARCHED_ROWS: Final = 8192
-# A table is searched again after a millisecond for so many rows of the store, at the earliest. So
-# refused writes spend only a small share of the time on searches.
+# Before a table is searched again, at least 1 ms must pass for each _ROWS_PER_MS rows in the store.
+# So a full store that keeps refusing writes spends little of its time on searches.
 _ROWS_PER_MS: Final = 50
-# The deadlines of the tables are sorted only if those have no more rows than this.
+# soonest() sorts the deadlines only if the tables that have any total at most this many rows.
 _SORTED_ROWS: Final = knob("lsm.deadlines.sorted_rows", 8192)
 
 
@@ -46,7 +47,7 @@ def expirable_tables(version: Version) -> list[TableMeta]:
 
 
 def half_expired_ms(tables: Tables, meta: TableMeta) -> int:
-    """Estimate from a sample when half of a table's bytes have expired, with those in blobs.
+    """Estimate from a sample when half of a table's bytes, blob values included, have expired.
 
     The result is the deadline of one of its rows, or NEVER_MS.
     """
@@ -65,9 +66,9 @@ def half_expired_ms(tables: Tables, meta: TableMeta) -> int:
 
 
 def find_expired(map_: LsmMap, now_ms: int, wanted: int) -> list[tuple[int, bytes]]:
-    """Go on searching the tables; return about `wanted` expired keys, with physical keyspaces.
+    """Resume the search of the tables; return about `wanted` expired (physical keyspace, key).
 
-    The caller deletes them: they may not be found again.
+    The caller must delete these keys, because a later search may not find them again.
     """
     found: list[tuple[int, bytes]] = []
     rows_left = _SEARCHED_ROWS
@@ -98,14 +99,15 @@ def _searched_blocks(tables: Tables, version: Version, now_ms: int) -> Iterator[
 
 
 def soonest(map_: LsmMap, physical: int, count: int) -> list[tuple[bytes, int]]:
-    """See contract.Space.soonest(). It is unknown if the tables are large."""
+    """See contract.Space.soonest(). Returns [] if there are too many rows to sort."""
     tree = map_.tree
     metas = expirable_tables(tree.version)
     frozen_rows = sum(space.volatile for memtable in tree.frozen for space in memtable.spaces)
     if frozen_rows + sum(meta.rows for meta in metas) > _SORTED_ROWS:
         return []
     sources = [_sorted_deadlines(map_.tables, meta, physical) for meta in metas]
-    newer_keys = 0  # each may hide a key of a frozen memtable
+    # Each key of a newer memtable may hide a key of an older one, so fetch that many extra keys.
+    newer_keys = 0
     for memtable in tree.memtables:
         sources.append(dict(memtable.spaces[physical].soonest(count + newer_keys)))
         newer_keys += len(memtable.spaces[physical])

@@ -32,13 +32,16 @@ from marram.storage.engines.lsm.versions.meta import TableMeta, keyspaces_of
 from marram.storage.engines.lsm.versions.version import Version, VersionEdit
 from marram.storage.engines.lsm.weights import Flushed, Weight, Weights
 
-_RECOUNTED_ROWS = 16  # counting so many rows costs as much as a merge that reports one expired key
+# Recounting this many rows costs as much as a merge spends on reporting one expired key.
+_RECOUNTED_ROWS = 16
 
 
 class Expired(NamedTuple):
-    """The stored keys of expired rows that counted as keys, and Weights.weigh_expired() of them.
+    """The expired data that a compaction removes.
 
-    unread: expired tables that are dropped without a look at their keys.
+    rows: the stored keys of the expired rows that were included in the count of keys.
+    weights: the result of Weights.weigh_expired() for `rows`.
+    unread: expired tables that are dropped without reading their keys.
     """
 
     rows: list[bytes]
@@ -79,8 +82,9 @@ class TreeEditor:
         self._lock = freed_lock()
         self._loaded: LoadedManifest | None = loaded  # until resume()
         self._manifest: Manifest | None = None  # from resume() on
-        self._origin = loaded.origin  # as the manifest lists it
-        self._spaces = loaded.spaces  # likewise
+        # _origin and _spaces are the values that the current manifest records.
+        self._origin = loaded.origin
+        self._spaces = loaded.spaces
 
     def forget_drifts(self) -> None:
         """Note that the tables' counts have changed by an unknown number."""
@@ -106,7 +110,7 @@ class TreeEditor:
             return Listing(self._origin, self._spaces, version, self.next_table, known)
 
     def new_files(self, store_id: bytes) -> NewFiles:
-        """Return the files of a flush or a replacement, none of which is begun yet."""
+        """Return an empty NewFiles for a flush or a replacement."""
 
         def allocate() -> int:
             with self._lock:
@@ -119,9 +123,9 @@ class TreeEditor:
         return NewFiles(self._env, self._directory, store_id, options, allocate)
 
     def needs_keys_of(self, expired: Sequence[TableMeta]) -> bool:
-        """Whether to read these expired tables, so that the other keys need no new count.
+        """Whether to read the keys of these expired tables, which avoids recounting all keys.
 
-        A store with a limit always does, because it cannot keep that without its exact size.
+        Always True in a store with a limit: enforcing that limit needs the store's exact size.
         """
         map_ = self._map
         are_few = _RECOUNTED_ROWS * sum(table.rows for table in expired) < map_.tree.version.rows
@@ -145,9 +149,9 @@ class TreeEditor:
         pointers: Sequence[Flushed],
         lock: Lock,
     ) -> None:
-        """Go on in generation `number`, whose tables `added` replace the frozen memtables.
+        """Switch to generation `number`, in which the tables `added` replace the frozen memtables.
 
-        pointers: the values that went to their blobs.
+        pointers: the values that the flush wrote to blobs.
         """
         map_, version = self._map, listing.version
         map_.tables.add(version, added, is_new=True)
@@ -170,9 +174,9 @@ class TreeEditor:
     def install_replacement(
         self, number: int, new: Manifest, listing: Listing, take_over: Callable[[Listing], None]
     ) -> Manifest | None:
-        """Go on in a generation of another store's rows; return the old manifest, to be closed.
+        """Switch to a generation of another store's rows; return the old manifest, to be closed.
 
-        take_over: puts the listing in the place of all data.
+        take_over: replaces all data by the tables of `listing`.
         Call it within LsmEngine.hold_files(), under the store's lock. It must not raise, because
         the file `version` has been switched already.
         """

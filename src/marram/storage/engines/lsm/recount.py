@@ -7,7 +7,8 @@ causes, and next_pass() picks the one that is due:
     look_up_unsure()   a memtable has many keys that were counted as new without a lookup
     count_active()     a range deletion in the active memtable hides an unknown number of keys
 
-A hash whose fields have all expired is no key. index_hashes() finds those that may come to that.
+A hash whose fields have all expired does not count as a key. index_hashes() finds the hashes that
+have field deadlines, so that they can be checked.
 
 A scan counts an old state, so its result is corrected by what has changed since. If that is not
 known exactly, the result is dropped: a pass may have no effect, but it never stores a wrong number.
@@ -39,7 +40,8 @@ FEW_UNSURE: Final = knob("lsm.census.few_unsure", 500)
 
 # Keys that look_up_unsure() examines between two pauses.
 _LOOKUPS: Final = knob("lsm.census.lookups", 256)
-_BLOCKS: Final = 32  # likewise, for index_hashes()
+# Blocks that index_hashes() examines between two pauses.
+_BLOCKS: Final = 32
 
 
 def next_pass(
@@ -49,7 +51,8 @@ def next_pass(
 
     pin: a snapshot of the newest state, which the caller keeps until the pass has ended.
     """
-    map_.count_asked = True  # so that flushes keep the counts known from now on
+    # Make flushes keep the counts known from now on.
+    map_.count_asked = True
     with map_.counting:
         tree, drift = map_.tree, editor.drifts[physical]
         memtables = counts.visible(tree.memtables, physical)
@@ -63,9 +66,12 @@ def next_pass(
                 return partial(look_up_unsure, map_, editor, memtable, physical)
         older = counts.exact_or_none(tree.frozen, map_.table_counts, physical)
         if older is None or not tallies[0].is_unknown:
-            return None  # a frozen memtable's tally is unknown; it will soon be flushed
+            # No pass can repair the unknown tally of a frozen memtable, which will soon be flushed.
+            return None
         if physical in editor.recounting:
-            return None  # that count relies on the keys written since its snapshot staying unsure
+            # count_active() is running already. It needs the keys that were written since its
+            # snapshot to stay unsure, so make_all_sure() must not run again.
+            return None
         editor.recounting.add(physical)
         tallies[0].make_all_sure()
         assumed = older[0] + tallies[0].keys, older[1] + tallies[0].volatile
@@ -85,7 +91,7 @@ def count_tables(
 ) -> None:
     """Count the keys in the tables of `tree`, and save the number in the manifest.
 
-    drift, before: the editor's drift, and its value, when `tree` was the map's.
+    drift, before: the editor's Drift, and its `counts`, at the time when `tree` was current.
     """
 
     def stay_asked() -> None:
@@ -114,7 +120,7 @@ def look_up_unsure(
     lock: Lock,
     pause: Callable[[], None],
 ) -> None:
-    """Look up a memtable's unsure keys in what is older, in key order, and correct its tally."""
+    """Look up a memtable's unsure keys in the older data, in key order, and correct its tally."""
     tally, space, start = memtable.tallies[physical], memtable.spaces[physical], b""
     while tally.unsure_count:
         pause()
@@ -148,7 +154,7 @@ def count_active(
     """Count the keys of a snapshot, and correct the tally of the memtable that was active in it.
 
     assumed: the sum of the tables' count and all tallies, at the snapshot.
-    drift: the editor's at that time.
+    drift: the editor's Drift at the snapshot.
     """
     try:
         found = count_rows(map_.tables, tree, physical, pin=pin, lock=lock, pause=pause)
@@ -168,7 +174,7 @@ def index_hashes(
     lock: Lock,
     pause: Callable[[], None],
 ) -> None:
-    """Add the tables' hashes that have fields with deadlines to the map's index of those."""
+    """Scan the tables for hashes with field deadlines, and add them to `map_.hashes`."""
     start, stop = stored_range(physical, b"", None)
     with lock:
         unindexed, version = map_.unindexed, map_.tree.version

@@ -30,10 +30,10 @@ _DRAWS = 8  # how many rows are tried for each key that is wanted
 
 
 class _Places(NamedTuple):
-    """Where the rows of a keyspace are.
+    """The memtables and tables that have rows of a keyspace, viewed as one list of rows.
 
-    places: each memtable or table, with the numbers of those rows in it.
-    starts: how many rows come before each place, and last how many there are.
+    places: (the row numbers of the keyspace, the memtable's Space or the table).
+    starts: how many rows come before each place. The last item is the total.
     """
 
     places: list[tuple[range, Space | TableMeta]]
@@ -45,9 +45,9 @@ class _Places(NamedTuple):
         self.starts.append(self.starts[-1] + len(rows))
 
     def key_at(self, tables: Tables, at: int) -> bytes:
-        """Return the key of row `at`, counting through one place after the other.
+        """Return the key of row `at` of the combined list.
 
-        In a memtable it is a key near that row.
+        If the row is in a memtable, the result is only a key near that row.
         """
         number = bisect_right(self.starts, at) - 1
         rows, place = self.places[number]
@@ -57,8 +57,8 @@ class _Places(NamedTuple):
         return place.key_at(row)
 
 
-# For each version, the tables of the keyspaces that were sampled. A cache samples for every write,
-# and its version changes only with a flush or a compaction.
+# The tables' _Places, cached by version and keyspace. A full store that evicts takes a sample for
+# every write, but its version changes only with a flush or a compaction.
 _in_tables: WeakKeyDictionary[Version, dict[int, _Places]] = WeakKeyDictionary()
 
 
@@ -79,7 +79,7 @@ def sample(
 
 
 def pick_key(tree: Tree, tables: Tables, physical: int, index: int) -> bytes:
-    """Return the key of row `index`, counting through one memtable or table after the other."""
+    """Return the key of row `index` among the rows of all tables and memtables; b"" if none."""
     places = _places(tree, tables, physical)
     total = places.starts[-1]
     return places.key_at(tables, index % total) if total else b""
@@ -106,7 +106,7 @@ def _places(tree: Tree, tables: Tables, physical: int) -> _Places:
         found = _Places([], [0])
         for level in tree.version.occupied:
             for meta in level.overlapping(bytes([physical]), bytes([physical + 1])):
-                is_shared = meta.start[0] != meta.stop[0]  # with other keyspaces
+                is_shared = meta.start[0] != meta.stop[0]  # whether it spans several keyspaces
                 rows = tables.get(meta).rows_of(physical) if is_shared else range(meta.rows)
                 found.add(rows, meta)
         known[physical] = found

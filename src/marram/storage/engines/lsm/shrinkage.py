@@ -1,19 +1,20 @@
-"""How much room the live rows take in compressed tables, for `max_bytes`.
+"""Estimates the disk space that the live rows take in compressed tables, for `max_bytes`.
 
 The tables' size is known, but it includes garbage, which may compress quite differently from the
 live rows: think of deleted images beside documents. So the garbage is subtracted:
 
     live size = the tables' size - the stored size of their garbage
 
-The uncompressed size of the garbage is exact: it is what the tables have beyond the live rows. Its
-stored size is an estimate, which improves as compactions remove the garbage:
+The uncompressed size of the garbage is exact: it is the tables' uncompressed size minus that of the
+live rows. Its stored size is an estimate, which improves as compactions remove the garbage. Here a
+*ratio* is a stored size divided by the uncompressed size.
 
-    a row that became garbage in a table     counts by the ratio of its own block
-    such rows, once their table is merged    keep their common ratio, as far as they are left
-    what a scan of all live rows leaves      counts as the tables' size less that of a sample of
-    over, as after an opening                those rows
-    any other garbage                        counts by the ratio of all tables. It was overwritten
-                                             while its memtable was being flushed
+* A row that became garbage while it was in a table counts with the ratio of its own block.
+* Once their table is merged, those of these rows that remain count with their average ratio.
+* After a scan of all live rows, as when the store was opened, a sample gives the stored size of the
+  live rows. The rest of the tables' size is garbage.
+* Any other garbage counts with the overall ratio of the tables. Such a row was overwritten while
+  its memtable was being flushed.
 
 Not here: the uncompressed sizes, and values in blobs (weights.py).
 Threading: under the store's lock.
@@ -30,9 +31,10 @@ from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.versions.version import Version
 
 UNREADABLE: Final = (Corruption, UnsupportedFormat)
-"""The errors that weighing passes over. A read of such a row reports them."""
+"""The errors that are ignored while sizes are measured. A read of the row reports them."""
 
-_SAMPLES: Final = 1000  # rows of a scan, at even distances in bytes
+# A scan samples about this many rows, evenly spaced by bytes.
+_SAMPLES: Final = 1000
 
 
 class _Garbage:
@@ -52,7 +54,8 @@ class _Garbage:
 class Shrinkage:
     """The sizes of an LsmMap's tables and of their garbage, as of the last follow().
 
-    raw_bytes: the uncompressed size of the tables. ratio: their size as a share of that, up to 1.0.
+    raw_bytes: the uncompressed size of the tables.
+    ratio: the stored size of the tables divided by raw_bytes, at most 1.0.
     blob_bytes: the stored size of the values that their rows point to.
     """
 
@@ -60,10 +63,11 @@ class Shrinkage:
         self.raw_bytes = self.blob_bytes = 0
         self.ratio = 1.0
         self._map = map_
-        self._version: ref[Version] | None = None  # weakly: rule files-outlive-versions
+        # A strong reference would keep obsolete files on disk (rule files-outlive-versions).
+        self._version: ref[Version] | None = None
         self._raw_by_table: dict[int, int] = {}
         self._in_tables: dict[int, _Garbage] = {}
-        self._in_all = _Garbage()  # the sum of those
+        self._in_all = _Garbage()  # the sum over _in_tables
         self._merged = _Garbage()
         self._sample: list[float] = []  # the ratios of live rows
         self._unsampled_bytes = 0
@@ -74,7 +78,7 @@ class Shrinkage:
         return bool(self._sample)
 
     def follow(self) -> None:
-        """Take note of flushes and compactions. Raises OSError."""
+        """Update the sizes if a flush or a compaction has changed the version. Raises OSError."""
         version, tables = self._map.tree.version, self._map.tables
         if self._version is not None and self._version() is version:
             return
@@ -95,9 +99,9 @@ class Shrinkage:
         self.blob_bytes = sum(blob.live_bytes for blob in version.blobs.values())
 
     def shrunk(self, live_bytes: int) -> int:
-        """Return the stored size of the live rows, which have this size uncompressed.
+        """Estimate the stored size of the live rows from their uncompressed size, `live_bytes`.
 
-        live_bytes: without the active memtable. Frozen ones count by the ratio of all tables.
+        `live_bytes` excludes the active memtable. Frozen memtables count with the overall `ratio`.
         """
         if self.ratio == 1.0:
             return live_bytes
@@ -111,19 +115,19 @@ class Shrinkage:
         return min(live_bytes, max(0, round(stored_bytes)))
 
     def ratio_of(self, physical: int, key: bytes) -> float:
-        """Return the ratio of a live row, up to 1.0. Raises OSError."""
+        """Return the compression ratio of a live row's block, at most 1.0. Raises OSError."""
         place = self._place_of(physical, key)
         return self.ratio if place is None else min(1.0, place[1])
 
     def note_garbage(self, physical: int, key: bytes, raw_bytes: int) -> None:
-        """Note that a live row of this size is about to be hidden. Raises OSError."""
+        """Record that a live row is about to be overwritten or deleted. Raises OSError."""
         if (place := self._place_of(physical, key)) is not None:
             number, ratio = place
             self._in_tables.setdefault(number, _Garbage()).add(raw_bytes, raw_bytes * ratio)
             self._in_all.add(raw_bytes, raw_bytes * ratio)
 
     def note_scanned(self, physical: int, key: bytes, raw_bytes: int) -> None:
-        """Note the next live row of a scan. Raises OSError."""
+        """Pass the next live row of a scan to the sampler. Raises OSError."""
         count, self._unsampled_bytes = divmod(
             self._unsampled_bytes + raw_bytes, 1 + self.raw_bytes // _SAMPLES
         )
@@ -131,7 +135,10 @@ class Shrinkage:
             self._sample += [place[1]] * count
 
     def end_scan(self, live_bytes: int) -> None:
-        """All keyspaces were scanned: size the garbage by the sample. live_bytes: as shrunk()."""
+        """Estimate the garbage's stored size from the sample, once all keyspaces are scanned.
+
+        live_bytes: as for shrunk().
+        """
         sample, self._sample = self._sample, []
         raw_bytes = self._garbage_bytes(live_bytes)
         if raw_bytes > 0:
@@ -148,7 +155,10 @@ class Shrinkage:
         return self.raw_bytes - max(0, live_bytes - frozen_bytes)
 
     def _place_of(self, physical: int, key: bytes) -> tuple[int, float] | None:
-        """Return a live row's table and its block's ratio; None unless it is in compressed ones."""
+        """Return (table number, the block's ratio) for a live row.
+
+        Returns None if the tables are not compressed, or the row is not in a readable table.
+        """
         self.follow()
         tree = self._map.tree
         if self.ratio < 1.0 and all(each.get(physical, key) is None for each in tree.memtables):

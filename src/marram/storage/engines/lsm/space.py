@@ -89,12 +89,13 @@ class LsmSpace:
                 entry = map_.get_older(tree, 0, self.number, key, False)
                 if entry is not None and type(entry) is not bytes:
                     entry = map_.tables.at_hand(tree.version, entry)
-            else:  # the usual case, so it saves a call
+            else:
+                # Usually no memtable is frozen, so go straight to the tables.
                 entry = map_.tables.newest(tree.version, self.number, key)
         return entry if type(entry) is bytes or entry is not DELETED else None
 
     def keep_decoded(self, key: bytes, value: bytes, live: Any) -> bool:
-        """See contract.Space. There is a place in the active memtable, and for a cached value."""
+        """See contract.Space. `live` is kept in the active memtable or in LargeCollections."""
         entries = self._map.tree.active.spaces[self.number].map
         entry = entries.get(key)
         if type(entry) is Entry and entry.type == live.type and entry.value == value:
@@ -154,9 +155,10 @@ class LsmSpace:
         return self._map.tree.active.spaces[self.number].due(now_ms, limit)
 
     def due_fields(self, now_ms: int, limit: int) -> list[DueFields]:
-        """Up to `limit` fields that are due, of hashes written since the store was opened.
+        """Return up to `limit` expired fields of the hashes in LsmMap.hashes.
 
-        The first count adds the others. Until then they are deleted only when their hash is read.
+        At first, that index has only the hashes written since the store was opened. The first count
+        of keys adds the older hashes. Until then, their fields are deleted only when they are read.
         """
         hashes = self._map.hashes.get(self.number)
         return [] if hashes is None else hashes.due_fields(now_ms, limit)
@@ -175,5 +177,5 @@ class LsmSpace:
         )
 
     def expired_count(self, now_ms: int) -> int:
-        """See contract.Space. Always 0, because counts_at_once() is false while there are any."""
+        """See contract.Space. Always 0: counts_at_once() is False while expired keys remain."""
         return 0

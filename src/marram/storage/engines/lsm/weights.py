@@ -1,19 +1,21 @@
 """The size of the live keys and values, which `max_bytes` limits. Garbage does not count.
 
-Each physical keyspace has a running total. Before a batch is applied, its keys are weighed as they
-are; afterwards they are weighed again, and the difference is added. Compactions leave
-the total as it is, except for the expired rows that a compaction removes. A value in a blob is not
-read, because its pointer has its size. These lookups also correct the count of keys (counts.py).
+Each physical keyspace has a running total. The keys of a batch are *weighed*, that is, their sizes
+are looked up, before and after the batch is applied. The difference is added to the total. A
+compaction changes the total only by the expired rows that it removes. A value in a blob is not
+read, because its pointer records its size. These lookups also correct the count of keys
+(counts.py).
 
-No file has the total, so a keyspace is scanned after the store was opened, and after the deletion
-of a large range. A small keyspace is scanned at once. A large one is scanned a slice for each call
-of live_bytes(), and by advance(). It has an estimate until the scan's cursor reaches the end:
+The total is not saved, so a keyspace is scanned after the store was opened, and after the deletion
+of a large range. A small keyspace is scanned at once. In a large one, each call of live_bytes()
+scans one slice, and advance() scans more. The total is an estimate until the scan's cursor reaches
+the end:
 
     keys below the cursor    were scanned, and later changes of them are added to the scan's sum
     the other keys           will be scanned as they are then, so their changes are not added
 
-A value in a blob weighs what it takes there, so a flush lowers the total by what compression has
-saved. All else is added up uncompressed, and shrinkage.py says how much less that is in the tables.
+A value in a blob counts with its stored size, so a flush lowers the total by what compression has
+saved. All other data counts uncompressed, and shrinkage.py estimates its stored size in the tables.
 
 After the option `compression` was changed, a value's size changes unnoticed when a compaction moves
 it to another blob. If the total is then more than the blobs have, the scans begin again.
@@ -46,7 +48,7 @@ _AT_ONCE: Final = knob("lsm.weights.at_once", 25_000)
 """A keyspace or a range of up to this many keys is weighed in one step."""
 
 Weight = tuple[int, int]
-"""The size of a key and its value, and how much of that is in a blob."""
+"""(the size of a key and its value, the part of that size which is in a blob)."""
 
 
 class Flushed(NamedTuple):
@@ -61,7 +63,8 @@ class Flushed(NamedTuple):
 class Account:
     """The live bytes of one keyspace.
 
-    cursor: where the scan goes on; None once it has ended. Until then `total_bytes` is an estimate.
+    cursor: the key at which the scan resumes; None once the scan has ended. Until then
+        `total_bytes` is an estimate.
     blob_bytes: how much of the total is in blobs.
     scanned_bytes, scanned_blob_bytes: the same two sizes, of the keys below the cursor.
     """
@@ -69,7 +72,7 @@ class Account:
     __slots__ = ("blob_bytes", "cursor", "scanned_blob_bytes", "scanned_bytes", "total_bytes")
 
     def __init__(self, total_bytes: int, blob_bytes: int) -> None:
-        """The sizes are estimates."""
+        """Start with estimated sizes, which the scan will replace."""
         self.total_bytes: int = total_bytes
         self.blob_bytes: int = blob_bytes
         self.cursor: bytes | None = b""
@@ -77,7 +80,7 @@ class Account:
         self.scanned_blob_bytes: int = 0
 
     def add(self, key: bytes, size_bytes: int, blob_bytes: int) -> None:
-        """Note that a key has grown by this much, of which blob_bytes are in a blob."""
+        """Record that a key has grown by `size_bytes`, of which `blob_bytes` are in a blob."""
         self.total_bytes += size_bytes
         self.blob_bytes += blob_bytes
         if self.cursor is not None and key < self.cursor:
@@ -88,8 +91,9 @@ class Account:
 class Weights:
     """The live bytes of an LsmMap.
 
-    accounts: by physical keyspace; empty until live_bytes() is asked, and then nothing is noted.
-    is_applied: the batches whose keys were noted have been applied.
+    accounts: by physical keyspace. The list is empty until the first call of live_bytes(), and
+        changes are not tracked while it is empty.
+    is_applied: the batches whose keys were passed to note() have been applied.
     """
 
     __slots__ = (
@@ -108,11 +112,14 @@ class Weights:
         self.is_applied: bool = False
         self._map = map_
         self.limit_bytes: int = 0
-        self._before: dict[tuple[int, bytes], Weight] = {}  # of the noted keys
-        # For those that are new to the active memtable: their deadlines; -1 if they are missing.
+        # The weights of the keys that were passed to note(), before their change.
+        self._before: dict[tuple[int, bytes], Weight] = {}
+        # For each noted key that is not in the active memtable: its deadline in the older data, or
+        # -1 if the key is missing there.
         self._older: dict[tuple[int, bytes], int] = {}
         self._shrinkage = Shrinkage(map_)
-        self._doubted_bytes = -1  # the size of the blobs when it last began the scans again
+        # Shrinkage.blob_bytes at the time when live_bytes() last restarted the scans.
+        self._doubted_bytes = -1
 
     def follow_limit(self, limit_bytes: int) -> None:
         """Note the store's limit. With 0, stop keeping the totals."""
@@ -141,7 +148,8 @@ class Weights:
         if not self.accounts:
             self.accounts = self._estimates()
         self._settle()
-        self._map.count_asked = True  # so that flushes keep the counts known, for eviction
+        # Make flushes keep the counts of keys known, because eviction needs them.
+        self._map.count_asked = True
         active = self._map.tree.active
         total_bytes = active_bytes = blob_bytes = 0
         for physical in range(KEYSPACES):
@@ -158,13 +166,16 @@ class Weights:
         if shrinkage.is_sampling and self.is_exact():
             shrinkage.end_scan(older_bytes)
         if blob_bytes > shrinkage.blob_bytes != self._doubted_bytes and self.is_exact():
-            self._doubted_bytes = shrinkage.blob_bytes  # once: a damaged table leaves an estimate
+            # The totals exceed the blobs' size, so scan again. Do that only once for each size,
+            # because a scan cannot correct the estimate if a table is damaged.
+            self._doubted_bytes = shrinkage.blob_bytes
             self._scan_again(range(KEYSPACES))
         return active_bytes + min(blob_bytes, shrinkage.blob_bytes) + shrinkage.shrunk(older_bytes)
 
     def advance(self, size_bytes: int) -> None:
-        """Scan until this much more is weighed, or the scans have ended. Raises OSError."""
-        self.live_bytes()  # which begins the scans, and settles the last batch
+        """Scan about `size_bytes` more, or until the scans have ended. Raises OSError."""
+        # live_bytes() starts the scans, and accounts for the last batch.
+        self.live_bytes()
         raw_bytes = size_bytes / self._shrinkage.ratio
         for physical, account in enumerate(self.accounts):
             while account.cursor is not None and raw_bytes > 0:
@@ -201,7 +212,7 @@ class Weights:
         self._note_row(physical, key, entry)
 
     def note_range(self, physical: int, start: bytes, stop: bytes | None) -> None:
-        """note() the keys of a range. If they are many, the keyspace is scanned again instead."""
+        """Like note(), for all keys of a range. A large range restarts the keyspace's scan."""
         if self.is_applied:
             self._settle()
         map_ = self._map
@@ -215,16 +226,18 @@ class Weights:
                         if (physical, key) not in self._before:
                             self._note_row(physical, key, entry)
                     return
-        # What the range takes in compressed tables shows only beside all other rows.
+        # With compression, rescan all keyspaces: the stored size of the deleted range can only be
+        # derived from a sample of all remaining rows.
         self._scan_again(range(KEYSPACES) if self._shrinkage.ratio < 1.0 else [physical])
 
     def take_flushed(self, pointers: Sequence[Flushed]) -> None:
-        """Weigh the live ones of these values as in their blobs, just before that is installed."""
+        """Count live values with their size in the blob, just before their flush is installed."""
         memtables = self._map.tree.memtables
         for flushed, physical, key, pointer in pointers if self.accounts else ():
             newer = memtables[: memtables.index(flushed)]
             is_hidden = any(memtable.get(physical, key) is not None for memtable in newer)
-            if not is_hidden and (physical, key) not in self._before:  # else _settle() sees it
+            # A key in _before is left to _settle(), which weighs it again.
+            if not is_hidden and (physical, key) not in self._before:
                 blob_bytes, raw_bytes = _in_blob(pointer), pointer_of(pointer).value_bytes
                 self.accounts[physical].add(key, blob_bytes - raw_bytes, blob_bytes)
 
@@ -240,16 +253,20 @@ class Weights:
 
     def take_expired(self, rows: Sequence[bytes], weights: list[Weight]) -> None:
         """Subtract the rows that a compaction removes. weights: from weigh_expired()."""
-        if rows:  # note() may have found one of them
+        # The lookups in _older are stale if note() found a row that is removed now.
+        if rows:
             self._older = {}
-        if not self.accounts or len(weights) < len(rows):  # the totals were begun since
+        # `weights` is incomplete if the accounts were created after weigh_expired(). Start over
+        # then.
+        if not self.accounts or len(weights) < len(rows):
             self.forget()
             return
         memtables = self._map.tree.memtables
         for row, (size_bytes, blob_bytes) in zip(rows, weights, strict=True):
             physical, key = row[0], row[1:]
             is_hidden = any(memtable.get(physical, key) is not None for memtable in memtables)
-            if not is_hidden and (physical, key) not in self._before:  # else _settle() sees it
+            # A key in _before is left to _settle(), which weighs it again.
+            if not is_hidden and (physical, key) not in self._before:
                 self.accounts[physical].add(key, -size_bytes, -blob_bytes)
 
     # -- private ---------------------------------------------------------------------------------
@@ -266,7 +283,7 @@ class Weights:
             self.accounts[physical] = Account(before.total_bytes, before.blob_bytes)
 
     def _settle(self) -> None:
-        """Add what the noted keys have gained, once their batches are applied."""
+        """Add the noted keys' change in size to the totals, once their batches are applied."""
         if not self.is_applied:
             return
         for place in list(self._before):
@@ -281,7 +298,8 @@ class Weights:
     def _correct_counts(self) -> None:
         """Use the lookups of note() for the count of keys too, so that no flush repeats them."""
         older, self._older = self._older, {}
-        if self._map.counting.locked():  # perhaps by a count that a signal handler has interrupted
+        # Don't wait for the lock: this may be a signal handler that has interrupted its holder.
+        if self._map.counting.locked():
             return
         with self._map.counting:
             for (physical, key), deadline_ms in older.items():
@@ -293,7 +311,7 @@ class Weights:
                         tally.correct(-1, -1 if deadline_ms else 0)
 
     def _keep_count(self, physical: int) -> None:
-        """Keep the count of a small keyspace exact: eviction compares all keys of such a one."""
+        """Keep the count of a small keyspace exact, so that eviction can compare all its keys."""
         map_ = self._map
         found, unsure = counts.provisional(map_.tree.memtables, map_.table_counts, physical)
         if unsure and found is not None and found[0] < _AT_ONCE:
@@ -364,6 +382,6 @@ def _weight(key: bytes, entry: Stored | None) -> Weight:
 
 
 def _in_blob(pointer: bytes) -> int:
-    """Return what a value takes in its blob, but no more than its own size."""
+    """Return a value's stored size in its blob, capped at its uncompressed size."""
     found = pointer_of(pointer)
     return min(found.stored_bytes, found.value_bytes)

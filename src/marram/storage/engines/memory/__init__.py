@@ -8,5 +8,5 @@ pins.py          snapshots, and when old versions can be dropped
 hashes.py        finding hashes with expired fields
 checkpoint.py    writing the map to a sorted table, and loading it again
 
-The lsm engine's memtables use all of these but the first and the last.
+The lsm engine's memtables use all of these modules except engine.py and checkpoint.py.
 """

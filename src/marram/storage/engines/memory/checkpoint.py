@@ -38,9 +38,10 @@ _ENGINE = b"memory"
 # A checkpoint is only read whole, and larger blocks load faster.
 _BLOCK_BYTES = knob("memory.checkpoint.block_bytes", 16 * 1024)
 
-# Keys in a slice. Small slices would make a checkpoint slow, because a busy writer keeps the GIL
-# for long between two of them; and until it ends, the writer must save the old value of each key
-# that is still to come. Copying rows takes a tenth of the time of creating objects for them.
+# The number of keys in a slice. Small slices would make a checkpoint slow, because a busy writer
+# holds the GIL for a long time between two slices. A slow checkpoint costs memory: the writer must
+# save the old value of each changed key that the checkpoint has not reached.
+# _COPIES is larger because copying rows takes a tenth of the time of creating objects for them.
 _SLICE = knob("memory.checkpoint.slice", 4 * SLICE_KEYS)
 _COPIES = knob("memory.checkpoint.copies", 32 * SLICE_KEYS)
 
@@ -63,7 +64,7 @@ class MemoryGeneration:
         self._number = number
         self._pin = pin
         self._release = release
-        self._check: Callable[[], None] = lambda: None  # from write() on, the store's
+        self._check: Callable[[], None] = lambda: None  # write() replaces it by the store's check
 
     def write(self, origin: Origin, check: Callable[[], None], progress: Progress | None) -> None:
         """Stream the pinned state to checkpoint.N. Raises OSError."""
@@ -174,7 +175,8 @@ class CheckpointWriter(TableOutput):
         self._directory = directory
         self._origin = origin
         path = checkpoint_path(directory, generation)
-        if env.exists(path):  # left by a checkpoint that failed or that a crash cut short
+        # A failed or crashed checkpoint may have left this file.
+        if env.exists(path):
             env.remove(path)
         options = TableOptions(_BLOCK_BYTES, compression)
         super().__init__(env, path, generation, origin.store_id, options)
@@ -186,7 +188,7 @@ class CheckpointWriter(TableOutput):
         self._env.pause()
 
     def add_slice(self, keyspace: int, rows: RowColumns | FrozenRows) -> None:
-        """Like add(), for rows of one keyspace; frozen ones mostly without the GIL.
+        """Like add(), for rows of one keyspace. FrozenRows are written mostly without the GIL.
 
         Values may be live collections that don't change meanwhile.
         """
@@ -264,7 +266,7 @@ def load_checkpoint(
 ) -> Origin:
     """Fill empty spaces from checkpoint.N. Raises Corruption, UnsupportedFormat.
 
-    spaces: None for a trial, which drops each block's rows as soon as they are loaded.
+    spaces: None to check only that the file loads. Each block's rows are then dropped at once.
     """
     path = checkpoint_path(directory, generation)
     file = open_required(env, path)
@@ -298,5 +300,6 @@ def origin_of(table: Table, path: str, store_id: bytes) -> Origin:
     if not all(isinstance(number, int) for number in numbers):
         raise Corruption("the checkpoint does not say its position", path)
     epoch, sequence, time_ms = numbers
-    chain = properties.get("chain", 0)  # none in the checkpoints of older versions
+    # Checkpoints of older releases have no "chain" property.
+    chain = properties.get("chain", 0)
     return Origin(store_id, epoch, sequence, time_ms, chain)  # type: ignore[arg-type]

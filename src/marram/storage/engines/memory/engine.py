@@ -56,13 +56,15 @@ from marram.storage.log.writer import GROW_MAX
 _ROW_BYTES = 0 if state() == "compiled" else 100
 
 _STORED_BYTES = 12  # what a row takes in a checkpoint, besides its key and value
-_LOGGED_BYTES = 16  # what a key takes in the log besides its data, in a large batch; rounded up
+# The log's overhead for each key of a large batch, rounded up.
+_LOGGED_BYTES = 16
 
-# With a limit, the disk has two checkpoints of that size for a while, so the logs must stay below
-# it, with the space that they reserve ahead. As shares of the limit:
-_DUE_SHARE = 0.4  # with this much log a checkpoint starts
-_STOP_SHARE = 0.7  # with this much, writers wait for its end
-_GROWTH_SHARE = 32  # the log grows by this fraction
+# A store with a limit may use three times that limit on disk. The old and the new checkpoint can
+# take one limit each, so the logs, with their preallocated space, must fit in the third. These
+# three constants are relative to the limit.
+_DUE_SHARE = 0.4  # a checkpoint starts when the logs reach this share
+_STOP_SHARE = 0.7  # writers wait for the checkpoint when the logs reach this share
+_GROWTH_SHARE = 32  # the log grows in steps of 1/_GROWTH_SHARE
 
 
 class MemoryEngine(Engine):
@@ -72,14 +74,17 @@ class MemoryEngine(Engine):
 
     name = "memory"
     key_bytes = KEY_BYTES
-    replay_bytes = 2**18  # small enough to be still in the CPU cache when it is applied
+    # A portion of this size is still in the CPU cache when it is applied.
+    replay_bytes = 2**18
 
     def __init__(self) -> None:
         self.spaces: list[Space] = [Space() for _ in range(KEYSPACES)]
-        self._pins: Pins | None = Pins()  # None while it is not loaded
+        self._pins: Pins | None = Pins()  # None after unload()
         self.pinned: int = -1
-        self._sized_bytes = 0  # what the log is sized for; 0 without a limit
-        self._logged_ms = 0  # an lsm primary's logged time, which no deletions follow
+        self._sized_bytes = 0  # the data size from size_for(); 0 without a limit
+        # The latest time that an lsm primary has logged. That primary logs no deletions for the
+        # keys that had expired by then, so drop_expired() removes them here.
+        self._logged_ms = 0
 
     # -- changing --------------------------------------------------------------------------------
 
@@ -90,7 +95,8 @@ class MemoryEngine(Engine):
             return edited.edit_bytes(batch.key, batch.type, len(batch.value), self.pinned)
         if type(batch) is not Batch:
             return 0
-        needed: dict[tuple[int, bytes], int] = {}  # per key, the peak: its changes reuse memory
+        # Count only the peak for each key, because its successive changes reuse the memory.
+        needed: dict[tuple[int, bytes], int] = {}
         for kind, keyspace, key, value, number, type_ in batch.changes:
             if kind in (PATCH, EDIT):
                 assert value is not None
@@ -135,7 +141,7 @@ class MemoryEngine(Engine):
                 self._keep_live(batch, sequence)  # type: ignore[arg-type]
 
     def _keep_live(self, batch: Transfer, sequence: int) -> None:
-        """Give the new key the collection as an object, so that it need not be decoded."""
+        """Store a copy of `batch.live` under the new key, so that it need not be decoded again."""
         if batch.live is not None:
             _, keyspace, key, value, _, _ = batch.changes[0]
             self.spaces[keyspace].keep_decoded(key, value or b"", batch.live.copy(sequence))
@@ -171,7 +177,7 @@ class MemoryEngine(Engine):
                     self._logged_ms = time_ms
 
     def drop_expired(self, limit: int, sequence: int) -> int:
-        """See Engine. A snapshot of the last batch must not change, so the keys wait for it."""
+        """See Engine. Drops nothing while a snapshot pins the state at `sequence`."""
         count = 0
         for space in self.spaces if self._logged_ms and self.pinned < sequence else ():
             for key in space.due(self._logged_ms, limit - count):
@@ -213,7 +219,8 @@ class MemoryEngine(Engine):
         assert isinstance(snapshot, Snapshot)
         pins = snapshot.pins
         spaces: Collection[Space] = snapshot.spaces
-        if pins is not self._pins:  # taken before roll_back_to()
+        # The snapshot was taken before an unload() or a roll_back_to().
+        if pins is not self._pins:
             return pins.remove(snapshot.position, spaces)
         if spaces != tuple(self.spaces):
             spaces = {*self.spaces, *spaces}
@@ -246,7 +253,7 @@ class MemoryEngine(Engine):
         )
 
     def counts_at_once(self, keyspace: int, now_ms: int) -> bool:
-        """See Engine. A count that gets False takes a snapshot, and so gets its error."""
+        """See Engine. After unload(), False leads the caller to snapshot(), which raises."""
         return self.is_loaded
 
     # -- generations -----------------------------------------------------------------------------
@@ -283,7 +290,8 @@ class MemoryEngine(Engine):
         """Take over another engine's keyspaces. Existing snapshots keep the old ones."""
         assert isinstance(earlier, MemoryEngine)
         self.spaces[:], self._logged_ms = earlier.spaces, earlier._logged_ms
-        # Their positions belong to another history, and cannot be compared with new ones.
+        # The positions of existing snapshots belong to another history, and cannot be compared with
+        # new positions.
         self._pins = Pins()
         self.pinned = -1
 
@@ -296,9 +304,9 @@ class MemoryEngine(Engine):
     def generation_due(self, log_bytes: int, options: Options) -> bool:
         """Whether the log exceeds checkpoint_log_bytes, and checkpoint_log_ratio times the data.
 
-        The data counts as large as the log would hold it. A log of nothing but large batches of new
-        keys is therefore never due: its checkpoint would be a copy of it. It is due earlier in a
-        store with a limit.
+        The data's size includes the overhead that it would have in the log. So a log that has only
+        large batches of new keys never makes a checkpoint due, which would merely copy that log. In
+        a store with a limit, a checkpoint is also due when the log reaches _DUE_SHARE.
         """
         minimum = options.checkpoint_log_bytes
         if minimum and 0 < _DUE_SHARE * self._sized_bytes <= log_bytes:
@@ -319,7 +327,7 @@ class MemoryEngine(Engine):
         return self.data_bytes() + KEY_BYTES * sum(len(space) for space in self.spaces)
 
     def sizes(self) -> Sizes:
-        """See Engine. A checkpoint has all data, and is written while the last one is there."""
+        """See Engine. A checkpoint contains all data, and is written beside the previous one."""
         data_bytes = self.data_bytes()
         return Sizes(
             checkpoint_bytes=data_bytes,

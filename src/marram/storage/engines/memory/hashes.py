@@ -3,8 +3,8 @@
 Both engines create one for a keyspace when a hash in it first has a field with a deadline.
 
 Every such hash is listed with its earliest deadline, until that deadline or the key is removed.
-One case leaves a stale entry: a hash that was overwritten by a string may stay listed until its
-time comes. So a key that is found here is checked against its current value.
+One case leaves a stale entry: a hash that was overwritten by a plain value may stay listed until
+its deadline. So a key that is found here is checked against its current value.
 
 Not here: the fields' deadlines themselves, which are in the hash (coding/collections.py), and
 removing expired fields (store/expiry.py).
@@ -76,7 +76,9 @@ class Hashes:
                 try:
                     stored = self.map.get(key)
                 except Corruption:
-                    self.expect(key, 0)  # or it would keep all other keys from expiring
+                    # Drop the damaged key from the index, or it would keep all other keys from
+                    # expiring.
+                    self.expect(key, 0)
                     raise
                 first_ms = (
                     first_due_of(stored.value, stored.type) if isinstance(stored, Entry) else 0

@@ -80,9 +80,10 @@ class Keyspace:
                     yield key
 
     def forget_history(self) -> Iterator[bool]:
-        """Drop all old versions, which no snapshot reads. Run the first slice at once.
+        """Drop all old versions, in slices, once no snapshot reads any of them.
 
-        Until its slice, a former ghost stays in the key order, where every reader skips it.
+        The caller must run the first slice at once. A former ghost stays in the key order until a
+        slice removes it, and readers skip it meanwhile.
         """
         retired, ghosts = self.history, self.ghosts
         self.history, self.ghosts = {}, set()
@@ -147,7 +148,8 @@ def _trimmed(link: Link | None, oldest: int) -> Link | None:
         needed.append(link)
         link = link[2]
     if link is None and needed:
-        return needed[0]  # nothing to drop; new keys go on sharing their link
+        # No link needs dropping. Reuse the chain, so that new keys keep sharing one link.
+        return needed[0]
     link = None
     for sequence, before, _ in reversed(needed):
         link = (sequence, before, link)

@@ -1,8 +1,9 @@
 """Snapshots of the memory engine, the positions they pin, and when old versions are dropped.
 
-When no snapshot reads any of a keyspace's old versions, all are dropped. Otherwise, when the oldest
-snapshot is released, those that the others cannot reach are dropped, but only if the number of
-changed keys has doubled since the last time: finding them takes a pass over all.
+When no snapshot reads any of a keyspace's old versions, they are all dropped. Otherwise, releasing
+the oldest snapshot drops the versions that the remaining snapshots cannot reach. Finding those
+takes a pass over all changed keys, so it is done only if their number has doubled since the last
+pass.
 
 Not here: the old versions themselves (old_versions.py).
 Threading: everything under the store's lock, except Snapshot.get() and Snapshot.scan().
@@ -24,7 +25,7 @@ from marram.storage.engines.sstable.frozen import FrozenRows, frozen_copies
 RowColumns = tuple[list[bytes], list[bytes], Sequence[int] | None, Sequence[int] | None]
 """Rows of one keyspace: (keys, values, deadlines, types). The last two are None if all are 0."""
 
-# Older versions that may pile up before a release looks for garbage.
+# A release starts a trimming pass only if more than this many keys have old versions.
 _TRIM_MIN = knob("memory.pins.trim_min", 4096)
 
 
@@ -52,7 +53,7 @@ class Pins:
         self.newest = self._positions[-1]
 
     def remove(self, position: int, spaces: Collection[Keyspace]) -> list[Iterator[bool]]:
-        """Unpin a position; see Engine.release(). spaces: all that a snapshot may read."""
+        """Unpin a position; see Engine.release(). spaces: all keyspaces that snapshots may read."""
         positions = self._positions
         positions.remove(position)
         self.newest = positions[-1] if positions else -1
@@ -67,7 +68,8 @@ class Pins:
         if not size:
             self._trimmed_size = 0
         elif position < positions[0] and size > 2 * self._trimmed_size + _TRIM_MIN:
-            self._trimmed_size = size  # so that no second pass begins meanwhile
+            # Raise the threshold now, so that no second pass starts while this one runs.
+            self._trimmed_size = size
             retired.append(self._trim(spaces, positions[0]))
         return retired
 
@@ -88,7 +90,7 @@ class Snapshot:
         self.spaces: tuple[Space, ...] = spaces
 
     def __len__(self) -> int:
-        """An estimate of the number of keys in it: how many its keyspaces have now."""
+        """Estimate the snapshot's number of keys by the current sizes of its keyspaces."""
         return sum(len(space) for space in self.spaces)
 
     def get(self, keyspace: int, key: bytes) -> Stored | None:
@@ -96,7 +98,7 @@ class Snapshot:
         return self.spaces[keyspace].get_at(key, self.position)
 
     def get_many(self, keyspace: int, keys: Sequence[bytes]) -> list[Stored | None]:
-        """get() of each, in their order."""
+        """Return get() of each key, in the order of `keys`."""
         get_at, position = self.spaces[keyspace].get_at, self.position
         return [get_at(key, position) for key in keys]
 

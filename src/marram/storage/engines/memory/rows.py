@@ -11,8 +11,8 @@ from __future__ import annotations
 from marram.storage.engines.contract import Lock, Rows
 from marram.storage.engines.memory.space import Space
 
-# A short scan that needs more keys than it read at first reads this fraction of that number, but at
-# least _MORE_MIN keys. From then on the number doubles.
+# The second read of a short scan takes 1/_MORE_SHARE as many keys as the first, but at least
+# _MORE_MIN. Each later read doubles that number.
 _MORE_SHARE = 4
 _MORE_MIN = 8
 
@@ -21,8 +21,9 @@ class SpaceRows:
     """An iterator over the rows of [start, stop) at a pinned position, in nonempty lists.
 
     now_ms: rows that have expired by then are left out. lock: taken for each list.
-    most: how many keys to read for a list. first: how many for the first one. If that is fewer, it
-    is what the reader probably needs in all, so the second list is shorter still.
+    most: the most keys to read for one list.
+    first: how many keys to read for the first list. If it is below `most`, the reader probably
+        needs no more than that, so the second read is small.
     """
 
     __slots__ = (
@@ -57,7 +58,7 @@ class SpaceRows:
         self._lock = lock
         self._reverse = reverse
         self._most = most
-        self._limit = first  # 0 at the end
+        self._limit = first  # keys for the next read; 0 once the scan has ended
         self._following = most if first == most else max(first // _MORE_SHARE, _MORE_MIN)
 
     def __iter__(self) -> SpaceRows:
@@ -82,7 +83,8 @@ class SpaceRows:
                 else:
                     self._start = resume_at
                 self._limit = min(self._following, self._most)
-                self._following = 2 * self._limit  # from the capped limit, or it would overflow
+                # Double the capped _limit. Doubling _following itself would overflow a C integer.
+                self._following = 2 * self._limit
             if rows:
                 return rows
         raise StopIteration

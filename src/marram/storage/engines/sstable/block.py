@@ -38,7 +38,8 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else they are inlined
+# The compiled build gets these functions from .pxd files, as C.
+if not cython.compiled:
     from marram.foundation.coding.raw import (
         first_of,
         joined,
@@ -58,12 +59,12 @@ TOMBSTONE = 255
 """The type of a row that records a key's deletion. No value has this type."""
 
 U64_LIMIT = 2**64
-"""Deadlines are below it."""
+"""The exclusive upper bound of deadlines."""
 
 _END_LIMIT = 2**32 - 1
 
 SEQUENCE_LIMIT = 2**63
-"""Sequence numbers are below it, so that properties can hold them."""
+"""The exclusive upper bound of sequence numbers, which must fit a signed 64-bit property."""
 
 # rows u32, keyspace u8, flags u8, zero u16
 _DATA = struct.Struct("<IBBH")
@@ -72,20 +73,23 @@ _HAS_TYPES = 1
 _HAS_DEADLINES = 2
 _HAS_SEQUENCES = 4
 _KNOWN_FLAGS = _HAS_TYPES | _HAS_DEADLINES | _HAS_SEQUENCES
-# The columns' bytes a row: key end u32, value end u32; type u8, deadline u64, sequence u64.
+# The bytes for each row in the columns: key end u32, value end u32; optionally type u8, deadline
+# u64, sequence u64.
 ENDS_SIZE = 8
 _ENDS_SIZE = ENDS_SIZE  # a C constant when compiled
 NUMBERED_SIZE = ENDS_SIZE + 8
-"""The bytes that a string with a sequence number adds to a block, besides its key and value."""
+"""The bytes that a plain row with a sequence number adds to a block, besides key and value."""
 MAX_ROW_OVERHEAD = _DATA.size + 17
 """The most bytes that a block of one row has besides the key, the value and their end offsets."""
 
-# Memory estimates, in bytes. A DataBlock's own overhead; when interpreted, also its columns'
-# objects, and for each listed key its object (33), rounding up to 16 (8) and its list slot (8).
+# Memory estimates, in bytes. _BLOCK_MEMORY is a DataBlock's own overhead. Interpreted code adds
+# _COLUMNS_MEMORY for the column objects, and _KEY_MEMORY for each listed key: its object (33),
+# rounding up to 16 (8), and its list slot (8).
 _BLOCK_MEMORY = 600
 _COLUMNS_MEMORY = 400
 _KEY_MEMORY = 49
-# A bytes object's overhead; and an index's memory per block, if its last keys are in a list.
+# _OBJECT_MEMORY is the overhead of a bytes object. _LISTED_MEMORY is an Index's memory for each
+# block in interpreted code, which keeps the last keys in a list.
 _OBJECT_MEMORY = 40
 _LISTED_MEMORY = 120
 
@@ -93,7 +97,7 @@ _LISTED_MEMORY = 120
 _LANES = 4096
 _LANE_TOPS = int.from_bytes(b"\0\0\0\x80" * _LANES, "little")
 
-# stored_key(n, b"")
+# _PREFIXES[n] is stored_key(n, b"").
 _PREFIXES = [bytes((keyspace,)) for keyspace in range(256)]
 
 _COUNT = struct.Struct("<I")
@@ -167,7 +171,9 @@ class CacheEntry:
     recent: bool
 
 
-@cython.no_gc  # thousands are cached, and would make garbage collections more frequent and longer
+# Thousands of blocks are cached. Tracking them would make garbage collections more frequent and
+# longer.
+@cython.no_gc
 @cython.cclass
 class DataBlock(CacheEntry):
     """The rows of one data block, decoded on demand. Raises ValueError if it is malformed.
@@ -175,9 +181,10 @@ class DataBlock(CacheEntry):
     The constructor checks the columns; a row costs nothing until it is asked for. Compiled code
     reads them in the payload, which must not change. Interpreted code copies the columns out.
 
-    is_plain: all rows are strings without a deadline. memory_bytes: when interpreted, it includes
-    the result of list_keys(). keys, values, key_ends, value_ends and deadlines are the raw columns
-    (coding/raw.py), for merges and for loading a map.
+    is_plain: all rows are plain values without a deadline.
+    memory_bytes: when interpreted, it includes the result of list_keys().
+    keys, values, key_ends, value_ends and deadlines are the raw columns (coding/raw.py), for merges
+    and for loading a map.
     """
 
     __slots__ = (
@@ -232,7 +239,7 @@ class DataBlock(CacheEntry):
         """Find the columns, and check that they fill the payload. Raises ValueError."""
         count = self.count
         types, deadlines, sequences = self.has_types, self.has_deadlines, self._has_sequences
-        # Where the keys start: checked first, so that no column passes the end.
+        # Check the offset of the keys first, so that no column is read past the payload's end.
         key_at = _DATA_SIZE + count * (_ENDS_SIZE + types + 8 * deadlines + 8 * sequences)
         if key_at > len(payload):
             raise ValueError(f"the columns of {count} rows pass the end of their data block")
@@ -301,7 +308,7 @@ class DataBlock(CacheEntry):
     def look(self, key: bytes) -> bytes | VersionRow | None:
         """Return the newest version of a key, or None; only its value if the block is plain.
 
-        The key is one of the block's keyspace. Hot: find() and version() in one call.
+        `key` must be in the block's keyspace. Hot: this does find() and version() in one call.
         """
         keys = self._key_list
         if keys is None:
@@ -324,7 +331,7 @@ class DataBlock(CacheEntry):
         """
         if start >= stop:
             return []
-        # Not strict: some columns may be endless.
+        # zip() is not strict, because an absent column is an endless iterator of zeros.
         return list(zip(repeat(self.keyspace), *self._columns(start, stop), strict=False))
 
     def columns(self, start: int, stop: int) -> Columns:
@@ -508,7 +515,8 @@ class Index:
         self.total_rows: int = sum(u32_list(self._rows, 0, count))
         self._last_keys: list[bytes] = []
         if cython.compiled:
-            self._payload = payload  # this and _offset_bytes keep the pointers valid
+            # _payload and _offset_bytes keep alive the memory that the C pointers refer to.
+            self._payload = payload
             self._offset_bytes = offsets.tobytes()
             self._offsets = u64s(self._offset_bytes, 0, count + 1)
             self.memory_bytes: int = 2 * _OBJECT_MEMORY + len(payload) + 8 * count
@@ -719,7 +727,8 @@ def _check_ends(ends: array[int], count: int) -> None:
             if ends[row] < ends[row - 1]:
                 raise ValueError("a column of offsets goes back")
     elif count > _LANES or not _ascends(ends.tobytes(), count):
-        listed = ends.tolist()  # many rows, or offsets of 2^31 and more, or wrong ones
+        # This slow check handles long columns, offsets of 2^31 and more, and damage.
+        listed = ends.tolist()
         if sorted(listed) != listed:
             raise ValueError("a column of offsets goes back")
 

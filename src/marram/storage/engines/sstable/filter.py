@@ -42,7 +42,8 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else they are inlined
+# The compiled build gets these functions from .pxd files, as C.
+if not cython.compiled:
     from marram.foundation.coding.raw import u32s, u64s, view
 
 Probe = Any
@@ -135,7 +136,7 @@ class Filter:
                 from_bytes(data[at : at + LINE_BYTES], "little")
                 for at in range(0, len(data), LINE_BYTES)
             ]
-            # A line of 512 bits is an object of 96 bytes, and 8 in the list.
+            # Each line is an int object of 96 bytes, plus 8 bytes for its slot in the list.
             self.memory_bytes = 104 * self._count
 
     def may_contain(self, probe: Probe) -> bool:
@@ -174,10 +175,12 @@ class FilterBuilder:
             checksums = _checksums(keyspace, keys)
         else:
             checksums = array("I", map(crc32, keys, repeat(keyspace)))
-        if not distinct:  # versions of a key are neighbours, and their checksums equal
+        # The versions of a key are adjacent and have the same checksum, so keep only one.
+        if not distinct:
             checksums = array("I", (checksum for checksum, _ in groupby(checksums)))
         if self._checksums and checksums and checksums[0] == self._checksums[-1]:
-            del checksums[0]  # more versions of the key that came last
+            # The first key is another version of the key that the previous call added last.
+            del checksums[0]
         self._checksums.extend(checksums)
 
     def add_checksums(self, checksums: memoryview) -> None:

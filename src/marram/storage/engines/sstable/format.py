@@ -31,7 +31,8 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else they are inlined, or C
+# The compiled build gets these functions from .pxd files, as C.
+if not cython.compiled:
     from marram.foundation.coding.checksum import crc32_run
     from marram.foundation.coding.folding import can_fold
     from marram.foundation.coding.raw import first_of, u32s
@@ -126,7 +127,7 @@ def check_header(
 ) -> None:
     """Check that `data` is the start of the file `file_id`. Raises ValueError.
 
-    expected, what: for a file that is no table, its magic, and what messages call it.
+    expected, what: the file's magic, and its name in error messages. A blob passes its own.
     Raises UnsupportedFormat if the header is intact, but of a format this release does not know.
     """
     if len(data) < HEADER_SIZE:
@@ -235,7 +236,8 @@ def unseal_block(data: memoryview, kind: int | None, seed: int) -> memoryview:
         stored_size, raw_size = u32s(head, 2, 1)[0], u32s(head, 6, 1)[0]
         if can_fold() and size < 1 << 20:
             is_intact = checksum == crc32_run(head, 0, body_end, seed)
-        else:  # this releases the GIL for a long one
+        else:
+            # crc32() releases the GIL for a long block.
             is_intact = checksum == crc32(data[:body_end], seed)
     else:
         (checksum,) = _U32.unpack_from(data, body_end)

@@ -5,10 +5,11 @@ Whatever a flush or a checkpoint does while it holds the GIL delays the store's 
 of keys and values would need the GIL. Instead the rows are copied into one piece of memory.
 Measuring them and putting them into blocks (packing.py) then reads their addresses.
 
-Only *plain* rows take this path: strings that are not large, with or without a deadline.
+Only *plain* rows take this path: bytes values that are not large, with or without a deadline.
+Collections and tombstones are not plain.
 
     frozen_copies()    copies of a few thousand rows of a map
-    frozen_strings()   rows of a memtable whose values are objects already, as longer ones are
+    frozen_strings()   rows of a memtable whose values are bytes objects already (long values)
     FrozenRowsBuilder  copies of a merge's rows, which are in order, but in short-lived blocks
 
 Interpreted, this module is slow, and only the tests use it.
@@ -31,7 +32,8 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else they are inlined
+# The compiled build gets these functions from .pxd files, as C.
+if not cython.compiled:
     from marram.foundation.coding.raw import (
         address,
         bytes_at,
@@ -76,7 +78,7 @@ class FrozenRows:
     def __init__(self, count: int, has_sequences: bool) -> None:
         """Make room for `count` rows."""
         self.count: int = count
-        self._copies: tuple[object, ...] = ()  # what the addresses point into
+        self._copies: tuple[object, ...] = ()  # keeps the addressed memory alive
         self.has_sequences: bool = has_sequences
         self.sequences: memoryview = _zeros("Q", count if has_sequences else 1)
         self.has_deadlines: bool = False
@@ -130,7 +132,7 @@ class FrozenRows:
         return keys, values, deadlines, sequences
 
     def reach(self, start: int, size: int) -> int:
-        """Return where the rows from `start` on reach `size` bytes in blocks; else count.
+        """Return the index at which the rows from `start` on fill `size` block bytes, or count.
 
         0 <= start < count. The result is above `start`.
         """
@@ -199,7 +201,7 @@ class FrozenRowsBuilder:
         deadline_ms: int,
         sequence: int,
     ) -> bool:
-        """Copy a key and its string, given as views with sizes. Returns False if it is full."""
+        """Copy a key and a value, given as views with sizes. Return False if they don't fit."""
         rows, at, used = self._rows, self.count, self._used
         behind = used + room_of(key_size)
         if at == _COPIES or behind + room_of(value_size) > _COPIES_BYTES:
@@ -241,7 +243,7 @@ def frozen_strings(
 ) -> FrozenRows | None:
     """Freeze rows that are in key order, without copying them. The list must not change.
 
-    Returns None unless all values are strings of less than least_bytes.
+    Returns None unless all rows are plain, with values shorter than `least_bytes`.
     """
     made = FrozenRows(len(rows), False)
     made._copies = (rows,)

@@ -13,7 +13,10 @@ from marram.storage.engines.sstable.writer import TableOptions, TableWriter
 
 
 class TableOutput:
-    """Add rows to `writer`, finish that, and call sync(). After an error, call close()."""
+    """A table file being written. Add rows to `writer`, then call writer.finish() and sync().
+
+    After an error, call close().
+    """
 
     def __init__(
         self,

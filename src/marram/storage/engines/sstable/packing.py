@@ -31,7 +31,8 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else they are inlined, or C
+# The compiled build gets these functions from .pxd files, as C.
+if not cython.compiled:
     from marram.foundation.coding.raw import bytes_at, order, put_u32, put_u64, put_view, size_at
 
     number_run = number_seed
@@ -43,8 +44,10 @@ if not cython.compiled:  # else they are inlined, or C
 
 
 KEY_RATIO = 16
-"""A block takes more rows until it would have this many times the size of its last key. That key is
-repeated in the index, so this bounds the index if keys are long."""
+"""A block may exceed block_bytes until it would be this many times as large as its last key.
+
+That key is repeated in the index, so this bounds the size of the index if keys are long.
+"""
 
 MAX_ROW_BYTES = MAX_PAYLOAD - MAX_ROW_OVERHEAD
 """The most bytes that one row may add to a block."""
@@ -58,11 +61,12 @@ _LONG_BLOCK = MAX_ROW_BYTES // 2  # from this size on, KEY_RATIO no longer appli
 _ENDS = ENDS_SIZE
 _NUMBER = 8  # bytes of a sequence number
 _SEQUENCE_LIMIT = SEQUENCE_LIMIT
-# Before the columns: rows u32, then keyspace, flags and a zero, which are a u32 together.
+# A payload begins with the row count (u32). Keyspace, flags and a zero follow, written as one u32.
 _COLUMNS_AT = 8
 _HAS_DEADLINES = 2 << 8
 _HAS_SEQUENCES = 4 << 8
-# Before the payload: kind and compression u8, stored bytes and raw bytes u32; behind it a u32.
+# A block begins with kind and compression (u8 each), and stored and raw size (u32 each). A u32
+# checksum follows the payload.
 _PAYLOAD_AT = BLOCK_OVERHEAD - 4
 _OVERHEAD = BLOCK_OVERHEAD
 _KIND = DATA
@@ -135,9 +139,10 @@ class Packing:
     def stop_of(
         self, rows: FrozenRows, start: int, stop: int, size: int, last_size: int, block_bytes: int
     ) -> int:
-        """Return the first of the plain rows [start, stop) that a begun block rejects, or stop.
+        """Return the first of the rows [start, stop) that doesn't fit the open block, or `stop`.
 
-        size: the bytes of the rows that are in the block, > 0; last_size: that of its last key.
+        size: the bytes of the rows that are in the block already, > 0.
+        last_size: the size of the block's last key.
         """
         return self._stop_of(rows.keys, rows.values, start, stop, size, last_size, block_bytes)
 
@@ -302,7 +307,7 @@ class Packing:
         """Write the next block's payload, leaving gaps for deadlines and sequence numbers.
 
         with_deadlines, with_sequences: whether it has those columns.
-        key_bytes: that of all earlier blocks.
+        key_bytes: the value of self.key_bytes before this block's rows were added to it.
         """
         room = self._room
         count = stop - start

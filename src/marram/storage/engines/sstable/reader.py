@@ -4,7 +4,8 @@ A lookup tests the filter, finds the key's block in the index, and gets that blo
 or the file. Opening keeps the index and the filter in memory; a scan needs READ_BYTES more, or one
 block if that is larger.
 
-* A row is returned only if the checksums matched, of its block and of all that led to it.
+* A row is returned only if the checksums of its block, the index, the directory and the footer
+  matched.
 * Header, data blocks, named blocks, directory and footer must fill the file without gaps.
 
 Not here: the bytes (block.py, filter.py, format.py), and the cache of blocks (lsm/read/cache.py).
@@ -63,7 +64,8 @@ READ_BYTES = knob("sstable.reader.read_bytes", 256 * 1024)
 
 # A scan may end early, so its first read is small. Each further read is four times as large.
 _FIRST_READ_BYTES = knob("sstable.reader.first_read_bytes", 64 * 1024)
-# What opening reads first, from the end: footer, directory, properties, and a small index.
+# Opening first reads this much from the end of the file. It covers the footer, the directory, the
+# properties, and a small index.
 _TAIL_BYTES = knob("sstable.reader.tail_bytes", 64 * 1024)
 # A short scan caches its first blocks, this many, because it is likely to be repeated.
 _SHORT_BLOCKS = 16
@@ -261,7 +263,7 @@ class Table(CacheEntry):
         index = self._index
         found: list[bytes | VersionRow | None] = [None] * len(wanted)
         block: DataBlock | None = None
-        current = -1  # the block's place in the index
+        current = -1  # the number of `block`
         number = 0
         for at, (row, probe) in enumerate(zip(wanted, probes, strict=True)):
             if self._filter is not None and not self._filter.may_contain(probe):
@@ -291,7 +293,8 @@ class Table(CacheEntry):
         blocks = Blocks(self, start, stop, reverse, 0)
         while blocks.load():
             offset = self._index.offset(blocks.number)
-            # Not the bound method: Cython would wrap it in C that GCC 14 refuses.
+            # Use a lambda, because Cython would wrap the bound method in C code that GCC 14
+            # rejects.
             rows = self._source.checked(
                 offset, lambda: blocks.block.versions(blocks.first, blocks.end)
             )
@@ -332,7 +335,7 @@ class Table(CacheEntry):
         return start + count
 
     def rows_of(self, keyspace: int) -> range:
-        """Return the numbers of a keyspace's rows. No block is read: each is of one keyspace."""
+        """Return the row numbers of a keyspace. The index suffices: no block spans keyspaces."""
         index = self._index
         low, high = index.find(bytes([keyspace])), index.find(bytes([keyspace + 1]))
         rows = index.rows
@@ -351,7 +354,7 @@ class Table(CacheEntry):
         raise IndexError(row)
 
     def stored_share(self, wanted: bytes) -> float:
-        """Return the size in the file of a row's block, as a share of its keys and values.
+        """Return the stored size of a row's block, divided by the size of its keys and values.
 
         wanted: the stored key of a row that the table has.
         """
@@ -368,7 +371,8 @@ class Table(CacheEntry):
         source = _Source(self._file, self._source.file_id)
         contents = _read_contents(source)
         for name, handle in contents.named.items():
-            if name not in _KNOWN_NAMES:  # a newer writer's: its checksum must be right
+            # An unknown block is from a newer release. Only its checksum can be verified.
+            if name not in _KNOWN_NAMES:
                 source.payload(handle, None, bytes)
         totals = _Totals()
         blocks = Blocks(self, None, None, False, 0)
@@ -393,13 +397,13 @@ class Table(CacheEntry):
             raise Closed(f"{self._file.path} was closed")
 
     def _group_stop(self, first: int, end: int, read_bytes: int) -> int:
-        """Return the n for which one read gets blocks [first, n): read_bytes, or one block."""
+        """Return n such that blocks [first, n) fit in `read_bytes`, with at least one block."""
         index = self._index
         beyond = index.offset(first) + read_bytes + 1
         return max(index.find_offset(beyond, first + 1, end + 1) - 1, first + 1)
 
     def _group_start(self, first: int, end: int, read_bytes: int) -> int:
-        """Return the n for which one read gets blocks [n, end): read_bytes, or one block."""
+        """Return n such that blocks [n, end) fit in `read_bytes`, with at least one block."""
         index = self._index
         return index.find_offset(max(0, index.offset(end) - read_bytes), first, end - 1)
 
@@ -431,7 +435,8 @@ class Table(CacheEntry):
         self, number: int, data: memoryview, offset: int, is_copied: bool
     ) -> DataBlock:
         """Like _decode_block(), but raise ValueError if it is damaged or contradicts the index."""
-        seed = number_seed(offset, self._file_seed)  # place.seed(offset)
+        # This equals FileId.seed(offset), but reuses the precomputed _file_seed.
+        seed = number_seed(offset, self._file_seed)
         payload = unseal_block(data, DATA, seed)
         block = DataBlock(payload.tobytes() if is_copied else payload)
         self._index.check(number, block)
@@ -477,7 +482,8 @@ class Blocks:
         self, table: Table, start: bytes | None, stop: bytes | None, reverse: bool, wanted: int
     ) -> None:
         self._table = table
-        index = self._table._index  # through the attribute, because that has a C type
+        # Use self._table instead of `table`, because only the attribute has a C type.
+        index = self._table._index
         self._start, self._stop, self._reverse = start, stop, reverse
         # Blocks [low, high) are still to come.
         self._low = index.find(start) if start is not None else 0
@@ -535,7 +541,8 @@ class Blocks:
         """Return (block, first, end) for the current block, after checking its order."""
         block = self.block
         try:
-            block.check_order(0, block.count)  # all rows, so that a cached block is checked once
+            # Check all rows, not just [first, end), so that a cached block is checked only once.
+            block.check_order(0, block.count)
         except ValueError as error:
             table = self._table
             raise table._source.error_at(table._index.offset(self.number), error) from error
@@ -605,7 +612,7 @@ class Blocks:
 
 
 def _last_of(index: Index) -> bytes:
-    """The stored key of the last row of all, b"" where there is none."""
+    """Return the stored key of the table's last row, or b"" if it has no rows."""
     return index.last_key(index.count - 1) if index.count else b""
 
 
@@ -645,7 +652,7 @@ class _Source:
         return memoryview(data) if data else None
 
     def payload(self, handle: Handle, kind: int | None, decode: Callable[[memoryview], _T]) -> _T:
-        """What a block holds, decoded."""
+        """Read a block, verify its checksum, and return decode() of its payload."""
         data = self.read(*handle)
         seed = self.file_id.seed(handle.offset)
         payload = self.checked(handle.offset, unseal_block, data, kind, seed)

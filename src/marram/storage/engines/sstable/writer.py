@@ -62,7 +62,7 @@ __all__ = ["TOMBSTONE", "Output", "Row", "TableInfo", "TableOptions", "TableWrit
 WRITE_BYTES = knob("sstable.writer.write_bytes", 256 * 1024)
 """Blocks are collected up to about this size before they are written, bytes."""
 
-# A longer part is written in steps, so that the log's syncs need not wait.
+# Large parts are written in steps of this size, so that they don't delay the log's syncs.
 _STEP_BYTES = knob("sstable.writer.step_bytes", 1 << 20)
 _PAGE_BYTES = 64 * 1024  # a multiple of the memory page size on any machine
 
@@ -95,7 +95,8 @@ class TableOptions:
             raise InvalidArgument(f"block_bytes must be 1 to 67108864, not {self.block_bytes}")
         if self.compression not in COMPRESSION_LEVELS:
             raise InvalidArgument(f"unknown compression {self.compression!r}")
-        self.compressor()  # fail now if it is not installed, not with a table half written
+        # Fail now if the compressor is not installed, instead of halfway through a table.
+        self.compressor()
         if not 0 <= self.filter_bits_per_key <= MAX_BITS_PER_KEY:
             raise InvalidArgument(
                 f"filter_bits_per_key must be 0 to {MAX_BITS_PER_KEY}, "
@@ -211,7 +212,8 @@ class TableWriter:
         """Add rows (see block.py), with their sequence numbers if the table is to keep those.
 
         Raises InvalidArgument if a row is out of order or a number out of range; OSError.
-        Hot: rows of 16 + 100 bytes go in at 2.6 M/s and core, interpreted, in slices of 256.
+        Hot: interpreted, one core adds 2.6 million rows of 16 + 100 bytes a second, in slices of
+        256.
         """
         self._begin()
         if sequences is not None and len(sequences) != len(rows):
@@ -245,7 +247,8 @@ class TableWriter:
     ) -> None:
         """Like add_many(), for rows of one keyspace in equally long columns; None means zeros.
 
-        Hot: rows of 16 + 100 bytes go in at 2.6 M/s and core, interpreted, some hundred at a time.
+        Hot: interpreted, one core adds 2.6 million rows of 16 + 100 bytes a second, given a few
+        hundred at a time.
         """
         self._begin()
         if any(
@@ -273,7 +276,8 @@ class TableWriter:
             pending = self._pending
             joined = start
             if pending.keys and pending.keyspace == keyspace:
-                # The pending rows fit one block, since full ones were written. Fill that up first.
+                # The pending rows are less than a block, because full blocks were written already.
+                # Fill up their block first.
                 size, last_size = pending.bytes, len(pending.keys[-1])
                 joined = packing.stop_of(rows, start, stop, size, last_size, self._block_bytes)
             if joined == start:
@@ -282,7 +286,8 @@ class TableWriter:
                 if packed > start:
                     self._usable = True
                     return packed
-                joined = stop  # less than a full block: later rows may join it
+                # The rows don't fill a block. Keep them pending, because later rows may join them.
+                joined = stop
         keys, values, deadlines, sequences = rows.columns(start, joined)
         self._add_columns(keyspace, keys, values, deadlines or None, None, sequences)
         self._usable = True
@@ -313,7 +318,8 @@ class TableWriter:
         pairs = _map_payload({**properties, **self._own_properties(largest)})
         deletions, sequences = _ranges_payload(ranges)
         handles = {}
-        # The largest first: what opening reads is then close together, at the end of the file.
+        # Write the filter, which is the largest, first. The other metadata is then close together
+        # at the end of the file, where opening reads first.
         if bits := self._filter.encode(self._bits_per_key, MAX_PAYLOAD):
             handles["filter"] = self._write_block(FILTER, [bits], compress=False)
         if deletions:
@@ -400,7 +406,8 @@ class TableWriter:
             _check_pair(self._last, (keyspace, keys[0], first))
         self._last = (keyspace, keys[-1], last)
         if all(map(lt, keys, islice(keys, 1, None))):
-            return True  # nearly always; the clear check below takes ten times as long
+            # The keys are nearly always distinct. The full check below takes ten times as long.
+            return True
         numbers: Iterable[int] = repeat(0) if sequences is None else sequences
         for earlier, later in pairwise(zip(repeat(keyspace), keys, numbers, strict=False)):
             _check_pair(earlier, later)
@@ -614,7 +621,7 @@ def _extend(column: list[int], more: Sequence[int] | None, before: int, count: i
 
 
 def _sizes_of(keys: list[bytes], values: list[bytes]) -> tuple[int, int, list[int]]:
-    """The bytes of keys, and of values, and what each row adds to a block."""
+    """Return (total size of the keys, total size of the values, each row's size in a block)."""
     key_sizes, value_sizes = list(map(len, keys)), list(map(len, values))
     pairs = zip(key_sizes, value_sizes, strict=True)
     sizes = [key_size + value_size + ENDS_SIZE for key_size, value_size in pairs]
@@ -650,7 +657,8 @@ class Output:
         """Append the parts; they may be buffered. Raises OSError."""
         for part in parts:
             self.end += len(part)
-            if len(part) >= WRITE_BYTES:  # on its own, rather than copied into a larger one
+            # Write a large part directly, because buffering would copy it.
+            if len(part) >= WRITE_BYTES:
                 self.flush()
                 for start in range(0, len(part), _STEP_BYTES):
                     self._write(memoryview(part)[start : start + _STEP_BYTES])
@@ -675,7 +683,8 @@ class Output:
     def _write(self, data: bytes | memoryview) -> None:
         self._file.write(data, self._written)
         self._written += len(data)
-        ready = self._written - self._written % _PAGE_BYTES  # the last page will change again
+        # Don't write back the last, partial page, which the next write changes again.
+        ready = self._written - self._written % _PAGE_BYTES
         if ready - self._sent >= WRITE_BYTES:
             self._file.write_back(ready - self._sent, self._sent)
             self._sent = ready
@@ -720,7 +729,7 @@ def _ranges_payload(ranges: Iterable[RangeDeletion]) -> tuple[bytes, list[int]]:
         return b"", []
     try:
         payload = encode_ranges(deletions)
-        # Decode it again, because encoding may have dropped some.
+        # Decode the payload, because encode_ranges() drops redundant deletions.
         return payload, [kept.sequence for kept in decode_ranges(memoryview(payload))]
     except ValueError as error:
         raise InvalidArgument(str(error)) from error

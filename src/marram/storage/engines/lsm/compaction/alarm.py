@@ -1,6 +1,6 @@
 """Wakes the compactor when rows have expired, so that a store without writes frees their space.
 
-Not here: when that is (compactor.py).
+Not here: working out when rows expire (compactor.py).
 Threading: set() and cancel() from one thread at a time.
 """
 
@@ -17,13 +17,13 @@ LATE_S = 5
 tables are dropped instead of rewritten."""
 
 LONGEST_S = 60
-"""It rings after this time at the latest, because the store's clock may jump ahead."""
+"""The longest time for which the alarm is set, because the store's clock may jump ahead."""
 
 _logger = logging.getLogger("marram.lsm")
 
 
 class Alarm:
-    """One timer. It does not keep a store alive that was never closed."""
+    """A single timer. Its callback is held weakly, so that an unclosed store can be freed."""
 
     def __init__(self, env: Env, ring: Callable[[], None]) -> None:
         """ring: a bound method, which is called in the background."""
@@ -33,7 +33,7 @@ class Alarm:
         self._due_s = 0.0  # when the timer ends, by the monotonic clock
 
     def set(self, seconds: float) -> None:
-        """Ring after this time, unless it will ring sooner."""
+        """Ring in about `seconds` + LATE_S, unless the alarm is already set to ring sooner."""
         now_s, seconds = self._env.monotonic_ns() / 1e9, min(max(0, seconds) + LATE_S, LONGEST_S)
         if now_s < self._due_s <= now_s + seconds + 1:
             return
@@ -41,11 +41,12 @@ class Alarm:
         try:
             self._timer = self._env.later(seconds, "marram-expiry", self._end)
             self._due_s = now_s + seconds
-        except RuntimeError as error:  # no more threads; the next flush asks again
+        except RuntimeError as error:
+            # No thread could be started. The compactor sets the alarm again after the next flush.
             _logger.warning("no timer for expired keys, so their space is freed later: %s", error)
 
     def cancel(self) -> None:
-        """Do not ring."""
+        """Cancel the timer, if one is set."""
         timer, self._timer, self._due_s = self._timer, None, 0.0
         if timer is not None:
             timer.cancel()

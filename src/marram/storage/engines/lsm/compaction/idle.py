@@ -5,9 +5,9 @@ BURST_BYTES were written since that pause began. An idle compaction is then canc
 takes nothing from the writers. Its work is lost, so the next pause is twice as long, until an idle
 compaction completes.
 
-This earns its place in scans, which merge one source instead of several. After 780,000 random puts
-and a pause, 100 rows from a key take half the time that they take without it, and so does a scan of
-all keys. Lookups of missing keys take a third less, and other lookups the same.
+Idle compactions mainly help scans, which then merge one source instead of several. After 780,000
+random puts and a pause, they halve the time of a scan, both of 100 rows and of all keys. Lookups of
+missing keys take a third less time, and other lookups are unchanged.
 
 The timer runs only while there is something to do when idle, and closing does not wait for it.
 
@@ -54,7 +54,7 @@ class IdleDetector:
         self._closed = False  # guarded by _lock
         self._pause_s = PAUSE_S
         self._is_idle = False
-        self._since_bytes = 0  # what was written before the pause began
+        self._since_bytes = 0  # written_bytes() at the start of the pause
 
     def watch(self) -> None:
         """Start timing a pause, unless one is being timed or the store is idle already."""
@@ -63,7 +63,8 @@ class IdleDetector:
                 return
             self._is_idle = False
             self._since_bytes = self._written_bytes()
-            look = WeakMethod(self._look)  # so that a store that was never closed can be freed
+            # The timer holds a weak reference, so that a store that was never closed can be freed.
+            look = WeakMethod(self._look)
 
             def looking() -> None:
                 if (found := look()) is not None:
@@ -71,7 +72,8 @@ class IdleDetector:
 
             try:
                 self._timer = self._env.later(self._pause_s, "marram-rest", looking)
-            except RuntimeError as error:  # no more threads; the next flush asks again
+            except RuntimeError as error:
+                # No thread could be started. watch() is called again after the next flush.
                 _logger.warning("no timer for idle compactions, so they are put off: %s", error)
 
     def is_idle(self) -> bool:
@@ -87,7 +89,8 @@ class IdleDetector:
         self._pause_s = min(2 * self._pause_s, LONGEST_PAUSE_S)
         with self._lock:
             self._is_idle = False
-            timer, self._timer = self._timer, None  # a writer may have started a shorter one
+            # Restart the timer, because a writer may have started it with the old, shorter pause.
+            timer, self._timer = self._timer, None
         if timer is not None:
             timer.cancel()
         self.watch()

@@ -190,8 +190,8 @@ class OutputCuts:
             return True
         if not crossing:
             return False
-        # The next boundary is expected as far off as those before were: cut here if that would
-        # miss the target by more than this one does.
+        # Assume that the boundaries are evenly spaced. Cut here if a cut at the next boundary would
+        # miss the target size by more.
         expected_bytes = size_bytes + size_bytes // (self._crossed + 1)
         nearest = size_bytes + expected_bytes >= 2 * target
         return nearest or overlap_bytes > self._job.grandparent_bytes

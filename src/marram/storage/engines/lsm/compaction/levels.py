@@ -1,4 +1,4 @@
-"""How large each level should be, how far it is over that, and the back pressure on writers.
+"""Computes each level's target size and compaction score, and the back pressure on writers.
 
 The targets are computed from the last level upwards, like RocksDB's dynamic level sizes. The last
 level holds all of the data but one part in `multiplier`, and each level above it is smaller by that
@@ -86,7 +86,7 @@ def pressure(version: Version, options: LevelOptions, now_ms: int = 0) -> Pressu
 
 def level0_depth(tables: Iterable[TableMeta]) -> int:
     """Return the largest number of these tables that one key may be in. O(n log n)."""
-    # At one key, tables end before others begin: their ranges are half-open.
+    # At equal keys, a table's stop sorts before another's start, because the ranges are half-open.
     events = sorted(event for table in tables for event in ((table.stop, -1), (table.start, 1)))
     return max(accumulate((step for _, step in events), initial=0))
 

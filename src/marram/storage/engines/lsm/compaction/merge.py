@@ -53,9 +53,10 @@ from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import Table
 from marram.storage.engines.sstable.writer import TableOptions, TableWriter
 
-# How much larger than the inputs numbers_needed() lets outputs be: compression may be off now.
+# numbers_needed() allows for outputs that are this many times as large as the inputs, because
+# compression may have been turned off since the inputs were written.
 _GROWTH = 4
-# What a range deletion adds to a table beside its keys, bytes.
+# The size of a range deletion in a table, not counting its keys.
 _RANGE_BYTES = 18
 # After a delay, a rate-limited merge catches up on at most this much time at full speed.
 _BURST_NS = 200_000_000
@@ -100,7 +101,8 @@ class MergeTask(NamedTuple):
 class MergeResult(NamedTuple):
     """What a merge did.
 
-    tables: the durable outputs, in order. Their covered_bytes is 0, since that takes a version.
+    tables: the durable outputs, in order. Their covered_bytes is 0, because computing it needs the
+        current Version.
     expired_keys: the stored keys whose newest row among the inputs had expired and was removed,
         ascending. There are at most job.EXPIRED_KEYS_LIMIT; further expired rows stay.
     bytes_read, bytes_written: of the files, including headers, indexes and checksums.
@@ -198,8 +200,9 @@ class _Pacer:
         self._cancelled = cancelled
         self.read_bytes = 0
         self.written_bytes = 0
-        self._paid_bytes = 0  # how many of these bytes _due_ns accounts for
-        self._due_ns = 0  # when the rate allows that many to be done
+        # The rate limit allows _paid_bytes to have been read and written by the time _due_ns.
+        self._paid_bytes = 0
+        self._due_ns = 0
 
     def step(self) -> None:
         """Call this between reads: it reports progress, lets other threads run, keeps the rate.
@@ -319,7 +322,8 @@ class _OutputFile(_MeteredFile):
 
     def close(self) -> None:
         if self._sending is not None:
-            with suppress(OSError):  # sync() has raised it already, or the file is not needed
+            # Either sync() has raised this error already, or the file is being discarded.
+            with suppress(OSError):
                 self._sending.wait()
         self._file.close()
 
@@ -366,7 +370,8 @@ class _Merge:
             outputs.end()
         finally:
             for source in sources:
-                source.close()  # which closes the table that it is reading
+                # Closing the generator closes the table that it is reading.
+                source.close()
         return tuple(expired_keys)
 
     def _rows(self, tables: Iterable[TableMeta]) -> Generator[Part, None, None]:
@@ -376,7 +381,8 @@ class _Merge:
             try:
                 read_bytes = 0
                 for part in table.stretches():
-                    if self._pace.read_bytes > read_bytes:  # many blocks come in one read
+                    # One read fetches many blocks, so call step() only after an actual read.
+                    if self._pace.read_bytes > read_bytes:
                         self._pace.step()
                         read_bytes = self._pace.read_bytes
                     self.rows_read += part[2] - part[1]
@@ -418,7 +424,7 @@ class _Outputs:
         numbers = iter(task.outputs).__next__
         self._files = NewFiles(env, task.directory, task.store_id, task.options, numbers)
         self._blobs = {ref.number: ref for table in task.job.tables for ref in table.blobs}
-        self._references: list[BlobReferences] = []  # of each output, where there are blobs
+        self._references: list[BlobReferences] = []  # one for each output, if the inputs have blobs
         self._blob: BlobWriter | None = None
         self._collector: BlobCollector | None = None
         self._sources: OpenBlobs | None = None
@@ -432,7 +438,11 @@ class _Outputs:
         self._range_bytes = 0
 
     def begin(self, ranges: list[RangeDeletion], has_field_deadlines: bool) -> None:
-        """ranges: the range deletions to keep. has_field_deadlines: the inputs may have some."""
+        """Prepare for the first row, and compute the marks.
+
+        ranges: the range deletions to keep.
+        has_field_deadlines: whether hashes in the inputs may have fields with a deadline.
+        """
         self._ranges, self._has_field_deadlines = ranges, has_field_deadlines
         keys = [boundary.key for boundary in self._task.job.boundaries]
         marks: set[bytes] = set()
@@ -466,7 +476,8 @@ class _Outputs:
             window.write(writer, start, stop)
             if self._has_field_deadlines and isinstance(window, RowWindow):
                 self._table.note_hashes(window)
-            if self._blobs and not isinstance(window, CopiedWindow):  # that one has no pointers
+            # A CopiedWindow never contains blob pointers.
+            if self._blobs and not isinstance(window, CopiedWindow):
                 self._references[-1].count(window.versions()[start:stop])
             start = stop
 
@@ -493,7 +504,8 @@ class _Outputs:
     def remove(self) -> None:
         """Remove every file that was made."""
         for each in (self._table, self._blob, self._sources):
-            with suppress(OSError):  # which must not hide the error that led here
+            # An error in close() must not hide the error that ended the merge.
+            with suppress(OSError):
                 if each is not None:
                     each.close()
         with suppress(Exception):
@@ -572,7 +584,8 @@ class _Outputs:
         assert self._table is not None
         meta = self._table.finish(clip(self._ranges, self._start, stop))
         assert meta is not None, "an output begins at a row or a range deletion"
-        self._pace.step()  # building the filter took a while, and so may the wait for the sync
+        # Report progress now: building the filter was slow, and waiting for the sync may be too.
+        self._pace.step()
         self._await_synced()
         self._syncing = _BackgroundCall(self._env, self._table.sync)
         self._table = None

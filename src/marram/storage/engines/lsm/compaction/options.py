@@ -25,8 +25,8 @@ class LevelOptions(NamedTuple):
     """The compaction policy. Sizes are in bytes, and at least 1.
 
     level0_trigger: level 0 is due when one key may be in this many of its tables, >= 1.
-    level0_soft, level0_stop: at this depth writers begin to slow down, and stop; neither is less
-        than the one before it.
+    level0_soft, level0_stop: the depths of level 0 at which writers are slowed down, and stopped.
+        level0_trigger <= level0_soft <= level0_stop.
     base_bytes: the largest target size of the base level. It works best at about twice the size
         that level 0 has when it is due.
     multiplier: how much larger each level is than the one above it, >= 2. Space amplification

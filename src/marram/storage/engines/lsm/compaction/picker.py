@@ -66,7 +66,7 @@ _PASS_GAIN = 4
 """Blobs are collected once their garbage is this many times the size of the tables to rewrite."""
 
 _BLOB_GARBAGE = 0.1
-"""They are also collected once their garbage is this share of all blobs."""
+"""Blobs are also collected once their garbage is this share of the size of all blobs."""
 
 _RANGE_BLOB_GARBAGE = 0.1
 """The compaction of a range collects each blob of which at least this share is garbage."""
@@ -349,9 +349,10 @@ class _Picker:
     def _with_neighbours(self, n: int, at: int) -> tuple[int, int]:
         """Return the indexes [first, end) of a table and the neighbours that should move with it.
 
-        A neighbour comes along if it adds no overlap with the next level. While this level is over
-        its target, it also does if that costs little more per byte than the first table does. So a
-        level needs fewer jobs, and a table below that two neighbours overlap is rewritten once.
+        A neighbour is included if it adds no overlap with the next level. While level n is over its
+        target, a neighbour is also included if the job's overlap per byte stays within
+        _NEIGHBOUR_COST times the first table's. So a level needs fewer jobs, and a table below that
+        two neighbours overlap is rewritten once.
         """
         level, below = self._version.levels[n], self._version.levels[n + 1]
         excess_bytes = level.size_bytes - self._shape.target_bytes[n]
@@ -363,7 +364,8 @@ class _Picker:
         first, end = at, at + 1
         overlap = span(first, end)
         if overlap[0] == overlap[1]:
-            return first, end  # a move: more tables would only leave the level emptier
+            # Nothing overlaps, so the table can be moved. Adding neighbours would save no work.
+            return first, end
         most = _NEIGHBOUR_COST * below.bytes_between(*overlap) / level.bytes_between(first, end)
 
         def fits(first: int, end: int, taken_bytes: int) -> bool:
@@ -529,7 +531,8 @@ class _Picker:
     def _garbage_share(self, table: TableMeta) -> float:
         """Return the share of a table's rows that a merge would remove if nothing were below."""
         garbage = table.expired_rows(self._now_ms)
-        if table.max_sequence <= self._kept_after:  # else deletions may have to stay
+        # Deletions after kept_after are not garbage, because a snapshot may need them.
+        if table.max_sequence <= self._kept_after:
             garbage += table.tombstones + table.range_deletions
         return garbage / (table.rows + table.range_deletions)
 

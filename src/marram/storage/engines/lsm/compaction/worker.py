@@ -93,7 +93,8 @@ class MergeRunner:
         self._child: Child | None = None  # guarded by _lock
         self._closed = False  # guarded by _lock
         self._inline = False  # guarded by _lock
-        self._deaths = 0  # of helpers in a row; belongs to the thread in run()
+        # How many helpers have died in a row. Only the thread in run() uses this count.
+        self._deaths = 0
         self._greeted = False  # whether the child said hello; belongs to the thread in run()
         self._heard_ns = 0  # when the child's last message came; 0 while it has no task
         self._warned = False  # whether its silence was logged
@@ -126,7 +127,7 @@ class MergeRunner:
             finally:
                 self._heard_ns = 0
             if isinstance(answer, FileExistsError) and not is_second:
-                # The helper of a killed owner ran on briefly, and used these numbers.
+                # The helper of a killed owner ran on briefly, and created files with these numbers.
                 is_second = True
                 remove_tables(self._env, task.directory, task.outputs)
                 continue
@@ -169,7 +170,8 @@ class MergeRunner:
                 self._child = self._env.spawn(_MODULE)
             except OSError as error:  # no memory, or no more processes
                 _logger.warning("no helper process, compacting in this one: %s", error)
-                return None  # the next merge may have more luck
+                # Leave _inline unset, so that the next merge tries to start a helper again.
+                return None
             self._greeted = False
             self._inline = self._child is None
             return self._child
@@ -226,7 +228,8 @@ class MergeRunner:
 
     def _greet(self, hello: dict[str, Any]) -> None:
         if hello.get("hello") != __version__:
-            self._deaths = _DEATHS  # another helper would have the same version
+            # Don't retry: another helper would have the same wrong version.
+            self._deaths = _DEATHS
             raise _Died(f"it is {hello.get('hello')}, this is {__version__}")
         self._greeted = True
 
@@ -255,7 +258,7 @@ class MergeRunner:
 
 def main() -> None:
     """The helper process: run tasks until the parent has exited."""
-    # Only here, because a store in memory also runs on systems that these modules refuse.
+    # These imports are local because they fail on some systems where an in-memory store works.
     from marram.foundation.env.children import parent_channel
     from marram.foundation.env.posix import parent_env
 
@@ -306,7 +309,10 @@ class _Died(Exception):
 def _send(
     channel: Channel, message: dict[str, Any], wait: Callable[[], None] = lambda: None
 ) -> None:
-    """wait: called while the other end is not reading. Raises _Died, and what wait() raises."""
+    """Send a message. Raises _Died, and whatever wait() raises.
+
+    wait: called while the other end is not reading.
+    """
     text = json.dumps(message, ensure_ascii=False, separators=(",", ":"))
     data = text.encode(errors="surrogatepass")  # for paths that are not UTF-8
     try:
@@ -416,7 +422,7 @@ def _unpack_error(packed: dict[str, Any]) -> Exception:
     kind, text = packed["kind"], packed["text"]
     error: Exception
     if kind == "Corruption":
-        error = Corruption(text)  # the text has path and offset in it
+        error = Corruption(text)  # `text` already includes the path and the offset
         error.path, error.offset = packed["path"], packed["offset"]
     elif kind == "OSError" and "errno" in packed:
         error = OSError(packed["errno"], packed["strerror"], packed["path"])

@@ -65,7 +65,8 @@ READ_BYTES = knob("lsm.blob.read_bytes", 1024 * 1024)
 """How many bytes of adjacent records are read at a time; a larger record is read whole."""
 
 
-_COPY_BYTES = knob("lsm.blob.copy_bytes", 512 * 1024)  # copied at a time, with the GIL
+# How much of a long value is copied at a time. Other threads cannot run during a copy.
+_COPY_BYTES = knob("lsm.blob.copy_bytes", 512 * 1024)
 
 
 class Pointer(NamedTuple):
@@ -178,7 +179,7 @@ class BlobWriter:
         )
 
     def close(self) -> None:
-        """Close a file that finish() did not; idempotent. Raises OSError."""
+        """Close the file if finish() has not closed it; idempotent. Raises OSError."""
         file, self._file, self._output = self._file, None, None
         if file is not None:
             file.close()
@@ -226,7 +227,7 @@ class Blob:
         return bytes(self._checked(pointer, data))
 
     def long_value(self, pointer: Pointer, pause: Callable[[], None]) -> bytes:
-        """Like value(), but let other threads run while it is copied out of its record."""
+        """Like value(), but let other threads run while the value is copied out of its record."""
         self._check_bounds(pointer)
         data = self._checked(pointer, self._read(pointer.offset, pointer.stored_bytes))
         parts = []

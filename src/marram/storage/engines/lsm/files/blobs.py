@@ -48,7 +48,7 @@ _BLOB_MEMORY = 1500
 
 
 def _is_large(entry: Entry) -> bool:
-    """Whether an entry that is a pointer stands for a large collection."""
+    """Whether an entry, which must be a blob pointer, points to a large collection."""
     return entry.type != POINTER and pointer_of(entry.value).value_bytes >= LARGE_COLLECTION_BYTES
 
 
@@ -66,7 +66,8 @@ class OpenBlobs:
     ) -> None:
         """max_open: the most files to keep open, >= 1, not counting dropped ones still in use.
 
-        wrapped: wraps each file, for example to count its bytes. cache_bytes: for `large`.
+        wrapped: wraps each file, for example to count its bytes.
+        cache_bytes: the capacity of `large`, the cache of large collections.
         """
         self.large: LargeCollections = LargeCollections(cache_bytes)
         self._env = env
@@ -84,27 +85,29 @@ class OpenBlobs:
         return len(self._blobs) * _BLOB_MEMORY + self.large.memory_bytes
 
     def __len__(self) -> int:
-        """How many are open."""
+        """The number of open blobs."""
         return len(self._blobs)
 
     def get(self, ref: BlobRef) -> Blob:
         """Return the blob, opening it if needed. Raises Corruption, OSError, Closed."""
         blob = self._blobs.get(ref.number)
         if blob is None:
-            # A signal handler that reads must not find the lock taken.
+            # Defer signal handlers: a handler that reads would deadlock on _lock.
             blob = self._env.uninterrupted(partial(self._opened, ref))
         return blob
 
     def _opened(self, ref: BlobRef) -> Blob:
-        """get(), under the lock."""
+        """The slow path of get(): take the lock, and open the blob."""
         with self._lock:
             if self._closed:
                 raise Closed("the blobs were closed")
             blob = self._blobs.get(ref.number)
-            if blob is None:  # else another thread was faster
+            # Another thread may have opened the blob meanwhile.
+            if blob is None:
                 blob = self._open(ref)
                 while len(self._blobs) >= self._max_open:
-                    del self._blobs[next(iter(self._blobs))]  # its readers keep it open
+                    # The blob's file stays open until its last reader drops it.
+                    del self._blobs[next(iter(self._blobs))]
                 self._blobs[ref.number] = blob
             return blob
 
@@ -124,14 +127,14 @@ class OpenBlobs:
     def stored(self, refs: Mapping[int, BlobRef], entry: Stored) -> Stored | EllipsisType:
         """Return the entry with its value in place of its pointer. Raises like value().
 
-        Returns ... for a large collection that is not cached: large_stored() reads that.
+        Returns Ellipsis for a large collection that is not cached. Use large_stored() then.
         """
         assert isinstance(entry, Entry)
         value = self.large.get(entry.value) if _is_large(entry) else self.value(refs, entry.value)
         return ... if value is None else stored(value, entry.deadline_ms, entry.type ^ POINTER)
 
     def large_stored(self, refs: Mapping[int, BlobRef], entry: Entry, *, keeps: bool) -> Stored:
-        """Like stored(), for a large collection. keeps: whether to cache it, if it is read."""
+        """Like stored(), for a large collection. keeps: whether to cache a value read from disk."""
         value = self.large.get(entry.value)
         if value is None:
             value = self.long_value(refs, entry.value)
@@ -161,8 +164,9 @@ class OpenBlobs:
             yield self._read(refs, portion)
 
     def _read(self, refs: Mapping[int, BlobRef], rows: Rows) -> Rows:
-        """The rows with values in place of pointers; changes them in place."""
-        places: list[int] = []  # of rows whose values follow each other in one blob
+        """Replace the pointers in `rows` by their values, in place, and return `rows`."""
+        # These are the indexes of rows whose values are adjacent in one blob, and take one read.
+        places: list[int] = []
         pointers: list[Pointer] = []
         blob: Blob | None = None
 

@@ -18,8 +18,9 @@ class LargeCollections:
     Its keys are the encoded pointers. A blob never changes, so an entry is never out of date. An
     EDIT leaves the object as it is, and changes a copy in the memtable.
 
-    The least recently used ones are dropped above `capacity_bytes`, by their encoded size; but the
-    last one stays however large it is. Each step is one operation on a dict, so no lock is needed.
+    When the encoded sizes exceed `capacity_bytes`, the least recently used entries are evicted. The
+    newest entry stays, however large it is. Each step is one operation on a dict, so no lock is
+    needed.
     """
 
     def __init__(self, capacity_bytes: int = 0) -> None:
@@ -28,7 +29,7 @@ class LargeCollections:
 
     @property
     def memory_bytes(self) -> int:
-        """About how much memory they take."""
+        """An estimate of the memory that the cached collections take."""
         values = self._values.copy().values()
         return sum(len(value) * (1 if type(value) is bytes else DECODED) for value in values)
 
@@ -50,7 +51,7 @@ class LargeCollections:
         self._values[pointer] = value
 
     def replace(self, value: Any, live: Any) -> bool:
-        """Swap a cached value for its live form; None drops it. Return whether it was here."""
+        """Replace `value` by `live`, or drop it if `live` is None. Return whether it was cached."""
         for pointer, kept in self._values.copy().items():
             if kept is value:
                 self._values.pop(pointer, None)

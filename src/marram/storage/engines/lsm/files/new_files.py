@@ -27,10 +27,11 @@ from marram.storage.engines.sstable.writer import TableOptions
 
 
 def table_options(options: Options, table_bytes: int = 0) -> TableOptions:
-    """Return the options for new tables. table_bytes: the size of those that the store has."""
+    """Return the options for new tables. table_bytes: the total size of the store's tables."""
     block_bytes = Budget.of(options).block_bytes(table_bytes)
     return TableOptions(
-        # Small blocks compress badly, and a compressed one takes less on disk.
+        # Double the block size with compression: small blocks compress badly, and a compressed
+        # block is less to read.
         block_bytes=block_bytes if options.compression == "none" else 2 * block_bytes,
         compression=options.compression,
         filter_bits_per_key=options.filter_bits_per_key,
@@ -51,7 +52,8 @@ def remove_tables(env: Env, directory: str, numbers: Iterable[int]) -> None:
 class NewFiles:
     """Numbers the files of one job, and removes them if the job fails.
 
-    allocate: returns a number that no file has. numbers: of all files that were begun.
+    allocate: returns an unused file number.
+    numbers: the numbers of all files that were begun.
     """
 
     def __init__(
@@ -112,7 +114,8 @@ class NewTable(TableOutput):
         try:
             super().__init__(env, path, self.number, store_id, files.options, wrapped)
         except FileExistsError:
-            files.numbers.remove(self.number)  # only the store's owner may remove that file
+            # This job did not create the file. Only the store's owner may remove it.
+            files.numbers.remove(self.number)
             raise
 
     def add(self, window: RowWindow) -> RowWindow:
@@ -136,12 +139,12 @@ class NewTable(TableOutput):
         return window
 
     def note_hashes(self, window: RowWindow) -> None:
-        """Note whether fields of these rows may expire. add() does that by itself."""
+        """Record whether any hash in `window` may have field deadlines. add() calls this itself."""
         if window.types and any(map(may_lose_fields, window.values, window.types)):
             self._has_field_deadlines = True
 
     def finish(self, ranges: Sequence[RangeDeletion] = ()) -> TableMeta | None:
-        """Write the ends of both files, and describe the table; then call sync().
+        """Finish the table and the blob, and return the table's description. Call sync() next.
 
         A table that is empty is removed, and the result is None. Raises OSError.
         """

@@ -77,7 +77,7 @@ def may_have_field_deadlines(table: Table) -> bool:
 
 
 def may_lose_fields(value: bytes, type_: int) -> bool:
-    """Whether a row is a hash with such a field, or a hash in a blob."""
+    """Whether a row may have field deadlines. A hash in a blob is assumed to have some."""
     return type_ == HASH | POINTER or first_due_of(value, type_) > 0
 
 

@@ -85,13 +85,13 @@ class RowWindow:
         return len(self.keys)
 
     def outlasts(self, time_ms: int) -> bool:
-        """Whether all rows are strings, and none has expired at time_ms, in ms since 1970."""
+        """Whether all rows are plain values that have not expired at time_ms, in ms since 1970."""
         if self.types is not None:
             return False
         return self.deadlines is None or not any(0 < ms <= time_ms for ms in self.deadlines)
 
     def versions(self) -> list[VersionRow]:
-        """The rows."""
+        """Return the rows as tuples."""
         if self._rows is None:
             self._rows = list(
                 zip(
@@ -126,7 +126,10 @@ class RowWindow:
 
 
 class CopiedWindow:
-    """Strings of one keyspace in table order, at least one, without an object for each."""
+    """Rows of one keyspace in table order, at least one, packed into buffers.
+
+    The rows are plain values: no collections, tombstones or blob pointers.
+    """
 
     __slots__ = ("_rows", "keyspace")
 
@@ -154,7 +157,7 @@ class CopiedWindow:
         return self._rows.outlast(time_ms)
 
     def versions(self) -> list[VersionRow]:
-        """The rows."""
+        """Return the rows as tuples."""
         keys, values, deadlines, sequences = self._rows.columns(0, self._rows.count)
         columns = keys, values, deadlines or repeat(0), repeat(0), sequences
         return list(zip(repeat(self.keyspace), *columns, strict=False))

@@ -23,8 +23,8 @@ class Tally:
     """The counts of one keyspace of a memtable.
 
     cleared: the keyspace was cleared, so the older data counts for nothing, and no key is unsure.
-    is_unknown: a range deletion hides an unknown number of older keys, or older keys that it has
-    subtracted may have been dropped.
+    is_unknown: the tally is unreliable. Either a range deletion hides an unknown number of older
+        keys, or a compaction may have dropped keys that the tally has subtracted.
     tombstone_bytes: the size of the keys that are DELETED in the map.
     """
 
@@ -48,8 +48,8 @@ class Tally:
         self.tombstone_bytes: int = 0
         self._map = entries
         self._deleted: set[bytes] = set()  # the keys that are DELETED in the map
-        self._more_keys = self._more_volatile = 0  # the corrections
-        self._bound: bytes | None = b""  # None: above all keys
+        self._more_keys = self._more_volatile = 0  # the sums of all calls of correct()
+        self._bound: bytes | None = b""  # keys from here on are unsure; None is above all keys
         self._listed: set[bytes] = set()  # the unsure keys below _bound
         self._sure_count = 0
 
@@ -76,14 +76,14 @@ class Tally:
     # -- writes ------------------------------------------------------------------------------------
 
     def note(self, key: bytes, is_deletion: bool) -> None:
-        """Call it before a key gets a value or a tombstone in the map."""
+        """Count a write. Call this before the key gets its value or tombstone in the map."""
         if is_deletion or self._deleted:
             self._set_deleted(key, is_deletion)
         if self._is_below_bound(key) and self._map.deadline(key) < 0:
             self._listed.add(key)
 
     def forget(self, key: bytes) -> None:
-        """Call it before a range deletion removes a key from the map."""
+        """Stop counting a key. Call this before a range deletion removes the key from the map."""
         self._set_deleted(key, False)
         if key in self._listed:
             self._listed.remove(key)
@@ -111,18 +111,19 @@ class Tally:
         return sorted(self._listed)
 
     def make_sure(self, key: bytes) -> None:
-        """Note that an unsure key was looked up in the older data. Quick if they come in order."""
+        """Record that an unsure key was looked up in the older data. Fastest in key order."""
         if self._bound is not None and key >= self._bound:
             self._listed.update(self._map.keys(self._bound, key, self._map.count, False))
             self._bound = key + b"\0"
         else:
             self._listed.remove(key)
             if not self._listed:
-                self._listed = set()  # a set never shrinks, and unsure() would walk all its slots
+                # Replace the empty set: a set never shrinks, and unsure() would walk all its slots.
+                self._listed = set()
         self._sure_count += 1
 
     def make_all_sure(self) -> None:
-        """Note that all keys are counted in another way."""
+        """Mark all keys as sure, after a full count has corrected the tally."""
         if not self.cleared:
             self._bound, self._listed, self._sure_count = None, set(), self._map.count
 

@@ -113,14 +113,15 @@ def clip(
         if stop is not None and (end is None or end > stop):
             end = stop
         if end is None or first < end:
-            inside = end is not None and end[0] == first[0]  # else to the end of its keyspace
+            # If `end` is not in the same keyspace, the part extends to the end of its keyspace.
+            inside = end is not None and end[0] == first[0]
             part_stop = end[1:] if end is not None and inside else None
             parts.append(deletion._replace(start=first[1:], stop=part_stop))
     return parts
 
 
 def stored_stop(deletion: RangeDeletion) -> bytes | None:
-    """The stored key at which a range deletion ends, None where no keyspace is beyond."""
+    """Return the stored key at which a range deletion ends; None for the end of keyspace 255."""
     if deletion.stop is not None:
         return stored_key(deletion.keyspace, deletion.stop)
     return bytes((deletion.keyspace + 1,)) if deletion.keyspace < 255 else None

@@ -73,7 +73,10 @@ class KeyRanges:
         return KeyRanges(bounds)
 
     def first_piece(self, start: bytes, stop: bytes, reverse: bool) -> tuple[bytes, bytes, bool]:
-        """Cut [start, stop) at the bounds; return the first (start, stop, whether in a range)."""
+        """Split [start, stop) at `bounds`, and return the first piece in the scan's direction.
+
+        A piece is (start, stop, whether it lies inside one of the ranges).
+        """
         bounds = self.bounds
         if not bounds:
             return start, stop, False
@@ -86,7 +89,7 @@ class KeyRanges:
     def pieces(
         self, start: bytes, stop: bytes, reverse: bool
     ) -> Iterator[tuple[bytes, bytes, bool]]:
-        """Yield first_piece(), and those that follow it."""
+        """Yield all pieces of [start, stop), in the form that first_piece() returns."""
         while start < stop:
             low, high, is_inside = self.first_piece(start, stop, reverse)
             yield low, high, is_inside

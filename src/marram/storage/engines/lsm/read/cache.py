@@ -98,7 +98,9 @@ class BlockCache(BlockStore):
         self._clock = _Clock()  # guarded by _lock
         self._blocks: dict[int, DataBlock] = self._clock.entries  # for get(), without the lock
         self._ends: dict[int, int] = {}  # by table: the id after its highest cached block
-        self._draw = 1  # a pseudo-random number; a counter could keep step with the workload
+        # admits_scan() draws pseudo-random numbers. With a counter, a periodic workload could have
+        # the same scan refused every time.
+        self._draw = 1
         self._hits = 0
         self._misses = 0
 
@@ -115,7 +117,7 @@ class BlockCache(BlockStore):
         return block
 
     def put(self, block_id: int, block: DataBlock) -> None:
-        """Cache a block, unless it is too large or another thread was faster."""
+        """Cache a block, unless it is too large or is already cached."""
         if block.memory_bytes > self.capacity_bytes // 8:
             return
         with self._lock:
@@ -128,7 +130,7 @@ class BlockCache(BlockStore):
                     self._ends[table] = block_id + 1
 
     def lend(self, more_bytes: int) -> None:
-        """Set the capacity to its own plus `more_bytes`, until the next call."""
+        """Set the capacity to the initial capacity plus `more_bytes`, until the next call."""
         with self._lock:
             self.capacity_bytes = self._own_bytes + more_bytes
             while self._clock.bytes > self.capacity_bytes:
@@ -140,7 +142,10 @@ class BlockCache(BlockStore):
         return size_bytes < most and self._clock.bytes + most < self.capacity_bytes
 
     def admits_scan(self) -> bool:
-        """Once the cache is full, admit one scan in four. A hot range still gets in soon."""
+        """Whether a scan may cache its blocks.
+
+        A full cache admits one scan in four, so a hot range still gets in soon.
+        """
         self._draw = self._draw * 75 % 65537
         return not self._draw & _OFFER_MASK or self.has_room(0)
 
@@ -203,7 +208,7 @@ class RowCache:
         self.hits: int = 0
         self.misses: int = 0
         self._lock = freed_lock()
-        self._bytes = 0  # of the young ones, guarded by _lock
+        self._bytes = 0  # the size of `young`; guarded by _lock
         self._old_bytes = 0  # guarded by _lock
 
     def offer(self, row: bytes, entry: Stored) -> None:
@@ -281,7 +286,7 @@ class TableCache:
         """Raises InvalidArgument if a limit is out of range.
 
         path_of: returns the path for a table's number.
-        blocks: the tables' block cache. It may borrow what they leave of capacity_bytes.
+        blocks: the tables' block cache. It may borrow the unused part of capacity_bytes.
         check: raises Corruption if a table that was just opened is not the expected one.
         capacity_bytes: for indexes and filters, >= 0.
         max_tables: how many files may be open, >= 1, not counting evicted ones still in use.
@@ -315,16 +320,18 @@ class TableCache:
             self._hits += 1
             table.recent = True
             return table
-        # Opening runs Python code, and a signal handler that reads must not find the lock taken.
+        # Opening runs Python code, so defer signal handlers: a handler that reads would deadlock on
+        # _lock.
         return self._env.uninterrupted(partial(self._opened, number))
 
     def _opened(self, number: int) -> Table:
-        """get(), under the lock."""
+        """The slow path of get(): take the lock, and open the table."""
         with self._lock:
             if self._closed:
                 raise Closed("the tables were closed")
             table = self._tables.get(number)
-            if table is None:  # else another thread was faster
+            # Another thread may have opened the table meanwhile.
+            if table is None:
                 self._misses += 1
                 table = self._open(number)
                 while self._tables and (
@@ -411,12 +418,14 @@ class _Clock:
     def evict(self) -> None:
         """Evict the next entry that was not hit since it was last considered. One must exist."""
         entries, ring = self.entries, self._ring
-        left = len(ring)  # one round at most, or concurrent hits could keep this from ending
+        # Spare entries for one round at most, or concurrent hits could keep the loop from ending.
+        left = len(ring)
         while True:
             id_ = ring.popleft()
             entry: CacheEntry | None = entries.get(id_)
             left -= 1
-            if entry is None:  # it was removed
+            # remove() leaves stale ids in the ring.
+            if entry is None:
                 continue
             if not entry.recent or left < 0:
                 break
@@ -433,7 +442,7 @@ class _Clock:
             entry: CacheEntry | None = entries.pop(id_, None)
             if entry is not None:
                 self.bytes -= _cost(entry)
-        # Their ids leave the ring when the hand reaches them, or here once there are many.
+        # evict() skips stale ids. Rebuild the ring only once there are many of them.
         if len(self._ring) > 2 * len(entries) + _DROPPED_BLOCKS:
             self._ring = deque([id_ for id_ in self._ring if id_ in entries])
 

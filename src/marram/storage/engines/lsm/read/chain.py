@@ -36,7 +36,8 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else they are inlined
+# The compiled build gets these functions from .pxd files, as C.
+if not cython.compiled:
     from marram.foundation.coding.raw import order, view
 
 # A window of rows that are not copied ends once their values reach this size.
@@ -81,7 +82,7 @@ class SourceCursor:
         # One of the two shapes of a part; the other is None.
         self._block: DataBlock | None = None
         self._rows: Rows | None = None
-        self._is_plain = False  # whether all rows of the part are strings without a deadline
+        self._is_plain = False  # whether the part has only plain values without a deadline
         self._row = 0
         self._left = 0  # rows left in the part, the current one included
 
@@ -127,11 +128,12 @@ class SourceCursor:
             rows.append((key, entry))
         elif entry is DELETED:
             runs.add(key, key + b"\0", 1, len(rows))
-        else:  # an expired key is still there for other scans
+        else:
+            # An expired key ends the run of tombstones, because other scans may still see it.
             runs.end()
 
     def show_rest(self, rows: Rows, now_ms: int, most: int, runs: TombstoneRuns) -> bool:
-        """show() and advance() until there are `most` rows or the part ends; False at the end."""
+        """Append rows until `rows` has `most` or the part ends; False if the source ends."""
         if self._is_plain and not self._reverse:
             return self.show_some(rows, min(most - len(rows), self._left))
         left = self._left
@@ -143,7 +145,7 @@ class SourceCursor:
         return True
 
     def show_some(self, rows: Rows, count: int) -> bool:
-        """show() and advance() `count` times, in a plain part; False at the end."""
+        """Append the next `count` rows of a plain part. Return False at the source's end."""
         block = self._block
         if block is not None:
             block.add_pairs(rows, self._row, self._row + count)
@@ -155,9 +157,11 @@ class SourceCursor:
         return self.advance()
 
     def lead(self, other: SourceCursor, most: int) -> int:
-        """Count the next rows, up to `most`, that come before another cursor's; 1 if not plain.
+        """Count the next rows, up to `most`, that come before the current row of `other`.
 
-        Hot: it gallops. If a memtable has one key among a table's hundred, it compares ten.
+        Returns 1 in a reverse scan, or if the part is not plain.
+
+        Hot: this is a galloping search, which passes a hundred rows in about ten comparisons.
         """
         if self._reverse or not self._is_plain:
             return 1
@@ -178,7 +182,7 @@ class SourceCursor:
         return known
 
     def copy_to(self, copies: FrozenRowsBuilder) -> bool:
-        """Copy the row if it is known to be a string and there is room; return whether it was."""
+        """Copy the row if it fits and its block has only plain values; return True if copied."""
         block, row = self._block, self._row
         if block is None or block.has_types:
             return False
@@ -224,7 +228,7 @@ class SourceCursor:
 
 
 def _are_plain(rows: Rows) -> bool:
-    """Whether all rows are strings without a deadline."""
+    """Whether all rows are plain values without a deadline."""
     for row in rows:  # noqa: SIM110 - compiled, a generator would take longer than the rows
         if type(row[1]) is not bytes:
             return False
@@ -302,8 +306,9 @@ class Chain:
     def window(self, most: int) -> RowWindow | CopiedWindow | None:
         """Return the next rows of one keyspace, or None at the end. For sources of blocks only.
 
-        It copies as many as it can, and stops at a row that is large or may not be a string. If the
-        first row is such a one, it returns up to `most` rows of any kind, without copying.
+        As many rows as possible are copied into a CopiedWindow, up to a row that is large or may
+        not be a plain value. If even the first row cannot be copied, the result is a RowWindow with
+        up to `most` rows of any kind.
         """
         row = self.next()
         if row is None:
@@ -345,7 +350,7 @@ class Chain:
                 self._first = row
 
     def _put(self, row: SourceCursor, before: SourceCursor) -> None:
-        """Link a cursor in at its place after `before`, whose key does not come after its own."""
+        """Insert `row` in order, somewhere after `before`. `before` must not sort after `row`."""
         following = before.following
         while following is not None and self._order(following, row) < 0:
             before = following

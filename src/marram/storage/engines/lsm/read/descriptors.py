@@ -23,7 +23,8 @@ from marram.foundation.env.wrappers import FileWrapper
 from marram.foundation.knobs import knob
 
 _SHARE = 4
-_OPEN_MAX = knob("lsm.descriptors.open_max", 16_384)  # however high the process's limit is
+# The most descriptors to use, however high the process's limit is.
+_OPEN_MAX = knob("lsm.descriptors.open_max", 16_384)
 
 # The files that were opened last, oldest first. Only these may have a descriptor.
 _opened: deque[ref[_PooledFile]] = deque()
@@ -45,9 +46,10 @@ class PooledFiles:
         return file
 
     def attach(self, file: _PooledFile) -> File:
-        """Give a file its descriptor, and return that. Raises like open()."""
+        """Open the file that `file` wraps, and return the opened file. Raises like open()."""
         most = min(max_descriptors() // _SHARE, _OPEN_MAX)
-        with suppress(IndexError):  # other threads have emptied it
+        # Other threads may empty _opened between the check and popleft().
+        with suppress(IndexError):
             while len(_opened) > most:
                 if (oldest := _opened.popleft()()) is not None:
                     oldest.close()
@@ -72,13 +74,13 @@ class _PooledFile(FileWrapper):
         self._pool = pool
 
     def __getattr__(self, name: str) -> File:
-        """Open the file, if it is the wrapped one that is missing."""
+        """Reopen the file when `_file` is accessed after close() has deleted that attribute."""
         if name != "_file":
             raise AttributeError(name)
         return self._pool.uninterrupted(partial(self._pool.attach, self))
 
     def read(self, size: int, offset: int) -> bytes:
-        """As FileWrapper's, but compiled: no signal handler runs in the middle of a lookup."""
+        """A compiled copy of FileWrapper.read(), so that no signal handler runs during a lookup."""
         return self._file.read(size, offset)
 
     def close(self) -> None:

@@ -41,7 +41,8 @@ MAX_RANGES = knob("lsm.emptied.max_ranges", 512)
 class TombstoneRuns:
     """Finds the long runs of tombstones that one scan passes, in either direction.
 
-    found: (start, stop) of each long run that has ended. passed: the counts of all runs.
+    found: (start, stop) of each long run that has ended.
+    passed: the number of tombstones in all runs that have ended, long or short.
     """
 
     __slots__ = ("_count", "_shown", "_start", "_stop", "found", "passed")
@@ -76,11 +77,13 @@ class TombstoneRuns:
 
 
 def remember(memtable: Memtable, physical: int, space: Space, start: bytes, stop: bytes) -> None:
-    """Record that a scan found no key in [start, stop). space: what it has read of the memtable.
+    """Record in `memtable.emptied` that a scan found no key in [start, stop).
 
-    The scan may have read a snapshot. Keys that were written since are in `space`, and stay out.
+    `space` is the keyspace of `memtable` that the scan read. If the scan read a snapshot, keys may
+    have been written to `space` since. They are excluded from the recorded range.
     """
-    if memtable.spaces[physical] is not space:  # it was cleared since
+    # The keyspace was cleared after the scan began.
+    if memtable.spaces[physical] is not space:
         return
     low, high = stored_range(physical, start, stop)
     known: KeyRanges = memtable.emptied
@@ -96,5 +99,5 @@ def remember(memtable: Memtable, physical: int, space: Space, start: bytes, stop
 
 
 def limited(ranges: KeyRanges) -> KeyRanges:
-    """Return the ranges, or none if they are more than MAX_RANGES."""
+    """Return `ranges`, or an empty set if there are more than MAX_RANGES."""
     return ranges if len(ranges.bounds) <= 2 * MAX_RANGES else NO_KEYS

@@ -21,7 +21,8 @@ from marram.foundation.env.api import Env, File
 from marram.foundation.env.limits import free_descriptors
 from marram.foundation.env.wrappers import FileWrapper
 
-_SPARE_DESCRIPTORS = 32  # left for the program, and for the connection to the next owner
+# This many descriptors must stay free for the program and its connection to the next owner.
+_SPARE_DESCRIPTORS = 32
 
 
 class KeptFiles:
@@ -47,7 +48,10 @@ class KeptFiles:
             )
 
     def open(self, path: str) -> File:
-        """Return a kept File. Raises Closed if none could be kept; Moved if no snapshot has it."""
+        """Return a file that was kept open.
+
+        Raises Closed if the files could not be kept open, and Moved if no snapshot uses this file.
+        """
         file = self._files.get(path)
         if file is None:
             raise Closed(self._failure) if self._failure else Moved()

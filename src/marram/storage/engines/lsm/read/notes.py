@@ -1,7 +1,7 @@
-"""What was computed from a table. A table never changes, so this is kept for as long as its file.
+"""Cached results that were computed from a table. They are kept until its file is removed.
 
 Not here: computing it (tables.py, deadlines.py).
-Threading: any thread may fill in a field that is None. The others need the store's lock.
+Threading: any thread may fill in a field that is None. The other fields need the store's lock.
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ class TableNotes:
     coverage, deleted: its range deletions, for lookups and for scans.
     half_expired_ms: when half of its data has expired.
     deadlines: by physical keyspace, the deadline of each key that has one, the earliest first.
-    search_at_ms, search_from: when, and at which stored key, the search for expired keys goes on.
-    next_deadline_ms: the earliest deadline that this search has passed before it was due.
+    search_at_ms, search_from: the time and the stored key at which the search for expired keys
+        resumes.
+    next_deadline_ms: the earliest future deadline that the current search has seen.
     """
 
     coverage: Coverage | None = None

@@ -56,10 +56,12 @@ _SHARE_MIN = 8
 class LsmPin:
     """A snapshot: the state at one position; a contract.Pin. Release it with LsmEngine.release().
 
-    numbers: the physical keyspace of each logical one. memtable: the one that was active.
+    These attributes are as they were when the snapshot was taken:
+
+    numbers: the physical keyspace of each logical keyspace.
+    memtable: the active memtable.
     spaces, ranges, emptied: that memtable's keyspaces, range deletions and emptied ranges.
-    incarnation: the engine's.
-    All of these are as they were at the position.
+    incarnation: the engine's incarnation, which changes with each rollback or replacement.
     """
 
     __slots__ = (
@@ -174,11 +176,11 @@ class LsmPin:
     # -- what was written since --------------------------------------------------------------------
 
     def has_newest_ranges(self) -> bool:
-        """Whether its memtable has had no range deletion since."""
+        """Whether the pin's memtable has had no range deletion since the pin was taken."""
         return self.memtable.ranges is self.ranges
 
     def key_changed(self, tree: Tree, keyspace: int, key: bytes) -> bool:
-        """Whether a key was written after the pin. tree: the engine's current one."""
+        """Whether a key was written after the pin. tree: the engine's current Tree."""
         physical = self.numbers[keyspace]
         if self._changed_there(physical, key):
             return True
@@ -301,7 +303,7 @@ class ScanRows:
     """An iterator over the visible rows of [start, stop), in lists of 1 to `wanted`.
 
     pin: the snapshot that `tree` belongs to, or None to read the newest state.
-    Blobs are not read. A reader that wants few rows does not pay for many.
+    Blobs are not read. A small `wanted` also makes the reads from each source small.
     After an exception the caller must drop it, because a source may have lost rows.
     Hot: it is not a generator, for the reason that memory/rows.py gives.
     """
@@ -338,7 +340,8 @@ class ScanRows:
     ) -> None:
         self._tables, self._tree, self._pin = tables, tree, pin
         self._physical = physical
-        self._low, self._high = stored_range(physical, start, stop)  # what no chain has had yet
+        # [_low, _high) is the part of the range that _begin_piece() has not reached yet.
+        self._low, self._high = stored_range(physical, start, stop)
         self._now_ms, self._lock, self._wanted, self._reverse = now_ms, lock, wanted, reverse
         self._space = self._tree.active.spaces[physical] if pin is None else pin.spaces[physical]
         self._emptied = self._tree.active.emptied if pin is None else pin.emptied
@@ -351,7 +354,8 @@ class ScanRows:
     def __next__(self) -> Rows:
         rows = self._next()
         if not rows:
-            self._tree = _RELEASED  # so that its files can be removed
+            # Drop the tree, so that its obsolete files can be removed.
+            self._tree = _RELEASED
             raise StopIteration
         return rows
 
@@ -372,7 +376,9 @@ class ScanRows:
     def _begin_piece(self, shown: int) -> None:
         """Jump over an emptied range, or start a chain that ends at the next one."""
         low, high, is_emptied = self._emptied.first_piece(self._low, self._high, self._reverse)
-        if is_emptied:  # so it is joined with the tombstones beside it, or with the next such range
+        if is_emptied:
+            # Count the emptied range as half of a long run. It is then merged with enough adjacent
+            # tombstones, or with the next emptied range.
             self._runs.add(low[1:], high[1:], LONG_RUN // 2, shown)
         else:
             sources = _sources(
@@ -425,7 +431,8 @@ def _sources(
         largest = max(largest, len(memtable.spaces[physical]))
     is_short = wanted < _SHORT
     sources: list[Iterator[Part]] = []
-    hidden: KeyRanges = NO_KEYS  # by the range deletions of the sources so far
+    # `hidden` collects the range deletions of the newer sources.
+    hidden: KeyRanges = NO_KEYS
     for space, ranges in memtables:
         # A short scan reads from each memtable in proportion to the largest source, not to the sum
         # of all sources, because they often have the same keys.

@@ -9,8 +9,8 @@ reader keeps its files simply by holding a reference to the version.
 
 New tables are loaded into the block cache ahead of time, while it has room. Otherwise reads of the
 latest writes would be the slowest. Tables of the last level are loaded only if all tables fit: a
-scan needs a block of each level, and the other levels are small. If not all fit, none is loaded
-until the store is read.
+scan needs a block of each level, and the other levels are small. If the tables do not all fit,
+loading starts only after the first read from a table.
 
 Not here: which tables make up a version (version.py), and the memtables (memtable.py).
 
@@ -57,7 +57,7 @@ from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.filter import Probe, probe_of
 from marram.storage.engines.sstable.reader import Blocks, Table
 
-# The row cache gets this fraction of the block cache's memory.
+# The row cache gets 1/_ROW_CACHE_SHARE of block_cache_bytes.
 _ROW_CACHE_SHARE = 2
 # How many blocks warm() loads before it lets other threads run. That takes half of the
 # interpreter's switch interval.
@@ -66,7 +66,8 @@ _KEPT_AT_ONCE = knob("lsm.tables.kept_at_once", 256)
 _KEPT_SIZE = 1.5
 # The fewest rows that a short scan reads at first from each of several sources.
 _SHARE_MIN = 4
-# A scan skips the range deletions of so many sources by nested calls, and joins those of the rest.
+# A scan nests one read_around() call for each newer source with range deletions, up to this depth.
+# The ranges of further sources are merged into one KeyRanges.
 _NESTED_MAX = 8
 
 _logger = logging.getLogger("marram.lsm")
@@ -76,7 +77,7 @@ class Tables:
     """All tables that live versions name, and the obsolete ones that are yet to be removed.
 
     was_scanned: a scan has read tables since the compactor last reset this.
-    notes: by the table's number.
+    notes: the TableNotes of each table, by file number.
     passed_tombstones: about how many tombstones scans have stepped over, also in memtables.
     """
 
@@ -116,7 +117,7 @@ class Tables:
         self._env = env
         self._directory = directory
         self._files = PooledFiles(env)
-        self._metas: dict[int, TableMeta] = {}  # of all table files that exist
+        self._metas: dict[int, TableMeta] = {}  # all table files that exist, by number
         row_cache_bytes = block_cache_bytes // _ROW_CACHE_SHARE
         self._blocks = BlockCache(block_cache_bytes - row_cache_bytes)
         self._row_cache = RowCache(row_cache_bytes, None)
@@ -125,7 +126,8 @@ class Tables:
             lambda number: layout.table_path(directory, number),
             store_id,
             self._blocks,
-            check=partial(_check_opened, self._metas, directory),  # a method would be a cycle
+            # A bound method would create a reference cycle here.
+            check=partial(_check_opened, self._metas, directory),
             capacity_bytes=table_cache_bytes,
             max_tables=max_open_tables,
         )
@@ -148,7 +150,8 @@ class Tables:
         """
         with self._lock:
             for table in tables:
-                if is_new and table.number not in self._metas:  # else it has only moved
+                # A table that is in _metas already has only moved to another level.
+                if is_new and table.number not in self._metas:
                     self._written[table.number] = 0
                 self._metas[table.number] = table
             self._versions.add(version)
@@ -156,8 +159,8 @@ class Tables:
     def warm(self, version: Version, is_over: Callable[[], bool]) -> None:
         """Load the new tables of a version into the block cache.
 
-        is_over: whether to leave the rest for the next call. Never raises, since it only saves
-        readers a wait.
+        The call ends when is_over() returns True, and the next call continues. It never raises,
+        because warming is only an optimization.
         """
         if not self._written:
             return
@@ -168,11 +171,13 @@ class Tables:
         levels = version.levels if fits else version.levels[:-1]
         for number in [table.number for level in levels for table in level.tables]:
             while not is_over():
-                with self._lock:  # another thread may be warming too
+                # Claim the table by popping it, because another thread may be in warm() too.
+                with self._lock:
                     at = self._written.pop(number, -1)
                 if at < 0:
                     break
-                with suppress(Exception):  # a read of the table will raise it
+                # Ignore errors here. A later read of the table raises them.
+                with suppress(Exception):
                     at = self._cache.get(number).keep_blocks(at, _KEPT_AT_ONCE)
                     with self._lock:
                         if at >= 0 and number in self._metas:
@@ -187,14 +192,16 @@ class Tables:
     def collect(self, is_over: Callable[[], bool] = lambda: False) -> None:
         """Remove the obsolete files that no live version names. Never raises.
 
-        is_over: whether to leave the rest for the next call. A large file takes up to 60 ms.
+        The call ends early when is_over() returns True. Removing a large file takes up to 60 ms.
         """
         with self._removing:
             for number in self._removable():
                 if is_over():
                     break
                 self._remove(number)
-                with self._lock:  # only after the removal: a file that exists has to be known
+                # Forget the file only after its removal, so that every existing file stays
+                # accounted for.
+                with self._lock:
                     self._obsolete.discard(number)
                     self._written.pop(number, None)
                     self._metas.pop(number, None)
@@ -217,7 +224,8 @@ class Tables:
         self._cache.drop(number)
         try:
             self._env.remove(path)
-        except OSError as error:  # the next opening removes it as an orphan
+        except OSError as error:
+            # The file is removed as an orphan when the store is next opened.
             _logger.warning("%s could not be removed: %s", path, error)
 
     def obsolete(self) -> frozenset[int]:
@@ -253,7 +261,8 @@ class Tables:
             numbers.update(version.blobs)
             for level in version.levels:
                 numbers.update([table.number for table in level.tables])
-        self._cache.clear()  # first, to free their descriptors
+        # Clear the caches first, which frees descriptors for KeptFiles.
+        self._cache.clear()
         self._open_blobs.clear()
         self._files.switch(KeptFiles(self._env, [self._path(number) for number in sorted(numbers)]))
 
@@ -295,11 +304,13 @@ class Tables:
 
     @property
     def large(self) -> LargeCollections:
-        """The large collections of the blobs that are in memory."""
+        """The cache of large collections that are stored in blobs."""
         return self._open_blobs.large
 
     def newest(self, version: Version, keyspace: int, key: bytes) -> Stored | EllipsisType | None:
-        """find() for the current version, through the row cache; but see at_hand().
+        """Like find(), for the current version and through the row cache.
+
+        Returns Ellipsis for a large collection that is not cached, as at_hand() does.
 
         Hot: 0.3 us if the row is cached.
         """
@@ -367,11 +378,14 @@ class Tables:
         return found
 
     def at_hand(self, version: Version, entry: Stored) -> Stored | EllipsisType:
-        """Add the value to an entry that was found without; ... if that would take a long read."""
+        """Return `entry` with its blob pointer, if it has one, replaced by the value.
+
+        Returns Ellipsis for a large collection that is not cached, because reading it is slow.
+        """
         return self._with_value(version, entry)
 
     def _find(self, version: Version, wanted: bytes, keyspace: int, key: bytes) -> Stored | None:
-        """find(), without reading a value from a blob. wanted: the stored key."""
+        """Like find(), but return a blob pointer unresolved. wanted: stored_key(keyspace, key)."""
         probe = probe_of(keyspace, key)
         open_tables = self._cache.open_tables
         for level in version.occupied:
@@ -411,7 +425,9 @@ class Tables:
                 end = bisect_left(rows, meta.stop, first)
                 if first < end:
                     self._find_in(meta, rows[first:end], probes[first:end], found)
-                    if not level.ordered:  # its tables overlap
+                    # The tables of level 0 overlap, so don't ask older tables for keys that were
+                    # found.
+                    if not level.ordered:
                         rows, probes = _unfound(rows, probes, found)
             if level.ordered:
                 rows, probes = _unfound(rows, probes, found)
@@ -425,7 +441,7 @@ class Tables:
         return self._open_blobs.portions(version.blobs, rows, limit)
 
     def _with_value(self, version: Version, entry: Stored) -> Stored | EllipsisType:
-        """at_hand(), for calls in C."""
+        """The body of at_hand(), which compiled code calls as a C function."""
         return self._open_blobs.stored(version.blobs, entry) if is_pointed(entry) else entry
 
     def _with_values(self, version: Version, found: dict[bytes, Stored]) -> dict[bytes, Stored]:
@@ -514,7 +530,8 @@ class Tables:
         runs = version.runs(start, stop)
         whole = sum([rows for _, rows in runs]) or 1
         found: list[Iterator[Part]] = []
-        deleted = [hidden] if hidden.bounds else []  # by each of the newer sources
+        # `deleted` collects the range deletions of the newer sources.
+        deleted = [hidden] if hidden.bounds else []
         for run, rows in runs:
             share = first
             if first and len(runs) > 1:
@@ -612,7 +629,7 @@ class RunRows:
         reverse: bool,
         wanted: int,
     ) -> None:
-        """version: only referenced, so that the files stay. wanted: as for Blocks."""
+        """`version` is held only so that its files are not removed. For `wanted`, see Blocks."""
         self._cache = cache
         self._version = version
         self._run = run

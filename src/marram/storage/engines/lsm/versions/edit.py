@@ -100,7 +100,7 @@ def decode_edit(data: bytes) -> VersionEdit:
     format_, removals, additions = source.take(_EDIT)
     if format_ != EDIT_FORMAT or data[1:4] != b"\0\0\0":
         raise ValueError("unknown fields at the start of an edit")
-    # Each entry consumes bytes, so a wrong count runs out of input and not out of memory.
+    # Each entry consumes bytes, so a damaged count exhausts the input before it exhausts memory.
     removed = []
     for _ in range(removals):
         level, number = source.take(_REMOVAL)

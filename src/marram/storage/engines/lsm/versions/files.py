@@ -1,6 +1,7 @@
 """Compares a version with the files in the directory, when a store is opened.
 
-Not here: removing the files that become obsolete later (tables.py), and reading all (verify.py).
+Not here: removing files that become obsolete later (tables.py), and checking their contents
+(verify.py).
 Threading: one thread, which holds the directory's lock.
 """
 
@@ -37,7 +38,7 @@ def check_files(env: Env, directory: str, version: Version) -> None:
 def remove_orphans(env: Env, directory: str, version: Version, next_table: int) -> list[str]:
     """Remove the tables and blobs that the version doesn't list, and return their names.
 
-    A busy file may stay if its number is below `next_table`, so that no new file needs its name.
+    FileBusy is ignored for a number below `next_table`, because no new file will need that name.
     """
     folder = layout.tables_path(directory)
     removed = []

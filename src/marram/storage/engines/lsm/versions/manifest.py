@@ -55,7 +55,7 @@ from marram.storage.log.writer import FrameWriter
 
 _logger = logging.getLogger("marram.recovery")
 
-# next table u64, bits of the keyspaces whose counts are known u16
+# next table u64, bit mask of the keyspaces whose counts are known u16
 _FIXED = struct.Struct("<QH")
 _COUNT = struct.Struct("<QQ")
 _CHECKSUM_MAX = 2**32 - 1
@@ -175,7 +175,8 @@ class Manifest:
         version = _applied(Version(), 0, record)
         payload = _encode(record, spaces)
         path = checkpoint_path(directory, number)
-        if env.exists(path):  # left by a switch that failed or that a crash cut short
+        # A failed or crashed switch of generations may have left this file.
+        if env.exists(path):
             env.remove(path)
         file = env.open(path, write=True, create=True, exclusive=True)
         try:
@@ -196,7 +197,7 @@ class Manifest:
     def resume(cls, env: Env, directory: str, number: int, loaded: LoadedManifest) -> Manifest:
         """Reopen a manifest that load() has read. First cut off its torn tail, durably.
 
-        Raises OSError; load() then still returns the same.
+        Raises OSError. The error does not change what a later load() returns.
         """
         path = checkpoint_path(directory, number)
         if loaded.cut_bytes:
@@ -244,7 +245,8 @@ class Manifest:
         payload = _encode(record, None)
         self._open_with_room(2 * FRAME_HEADER_SIZE + len(payload))
         with contextlib.closing(self._frames):
-            self._failed = True  # until the record and its mark are durable
+            # _failed stays set unless both the record and its mark become durable.
+            self._failed = True
             self._write(KIND_EDIT, payload)
             self._frames.sync()
             self._records += 1
@@ -267,7 +269,7 @@ class Manifest:
         )
 
     def _open_with_room(self, size_bytes: int) -> None:
-        """Open the file and allocate space, so that a full disk refuses an append, not tears it."""
+        """Open the file and preallocate, so that a full disk fails an append before it writes."""
         frames = self._frames
         try:
             frames.file = self._env.open(frames.file.path, write=True)
@@ -323,7 +325,10 @@ class _Replay:
         self._vouched = False
 
     def run(self, reader: FrameReader) -> LoadedManifest:
-        """Apply all frames. Raises Corruption, UnsupportedFormat; ValueError: at reader.end."""
+        """Apply all frames.
+
+        Raises Corruption, UnsupportedFormat; ValueError for an invalid frame at `reader.end`.
+        """
         for frame, payload in reader.frames():
             self._check_frame(frame, reader.end)
             if frame.kind == KIND_MARK:
@@ -346,7 +351,7 @@ class _Replay:
         )
 
     def _check_frame(self, frame: FrameHeader, offset: int) -> None:
-        """Check a frame's place in the order, and that all before it had been synced."""
+        """Check that a frame is in sequence, and was written after all earlier ones were synced."""
         if frame.first_sequence != self._records + 1:
             raise ValueError(f"record {frame.first_sequence} follows {self._records}")
         if (frame.kind == KIND_LISTING) != (self._records == 0):
@@ -406,7 +411,8 @@ def _decode(payload: bytes, *, with_spaces: bool) -> tuple[Record, tuple[int, ..
             at += _COUNT.size
         else:
             counts.append(None)
-    counts.append(None)  # of OWN_KEYSPACE
+    # The manifest does not record the count of OWN_KEYSPACE.
+    counts.append(None)
     return Record(decode_edit(payload[at:]), next_table, tuple(counts)), spaces
 
 

@@ -38,7 +38,8 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else they are inlined
+# The compiled build gets these functions from .pxd files, as C.
+if not cython.compiled:
     from marram.foundation.coding.raw import order, view
 
 LEVELS = 7
@@ -56,7 +57,7 @@ def stop_after(key: bytes) -> bytes:
 
 
 Slot = tuple[int, bool]
-"""Of a table: its number, and whether it has range deletions."""
+"""(a table's number, whether the table has range deletions)."""
 
 
 class Level:
@@ -217,7 +218,8 @@ def _check_ages(tables: Sequence[TableMeta]) -> None:
     for at, newer in enumerate(tables):
         for older in tables[at + 1 :]:
             if older.max_sequence < newer.min_sequence:
-                break  # and so are all that follow: they descend by max_sequence
+                # The tables descend by max_sequence, so all remaining ones are entirely older too.
+                break
             if older.overlaps(newer.start, newer.stop):
                 raise InvalidArgument(
                     f"tables {newer.number} and {older.number} on level 0 share keys, and neither"
@@ -319,7 +321,7 @@ class Version:
         total = 0
         for deeper in self.levels[level + 1 :]:
             first, end = deeper.span(start, stop)
-            # Only the outermost ones can reach beyond.
+            # Only the first and the last table can extend beyond [start, stop).
             first += first < end and deeper.tables[first].start < start
             end -= first < end and deeper.tables[end - 1].stop > stop
             total += deeper.bytes_between(first, end)

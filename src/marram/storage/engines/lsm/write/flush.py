@@ -8,9 +8,9 @@ Two things are left out. If there is no older data, tombstones and range deletio
 hide. And a keyspace that a newer memtable of the same generation has cleared is skipped: a full
 disk would have no room for it, and only this flush can make room.
 
-The store's lock is held for one slice of keys at a time, and other threads run in between, as they
-do between the slices of a large collection.
-Compiled, strings go into blocks without the GIL (sstable/frozen.py), in about half the time.
+The store's lock is held for one slice of keys at a time, and other threads run in between. They
+also run between the slices of a large collection. In the compiled build, plain values are packed
+into blocks without the GIL (sstable/frozen.py), in about half the time.
 
 Not here: when to flush (flush_steps.py), and merging tables (merge.py).
 
@@ -33,7 +33,8 @@ from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.frozen import FrozenRows, frozen_copies, frozen_strings
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
-# The most rows that are read while the lock is held: as objects, and as copies.
+# The most rows that are read each time the lock is held: _SLICE if they become Python objects, and
+# _COPIES if they are copied into a buffer.
 _SLICE = knob("lsm.flush.slice", 4 * SLICE_KEYS)
 _COPIES = knob("lsm.flush.copies", 32 * SLICE_KEYS)
 
@@ -99,7 +100,7 @@ def flush(
 def _slices(
     space: Space, large_bytes: int, sequence: int, lock: Lock
 ) -> Iterator[FrozenRows | Rows]:
-    """Yield all rows of a keyspace in order; compiled, frozen where they are plain."""
+    """Yield all rows of a keyspace in order. The compiled build yields plain rows as FrozenRows."""
     is_compiled = state() == "compiled"
     copies = is_compiled and large_bytes >= INLINE_BYTES
     start: bytes | None = b""

@@ -106,7 +106,8 @@ class LsmGeneration:
         try:
             self._resolve_unsure(check)
         except (OSError, Corruption, UnsupportedFormat) as error:
-            # Only the count needs the other tables. The flush goes on, and the count is unknown.
+            # Only the count of keys needs to read the older tables. Continue the flush, and leave
+            # the count unknown.
             _logger.warning("keys are not counted: %s", error)
 
     @contextlib.contextmanager
@@ -140,7 +141,10 @@ class LsmGeneration:
             self._files.remove()
 
     def _note_pointer(self, flushed: Memtable, keyspace: int, key: bytes, pointer: bytes) -> None:
-        """A value went to the blob. Keep a large collection in memory, unless it has changed."""
+        """Record that a value was written to the blob.
+
+        A large collection is also cached, unless a newer memtable has changed its key.
+        """
         map_, entry = self._map, flushed.spaces[keyspace].get(key)
         self._pointers.append(Flushed(flushed, keyspace, key, pointer))
         if entry is None or not is_large(entry):

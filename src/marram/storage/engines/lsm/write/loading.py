@@ -33,12 +33,13 @@ def write_store(
 ) -> None:
     """Write the tables and checkpoint.0 of a new store from sorted rows.
 
-    Both are durable on return. The file `version` and the log are the caller's. Raises OSError.
+    Both are durable on return. The caller creates the file `version` and the log. Raises OSError.
     """
     folder = layout.tables_path(directory)
     env.make_dir(folder)
     env.sync_dir(directory)
-    for name in env.list_dir(folder):  # left by a creation that a crash cut short
+    # Remove the files that a crash during an earlier creation has left.
+    for name in env.list_dir(folder):
         env.remove(f"{folder}/{name}")
     numbers = count(1)
     files = NewFiles(env, directory, origin.store_id, table_options(options), numbers.__next__)

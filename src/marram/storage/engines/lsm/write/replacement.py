@@ -79,7 +79,7 @@ class LsmReplacement:
                 old.close()
 
     def load(self) -> None:
-        """Nothing: the tables are read when they are used."""
+        """Do nothing, because tables are read on demand."""
 
     def files(self) -> frozenset[str]:
         """Return the names of the files that were begun."""
@@ -90,6 +90,7 @@ class LsmReplacement:
         with contextlib.suppress(OSError):
             self._loader.close()
         if is_kept:
-            self._editor.remove_obsolete()  # now, so that the disk's reserve gets that space back
+            # Remove the old tables now, so that the disk reserve can be refilled.
+            self._editor.remove_obsolete()
         else:
             self._files.remove()
