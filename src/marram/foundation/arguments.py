@@ -22,10 +22,11 @@ if TYPE_CHECKING:
 
     Duration = float | timedelta
 else:
-    Duration = float  # only annotations use it, and opening a store does not import datetime
+    # Only annotations use Duration. This stand-in saves importing datetime when a store is opened.
+    Duration = float
 
 MISSING: Any = object()
-"""The default of `default`, where a missing key raises unless a default is given."""
+"""The sentinel for an omitted `default` argument, in calls that then raise for a missing key."""
 NOT_GIVEN: Any = ...
 """The default of an argument for which None has a meaning of its own."""
 
@@ -34,7 +35,10 @@ A_VIEW = 'a typed view, such as db.dict("users")'
 _GIVE_PAIRS = "give a mapping or (key, value) pairs"
 
 FOR_EVER_S = 10**9
-"""A timeout this long, or math.inf, is none. The system's waits overflow at not much more."""
+"""A timeout of at least this many seconds means no timeout.
+
+The system's wait calls overflow at slightly larger values.
+"""
 
 LOCK_WAIT_S = 5.0
 """How long a write waits for an exclusive transaction, unless it has a timeout of its own."""
@@ -46,9 +50,9 @@ WRITE_LOCKED = (
 
 
 class Columns:
-    """Pairs of bytes as two lists: a batch of load().
+    """A batch of pairs for load(), as parallel lists of keys and values.
 
-    Thousands of tuples that stay alive would start the garbage collector again and again.
+    A list of pairs would keep thousands of tuples alive, which triggers many garbage collections.
     """
 
     __slots__ = ("keys", "values")
@@ -87,7 +91,7 @@ def checked_columns(
     max_key_bytes: int,
     max_value_bytes: int,
 ) -> tuple[list[bytes], list[bytes]]:
-    """Return the keys and the values of a mapping or of pairs, each checked as above."""
+    """Split a mapping or pairs into keys and values, with check_key() and check_value() on each."""
     if type(items) is Columns:  # HOT: load()
         for key in items.keys:
             check_key(key, max_key_bytes)
@@ -129,7 +133,8 @@ def to_bytes(given: object, what: str) -> bytes:
     kind, ways = f"of type {type(given).__name__}", []
     if isinstance(given, str):
         kind, ways = "a str", [f"{what}.encode()"]
-    if what not in ("field", "member"):  # a collection has no typed view
+    # Don't recommend a typed view for the elements of a collection, which has no such view.
+    if what not in ("field", "member"):
         ways.append(A_VIEW)
     advice = f": use {', or '.join(ways)}" if ways else ""
     raise InvalidType(f"the {what} is {kind}; marram stores bytes{advice}")
@@ -164,7 +169,7 @@ def check_seconds(given: Duration, what: str) -> int:
 
 
 def expiry_ms(ttl: Duration, seconds: Duration) -> int:
-    """Convert the arguments of expire() to milliseconds; 0 for now. Raises InvalidArgument."""
+    """Convert the arguments of expire() to ms; 0 means expire now. Raises InvalidArgument."""
     ttl = renamed("ttl", ttl, NOT_GIVEN, seconds)
     if ttl is NOT_GIVEN or ttl is None:
         raise InvalidType("expire() needs a ttl; persist() removes one")
@@ -190,8 +195,8 @@ def check_no_ttl(ttl: Duration | None) -> None:
 def renamed(name: str, given: Any, default: Any, former: Any) -> Any:
     """Return an argument that has two names. Raises InvalidArgument if both were used.
 
-    given, default: what the parameter `name` has, and its default.
-    former: what the parameter with the former name has; its default is NOT_GIVEN.
+    given, default: the value of the parameter `name`, and its default.
+    former: the value of the parameter with the former name, or NOT_GIVEN.
     """
     if former is NOT_GIVEN:
         return given
@@ -220,7 +225,7 @@ def checked_count(number: int | None, what: str) -> int | None:
 
 
 def ended(what: str) -> InvalidArgument:
-    """The error for a change after the end of `what`, which would otherwise be silently lost."""
+    """Return the error for a write to a `what` that has ended. Such a write would be lost."""
     return InvalidArgument(f"the {what} has ended: begin another one")
 
 

@@ -22,7 +22,8 @@ from typing import Final
 
 def _parse(setting: str) -> tuple[str, int]:
     name, _, value = setting.partition("=")
-    # A step of 0 keys or bytes looks like the end of the data: a checkpoint would be empty.
+    # Refuse 0: a step of 0 keys or bytes looks like the end of the data, so a checkpoint would be
+    # empty.
     if not value.isdecimal() or int(value) == 0:
         raise ValueError(
             f"MARRAM_KNOBS has {setting!r}, which is not NAME=NUMBER with a positive number. "

@@ -198,7 +198,8 @@ class Declaration:
         self.to_field = to_field
         self.server_default = default if server_default is None else server_default
         self.server_choices = choices
-        if default is None:  # neither a flag nor TOML can say None
+        # Neither a flag nor TOML can express None, so the server calls it "auto".
+        if default is None:
             self.server_default, self.server_choices = AUTO, (AUTO, *choices)
         self.server_maximum = maximum if server_maximum is None else server_maximum
         self.redis = redis
@@ -386,7 +387,7 @@ class Options:
             raise InvalidArgument("max_value_bytes must be below 4 GiB")
 
     def __setstate__(self, state: dict[str, Any] | list[Any]) -> None:
-        """Load a pickle. An older one lacks the newer options, and one of 0.2 has a list."""
+        """Load a pickle. Older pickles lack the newer options, and those of 0.2 hold a list."""
         given = zip(_DECLARED, state, strict=False) if isinstance(state, list) else state
         vars(self).update(vars(Options()), **dict(given))
 
@@ -405,7 +406,7 @@ def _described(name: str, declared: Declaration) -> str:
     return f"    {name}: {declared.help}.{choices} Default: {default}.\n"
 
 
-# So that help(marram.Options) lists every option.
+# Extend the docstring, so that help(marram.Options) lists every option.
 Options.__doc__ = f"{(Options.__doc__ or '').rstrip()}\n\n" + "".join(
     [_described(name, declared) for name, declared in _DECLARED.items()]
 )
@@ -448,7 +449,7 @@ def _number(name: str, given: Any, declared: Declaration) -> float:
         raise InvalidArgument(f"{name} must be a number of at least {minimum}, not {value!r}")
     if value > maximum:
         raise InvalidArgument(f"{name} must be at most {maximum}, not {value!r}")
-    # Rounded up, because 0 often means no limit.
+    # Round an integer option up, because a fraction must not become 0, which often means no limit.
     return -int(-value // 1) if type(declared.default) is int else value
 
 

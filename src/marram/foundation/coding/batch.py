@@ -55,7 +55,8 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else they are inlined
+# The compiled build gets these functions from .pxd files, as C.
+if not cython.compiled:
     from marram.foundation.coding.raw import (
         blank,
         first_of,
@@ -115,13 +116,16 @@ _STRING, _KEYSPACES = TYPE_STRING, KEYSPACES
 _BUT_NUMBER = 0xFEFFFFFF
 _BUT_KEYSPACE = 0xFEFF00FF
 
-_HAS_DEADLINE = 2**63  # in FramedPuts.places
+_HAS_DEADLINE = 2**63  # a flag bit in the items of FramedPuts.places
 
 _TYPES = 16  # every engine can store a type below this
 _NUMBER_LIMIT = 2**63
-_LONGEST = 2**31  # longer batches are encoded with struct, which checks that the sizes fit
-_LONG_BYTES = knob("coding.batch.long_bytes", 2**20)  # a Put does not copy such a value
-# A long batch whose changes have this size on average is joined, which releases the GIL.
+# Batches of this size or more are encoded with struct, which checks that the sizes fit.
+_LONGEST = 2**31
+# A Put with a value of this size or more is not encoded in advance, which avoids a copy.
+_LONG_BYTES = knob("coding.batch.long_bytes", 2**20)
+# A long batch whose changes average this size or more is built by bytes.join(), which releases the
+# GIL.
 _CHANGE_BYTES = knob("coding.batch.change_bytes", 4096)
 
 # Scratch space in which compiled code builds headers, where a call of struct would take longer than
@@ -155,7 +159,8 @@ class Batch:
 class Single(Batch):
     """A batch of one change of one key, without a tuple. Nearly all batches are of this kind.
 
-    data: the encoded batch; None for a Put of _LONG_BYTES, whose bytes are head_of() and `value`.
+    data: the encoded batch. It is None for a Put whose value has _LONG_BYTES or more; the encoding
+        is then head_of() followed by `value`.
     """
 
     __slots__ = ("data", "deadline_ms", "key", "keyspace", "value")
@@ -170,7 +175,7 @@ class Single(Batch):
 @cython.no_gc
 @cython.cclass
 class Put(Single):
-    """A batch that stores one string; deadline_ms is 0 for none. Create it with put_of()."""
+    """A batch that stores one plain value; deadline_ms is 0 for none. Create it with put_of()."""
 
     __slots__ = ()
 
@@ -214,7 +219,7 @@ class Puts(Batch):
 @cython.no_gc
 @cython.cclass
 class FramedPuts(Batch):
-    """PUTs of strings into one keyspace, still encoded in the log's frames.
+    """PUTs of plain values into one keyspace, still encoded in the log's frames.
 
     data: the bytes of the frames.
     places: for each of the `count` PUTs, the offset in `data` of the key's size and the value's
@@ -238,8 +243,9 @@ class FramedPuts(Batch):
         free_numbers(self.places)
 
     def take(self, start: int, end: int) -> bool:
-        """Add the batch in data[start:end] if it has only such PUTs; return whether it was added.
+        """Add the batch in data[start:end] if possible, and return whether it was added.
 
+        The batch must have only PUTs of plain values, into the same keyspace as the earlier PUTs.
         `end` must come from batch_end().
         """
         if start < 0 or end - start < _SINGLE_SIZE or end > len(self.data):
@@ -272,7 +278,9 @@ class FramedPuts(Batch):
                 self.places[count] |= _HAS_DEADLINE
                 at += _NUMBER_SIZE
                 if at > end or where[at - key_size - value_size - 1] & 128:
-                    return False  # cut short, or out of range: decode() says which
+                    # The change is truncated, or its deadline is out of range. decode() reports the
+                    # error.
+                    return False
             count += 1
         keyspace = header >> 8 & 0xFF
         if count != stop or at != end or keyspace >= _KEYSPACES:
@@ -282,7 +290,7 @@ class FramedPuts(Batch):
 
     def columns(self, puts: Puts, start: int, stop: int) -> Puts:
         """Append the PUTs [start, stop) to `puts` as Python objects, and return `puts`."""
-        where = self.data  # compiled, a pointer
+        where = self.data  # a C pointer in the compiled build
         for row in range(start, stop):
             at = self.places[row] & ~_HAS_DEADLINE
             if _COMPILED:
@@ -302,10 +310,11 @@ class FramedPuts(Batch):
 
 
 class Transfer(Batch):
-    """A batch whose first change is the PUT of a large collection that another key had.
+    """A batch that moves a large collection to another key. Its first change is the PUT.
 
-    encoding: the batch's bytes. live: the collection as an object, or None. An engine stores a
-    copy() of it in place of the PUT's bytes, so this batch must delete the other key.
+    encoding: the batch's bytes.
+    live: the collection as an object, or None. An engine stores live.copy() in place of the PUT's
+        bytes, so this batch must delete the source key.
     """
 
     __slots__ = ("encoding", "live")
@@ -317,7 +326,7 @@ class Transfer(Batch):
 
 
 def put_of(reply: Any, keyspace: int, key: bytes, value: bytes, deadline_ms: int = 0) -> Put:
-    """The batch that stores a string."""
+    """The batch that stores a plain value."""
     made: Put = Put.__new__(Put)
     made.reply = reply
     made.keyspace = keyspace
@@ -357,7 +366,7 @@ def edit_of(
 
 
 def puts_of(reply: Any, keyspace: int, keys: list[bytes], values: list[Any]) -> Puts:
-    """The batch that stores values[i] at keys[i], as strings without deadlines."""
+    """The batch that stores values[i] at keys[i], as plain values without deadlines."""
     made = Puts(keyspace)
     made.reply = reply
     made.keys = keys
@@ -366,7 +375,7 @@ def puts_of(reply: Any, keyspace: int, keys: list[bytes], values: list[Any]) -> 
 
 
 def put(keyspace: int, key: bytes, value: bytes, deadline_ms: int = 0) -> Change:
-    """The change that stores a string, with an absolute deadline or none (0)."""
+    """The change that stores a plain value, with an absolute deadline or none (0)."""
     return (PUT, keyspace, key, value, deadline_ms, TYPE_STRING)
 
 
@@ -386,7 +395,7 @@ def expire(keyspace: int, key: bytes, deadline_ms: int) -> Change:
 
 
 def patch(keyspace: int, key: bytes, offset: int, data: bytes) -> Change:
-    """The change that overwrites part of a string; what a log needs for APPEND and SETBIT."""
+    """The change that overwrites part of a plain value, as APPEND and SETBIT do."""
     return (PATCH, keyspace, key, data, offset, 0)
 
 
@@ -433,12 +442,13 @@ def changes_of(batch: Batch) -> list[Change]:
 
 
 def encoded(batch: Batch) -> bytes:
-    """Encode any batch, like encode(changes_of(batch)). Most Singles have these in `data`."""
+    """Encode any batch, like encode(changes_of(batch)). Most Singles cache the result in `data`."""
     if _COMPILED and type(batch) is Puts:
         found = _encode_puts(batch)
         if found is not None:
             return found
-    if type(batch) is not Batch and type(batch) is Transfer:  # HOT: the first test is cheaper
+    # HOT: the first test is redundant, but cheaper than the second.
+    if type(batch) is not Batch and type(batch) is Transfer:
         return batch.encoding
     return encode(changes_of(batch))
 
@@ -486,7 +496,8 @@ def join(batches: list[bytes]) -> bytes:
         size += len(batch) - _BATCH_SIZE
         count += u32s(first_of(batch), 4, 1)[0]
     made, at = blank(size), size
-    for batch in reversed(batches):  # backwards, so each batch overwrites the next one's header
+    # Copy the batches last to first, so that each one overwrites the header of its successor.
+    for batch in reversed(batches):
         at -= len(batch) - _BATCH_SIZE
         put_bytes(made, at - _BATCH_SIZE, batch)
     put_u32(made, 0, size - 4)
@@ -541,7 +552,7 @@ def _encode_one(
 ) -> bytes | None:
     """encode() of one change, without the tuple; None for a long PUT, which is slow to copy.
 
-    Hot: 0.10 us with a value of 100 bytes, where a struct and two sums took 0.45.
+    Hot: 0.10 us with a value of 100 bytes, against 0.45 us with struct and two concatenations.
     """
     flags, head_size = 0, _SINGLE_SIZE
     if number:
@@ -554,7 +565,8 @@ def _encode_one(
         put_u32(_HEAD, _BATCH_SIZE, kind | keyspace << 8 | type_ << 16 | flags << 24)
         put_u32(_HEAD, _BATCH_SIZE + 4, key_size)
         put_u32(_HEAD, _BATCH_SIZE + 8, value_size)
-        put_u64(_HEAD, _SINGLE_SIZE, number)  # beyond head_size, and so ignored, if it is 0
+        # If `number` is 0, it lands beyond head_size and is ignored.
+        put_u64(_HEAD, _SINGLE_SIZE, number)
         return headed(_HEAD, head_size, key, value)
     if value_size >= _LONG_BYTES and kind == _PUT:
         return None
@@ -623,7 +635,7 @@ def decode(buffer: bytes, start: int, end: int) -> list[Change]:
     at = start + _BATCH_SIZE
     if count > (end - at) // _CHANGE_SIZE:
         raise ValueError(f"{count} changes cannot fit")
-    where = buffer  # compiled, a pointer
+    where = buffer  # a C pointer in the compiled build
     changes: list[Change] = []
     for _ in range(count):
         if end - at < _CHANGE_SIZE:
@@ -733,7 +745,8 @@ class Gatherer:
     def __init__(self) -> None:
         self.batches: list[Batch] = []
         self.size_bytes: int = 0  # the encoded size of all batches taken
-        # Receives the next PUTs if they fit. Unless it is empty, it is the last of `batches`.
+        # _rows receives the next PUTs if it can take them. Unless it is empty, it is the last item
+        # of `batches`.
         self._rows = FramedPuts(b"")
 
     def take(self, buffer: bytes, start: int, end: int) -> None:
@@ -770,7 +783,7 @@ class Gatherer:
 
 
 def _check(kind: int, keyspace: int, type_: int, number: int, flags: int) -> None:
-    """Refuse numbers this version does not know: a newer writer, or garbage."""
+    """Check a change's header. Raises LaterFormat for a newer release's; ValueError for damage."""
     if not kind:
         raise ValueError("a change of no kind")
     if kind > _EDIT:

@@ -26,7 +26,8 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else they are inlined
+# The compiled build gets these functions from .pxd files, as C.
+if not cython.compiled:
     from marram.foundation.coding.folding import can_fold, folded
     from marram.foundation.coding.raw import first_of
 
@@ -43,13 +44,14 @@ __all__ = [
 KIND_CRC32 = 1
 """The only kind there is so far. Never reuse a number."""
 
-# Named, because compiled code would treat literals of this size as Python integers.
+# These are named constants because Cython would treat such large literals as Python integers.
 _POLYNOMIAL = 0xEDB88320
-_POLYNOMIAL_64 = 0x95AC9329AC4BC9B5  # Jones's, reflected
+_POLYNOMIAL_64 = 0x95AC9329AC4BC9B5  # the Jones polynomial, reflected
 _ONES = 0xFFFFFFFF
 
-# _SHORT is the length in bytes up to which the loop here beats a call of zlib: 52 bytes take 25 ns
-# instead of 140, and 132 bytes 55 instead of 170. Interpreted it never does; with folding, always.
+# _SHORT is the length in bytes up to which crc32_run() beats a call of zlib: 52 bytes take 25 ns
+# instead of 140, and 132 bytes 55 instead of 170. The interpreted loop is never faster, and the
+# compiled loop with folding always is.
 _FOLDS = can_fold()
 _SHORT = 0 if compiled.state() != "compiled" else 2**62 if _FOLDS else 256
 
@@ -61,8 +63,8 @@ _PART = 16
 def _fill_tables() -> None:
     """Fill _TABLE_64, and the eight joined tables of 256 entries in _TABLES.
 
-    [n][b] is the effect of byte b on the checksum n bytes later. A CRC is linear: the effect of a
-    byte is the XOR of the effects of its bits.
+    _TABLES[256 * n + b] is the effect of byte b on the checksum n bytes later. A CRC is linear: the
+    effect of a byte is the XOR of the effects of its bits.
     """
     narrow, wide, bit = _POLYNOMIAL, _POLYNOMIAL_64, 128
     while bit:
@@ -76,7 +78,8 @@ def _fill_tables() -> None:
         _TABLES[at + 256] = _TABLES[at] >> 8 ^ _TABLES[_TABLES[at] & 0xFF]
 
 
-if not cython.compiled:  # else they are C arrays
+# In the compiled build, the tables are C arrays.
+if not cython.compiled:
     _TABLES, _TABLE_64 = [0] * 2048, [0] * 256
 _fill_tables()
 
@@ -183,7 +186,7 @@ def number_seed(offset: int, start: int) -> int:
 
 
 def number_run(number: int, start: int) -> int:
-    """number_seed() with the tables here. Only used compiled: see _SHORT."""
+    """Compute number_seed() with _TABLES. Only the compiled build uses this: see _SHORT."""
     # One step of crc32_run(), over the number's eight bytes.
     low = start ^ _ONES ^ (number & _ONES)
     high = number >> 32

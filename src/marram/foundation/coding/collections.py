@@ -13,7 +13,7 @@ A field of a hash may have a deadline. An UNTIL op sets it, and once it has pass
 REMOVE in the log deletes the field. So replay, replicas, checkpoints, copies and watchers handle
 these deadlines without any code for them.
 
-* A hash keeps its deadlines as a sorted set keeps scores, or None if it has none.
+* A hash keeps its deadlines in a Ranking, like a sorted set's scores; None if it has none.
 * ADD removes a field's deadline, as HSET does. HINCRBY sets it again in the same change.
 * The bytes of a hash with deadlines begin with the earliest one (DUE), so a map can read it there.
 * Commands see remaining(), which hides expired fields until they are removed.
@@ -75,7 +75,7 @@ FEW: Final = 128
 """A sorted set of up to this many members may be stored in score order, not in insertion order."""
 
 SLICE_ELEMENTS: Final = knob("coding.collections.slice_elements", 1024)
-"""So many elements of a collection are encoded or decoded at a time, or fewer if they are long."""
+"""The most elements that are encoded or decoded at a time. Long elements make a slice shorter."""
 _SLICE_BYTES: Final = knob("coding.collections.slice_bytes", 256 * 1024)
 
 # Copies that compiled code reads without a lookup by name.
@@ -84,9 +84,9 @@ _REMOVE, _UNTIL, _HASH = REMOVE, UNTIL, HASH
 
 NUMBER_BYTES: Final = 8
 _SCORE_BYTES: Final = 8
-_HEAD_BYTES: Final = 5  # of an op
-_SIZE_BYTES: Final = 4  # before each item
-_DUE_BYTES: Final = _HEAD_BYTES + _SIZE_BYTES + NUMBER_BYTES  # of DUE
+_HEAD_BYTES: Final = 5  # an op's header: kind and count
+_SIZE_BYTES: Final = 4  # the length before each item
+_DUE_BYTES: Final = _HEAD_BYTES + _SIZE_BYTES + NUMBER_BYTES  # a whole DUE op
 _STARTS_DUE: Final = bytes((DUE,))
 _LATEST_MS: Final = 2**53  # deadlines are kept as doubles, which are exact up to here
 
@@ -102,7 +102,7 @@ def read_number(item: bytes) -> int:
 
 
 def _ms(scored: bytes) -> bytes:
-    """The deadline whose score_bytes() these bytes begin with, as an item."""
+    """Convert the deadline at the start of `scored` from score_bytes() to number() form."""
     return number(int(score_of(scored[:_SCORE_BYTES])))
 
 
@@ -123,7 +123,7 @@ def _weight(*items: bytes) -> int:
 
 
 def slices(count: int, size_bytes: int) -> Iterator[tuple[int, int]]:
-    """Cut `count` elements, which have this size together, into ranges [start, stop)."""
+    """Split `count` elements, of `size_bytes` in total, into slices [start, stop)."""
     some = max(1, min(SLICE_ELEMENTS, _SLICE_BYTES * count // (size_bytes + 1)))
     for start in range(0, count, some):
         yield start, min(start + some, count)
@@ -154,7 +154,8 @@ def _check_elements(kind: int) -> None:
         raise LaterFormat(f"op {kind} of a collection")
 
 
-@cython.no_gc  # `deadlines` cannot form a cycle, so the hash needs no header for the collector
+# `deadlines` cannot form a reference cycle, so the garbage collector need not track a Hash.
+@cython.no_gc
 @cython.cclass
 class Hash(Table):
     """Fields and their values. deadlines: in ms, by field; None if no field has one."""
@@ -174,8 +175,9 @@ class Hash(Table):
         """See Collection."""
         timed, runs = self.deadlines, []
         if timed is not None:
-            # Deadlines are stored in their order, which a copied Ranking would have to rebuild in
-            # one go. So slices are sorted and merged. Positive doubles sort as their bytes do.
+            # The deadlines must be written in order. A copied Ranking would have to rebuild its
+            # order in one long step, so sort slices and merge them instead. Positive doubles sort
+            # as their bytes do.
             for start, stop in slices(timed.count(), timed.weight()):
                 runs.append(sorted(map(b"".join, _scored(timed, start, stop))))
                 yield b""

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 from marram.errors import LaterFormat, UnsupportedFormat
 
-# Compressions. Never reuse a number.
+# The codec numbers, which are stored in files. Never reuse a number.
 NONE = 0
 _ZLIB = 1
 _ZSTD = 2
@@ -55,7 +55,8 @@ def compressor(name: str, level: int) -> Compressor | None:
     if name == "zlib":
         return Compressor(_ZLIB, partial(zlib.compress, level=level))
     if name == "zstd":
-        # One object for all blocks: same bytes, twice as fast as one per block (level 3, 32 KiB).
+        # Reuse one compressor for all blocks. The output is the same, and it is twice as fast as a
+        # new compressor for each block (level 3, 32 KiB).
         packer = load_zstd().ZstdCompressor(level)
         return Compressor(_ZSTD, partial(packer.compress, mode=packer.FLUSH_FRAME))
     return None
@@ -96,7 +97,7 @@ def _inflate(body: memoryview, raw_size: int) -> bytes:
         raise ValueError(f"{len(body)} bytes cannot inflate to {raw_size}")
     inflater = zlib.decompressobj()
     try:
-        # One byte more than wanted: zlib then runs into the end of the stream, and checks it.
+        # Allow one extra byte, so that zlib reaches the end of the stream and verifies it.
         raw = inflater.decompress(body, raw_size + 1)
     except zlib.error as error:
         raise ValueError(f"a block does not inflate: {error}") from error

@@ -16,7 +16,7 @@ def u32(data: bytes, at: int) -> int:
     """The number in data[at:at + 4]. Raises IndexError if that is out of bounds."""
     if at < 0 or len(data) - at < 4:
         raise IndexError(at)
-    where = data  # compiled, a pointer
+    where = data  # a C pointer in the compiled build
     number = where[at + 3]
     number = number << 8 | where[at + 2]
     number = number << 8 | where[at + 1]

@@ -14,7 +14,7 @@ _ONES = 0xFFFFFFFF
 
 
 def can_fold() -> bool:
-    """Whether folded() is quicker than zlib: never where this is interpreted."""
+    """Whether folded() is faster than zlib. This fallback never is."""
     return False
 
 

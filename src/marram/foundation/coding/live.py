@@ -89,7 +89,7 @@ def live_in(entry: Stored | None, type_: int) -> Collection | None:
 
 
 def decoded(entry: Stored | None, type_: int, since: int, pause: Pause | None = None) -> Collection:
-    """A new live collection with the stored value's elements; empty if that has another type.
+    """Return a new live collection with the elements of `entry`; empty unless it has `type_`.
 
     Changing the result does not change the map. pause: lets other threads run between the slices
     of a large value. Raises ValueError if the stored bytes are damaged.
@@ -101,7 +101,8 @@ def decoded(entry: Stored | None, type_: int, since: int, pause: Pause | None = 
     if len(value) < LARGE_COLLECTION_BYTES:
         made.apply(value)
         return made
-    # Growing a hash table in steps would take longer, and the last steps keep the GIL for long.
+    # Size the hash table in advance. Growing it in steps would be slower, and the last steps would
+    # hold the GIL for a long time.
     kind, count = _OP.unpack_from(value)
     expected = min(count, len(value) // 4) // (1 if type_ == Set.type else 2) if kind == ADD else 0
     for ops in read_slices(type_, value):
@@ -132,7 +133,8 @@ def read_slices(type_: int, value: bytes) -> Iterator[list[tuple[int, list[bytes
         at += _OP.size
         is_whole = type_ == Stream.type or count < 2
         for start, stop in [(0, count)] if is_whole else slices((count + 1) // 2, len(value)):
-            some = count if is_whole else min(2 * stop, count) - 2 * start  # pairs stay together
+            # Slices are counted in pairs of items, so that no field is separated from its value.
+            some = count if is_whole else min(2 * stop, count) - 2 * start
             items, at = read_items(value, at, some)
             ops.append((kind, items))
             item_count += some
@@ -173,20 +175,23 @@ def edited(entry: Stored | None, type_: int, ops: bytes, sequence: int) -> Entry
     live = decoded(entry, type_, sequence)
     live.apply(ops)
     deadline_ms = entry.deadline_ms if type(entry) is Entry and entry.type == type_ else 0
-    # Entry() is interpreted, so a signal handler could raise in the middle of a batch.
+    # Bypass Entry(), which is interpreted: a signal handler could raise in it, in the middle of a
+    # batch.
     return tuple.__new__(Entry, (live, deadline_ms, type_))
 
 
 def edit_bytes(live: Collection, ops_bytes: int, pinned: int) -> int:
     """Estimate the bytes that an EDIT allocates at once, in addition to its ops.
 
-    That is a larger hash table if that is full. Interpreted, it is also a copy of the value if a
-    reader has pinned it.
+    An EDIT may have to grow the collection's hash table. In the interpreted build, it also copies
+    the whole value if a snapshot has pinned it.
     """
     count = live.count()
     if live.since <= pinned and not _COPIES_SHARE:
         return 2 * len(live) + _ELEMENT_BYTES * count  # type: ignore[arg-type]
-    # A hash table is full at two thirds of a power of two; an element has 4 bytes at least.
+    # A hash table grows when it is two thirds full, and its size is a power of two. Each new
+    # element takes at least 4 bytes of the ops. The XOR tests whether `then` has more bits than
+    # `full`.
     full, then = 3 * count // 2, 3 * (count + ops_bytes // 4) // 2
     return _ELEMENT_BYTES * count if full ^ then > full else 0
 

@@ -29,7 +29,8 @@ class PartPosition(Position):
 class NamedPosition(Position):
     """A position in a cluster that has had several shards, of which one now owns all slots.
 
-    It is that shard's position. Its text has a place for each shard, for watch(after=...).
+    Epoch and sequence are those of that shard. `text` has an entry for every shard, as
+    watch(after=...) requires.
     """
 
     text: str

@@ -13,8 +13,8 @@
 Each job has exactly one state key: ready, delayed, taken or dead. Its value is a Deliveries, so a
 change of state writes a few bytes, however large the job is.
 
-What the producer says about a job is in its id. There it needs no read, and the workers of a
-release that does not know of it still take the job.
+The options that the producer gives a job are encoded in its id. So they need no extra read, and
+workers of a release that does not know an option still take the job.
 
 Not here: how these keys change (commands/queue_steps.py).
 Threading: pure functions.
@@ -32,7 +32,7 @@ QUEUES: Final = b"marram-queues/"
 STATES: Final = ("ready", "delayed", "taken", "dead")
 
 LOST: Final = "its worker was lost"
-"""The reason of a job whose lease has expired."""
+"""The failure reason that is recorded when a job's lease has expired."""
 
 REASON_CHARS: Final = 500
 TRACEBACK_CHARS: Final = 4000
@@ -76,11 +76,14 @@ class QueueKeys:
         return b"%s%s/" % (self.root, state.encode())
 
     def lease(self, id_: bytes, times: int) -> bytes:
-        """Return a job's lease key. Each delivery has its own: an earlier worker may still run."""
+        """Return the lease key of a job's delivery number `times`.
+
+        Each delivery has its own lease, because an earlier worker may still be running.
+        """
         return b"%s%s.%d" % (self.held, id_, times)
 
     def waiting(self, id_: bytes, due_ms: int) -> bytes:
-        """Return the state key of a job that is due at this time; for 0, of one that is ready."""
+        """Return the state key of a job that is delayed until `due_ms`, or is ready for 0."""
         return b"%s%015d/%s" % (self.delayed, due_ms, id_) if due_ms else self.ready + id_
 
 
@@ -96,9 +99,9 @@ def name_of(key: bytes) -> str | None:
 
 
 def key_to_wake(key: bytes) -> bytes | None:
-    """Return the key whose waiters must look again when this one is put, or None.
+    """Return the key whose waiters must be woken when `key` is written, or None.
 
-    Workers wait on a queue's root. A caller that waits for a job's end waits on the job's value.
+    Workers wait on a queue's root. A caller that waits for a job to end waits on the key job/ID.
     """
     if not key.startswith(QUEUES):
         return None
@@ -147,7 +150,8 @@ class Deliveries:
     times: how often the job has been taken. It is the fencing token, so it only grows.
     releases: how many of those deliveries were given back without using an attempt.
     reason: why the job last failed; "" if it never has.
-    traceback: the end of a dead job's. It follows a zero byte, and encode() leaves it out.
+    traceback: the last part of a dead job's traceback. It is stored after a zero byte, and encode()
+        leaves it out.
     """
 
     __slots__ = ("reason", "releases", "times", "traceback")
@@ -164,7 +168,7 @@ class Deliveries:
         return self.times - self.releases
 
     def encode(self) -> bytes:
-        """Return the value."""
+        """Return the value of the state key, without the traceback."""
         value = b"%d" % self.times
         if self.releases or self.reason.startswith("[released "):
             value += b" [released %d]" % self.releases
@@ -185,7 +189,7 @@ def read_deliveries(value: bytes) -> Deliveries:
 
 
 def read_lease(value: bytes) -> tuple[str, int]:
-    """Return a lease's worker, and when it took the job; ("", 0) for a lease of 0.4."""
+    """Return a lease's worker, and when it took the job; ("", 0) if release 0.4 wrote the lease."""
     found = _LEASE.fullmatch(value)
     return ("", 0) if found is None else (found[1].decode("utf-8", "replace"), int(found[2]))
 

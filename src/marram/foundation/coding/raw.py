@@ -130,12 +130,12 @@ def close_gap(numbers: array[int], at: int, count: int) -> None:
 
 
 def u32_list(numbers: array[int], start: int, stop: int) -> Sequence[int]:
-    """The numbers [start, stop) of u32s(); compiled: a list."""
+    """Return the items [start, stop) of a result of u32s(). The C version returns a list."""
     return numbers[start:stop]
 
 
 def u64_list(numbers: array[int], start: int, stop: int) -> Sequence[int]:
-    """The numbers [start, stop) of u64s(); compiled: a list."""
+    """Return the items [start, stop) of a result of u64s(). The C version returns a list."""
     return numbers[start:stop]
 
 
@@ -155,7 +155,9 @@ def text_at(place: Any) -> bytes:
 
 
 def copy_at(copies: list[tuple[bytes, int]], at: int) -> Any:
-    """Like address(), for the copied string at `at`. The first is at 0, the next room_of() later.
+    """Like address(), for the copied string at offset `at`.
+
+    The first copy is at 0, and each further copy is room_of(size) after the one before.
 
     Compiled, copy_out() has put the copies into one piece of memory. Each has its size in front,
     laid out as in a bytes object, so that bytes_at() and size_at() work on both. Where a bytes
@@ -165,7 +167,7 @@ def copy_at(copies: list[tuple[bytes, int]], at: int) -> Any:
 
 
 def copied(room: bytearray, at: int, data: bytes, size: int) -> Any:
-    """Copy a view into `room` at `at`, and return its copy_at(). There must be room for it."""
+    """Copy a view into the buffer `room` at `at`, and return its copy_at(). The copy must fit."""
     return data[:size]
 
 

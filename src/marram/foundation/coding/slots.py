@@ -121,7 +121,7 @@ class Slots:
 
     @property
     def _digits(self) -> str:
-        """A digit for each slot up to the last one."""
+        """The bitmap as "0" and "1", from slot 0 up to the highest slot in the set."""
         return f"{self.bits:b}"[::-1]
 
 
@@ -131,5 +131,5 @@ _FLAGS: Final = bytes.maketrans(b"01", b"\0\1")
 
 
 def union(parts: Iterable[Slots]) -> Slots:
-    """The slots of all of these."""
+    """Return the union of several sets of slots."""
     return reduce(or_, parts, NO_SLOTS)

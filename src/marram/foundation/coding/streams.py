@@ -76,7 +76,7 @@ class Ids:
 
     def __init__(self) -> None:
         self.count: int = 0
-        self._parts: list[list[bytes]] = []  # none is empty
+        self._parts: list[list[bytes]] = []  # no part is empty
         self._lasts: list[bytes] = []  # the last id of each part
 
     def add(self, id_: bytes) -> None:
@@ -144,7 +144,8 @@ class Group:
     last: the id of the last entry delivered.
     read: how many entries the group has read, or -1 if that is unknown.
     pending: the unacknowledged deliveries, by id; `ids` has the same ids in order.
-    is_shared: copies of a stream have it in common, so a change must go to a copy of it.
+    is_shared: several copies of the stream refer to this group, so it must be copied before a
+        change.
     """
 
     __slots__ = ("consumers", "ids", "is_shared", "last", "pending", "read")
@@ -199,7 +200,7 @@ class Stream(Entries):
 
     def __init__(self, since: int) -> None:
         super().__init__(since)
-        self._size = _HEAD  # without the entries
+        self._size = _HEAD  # the encoded size, without the entries
         self.last = self.most_deleted = NO_ID
         self.added: int = 0
         self.groups: dict[bytes, Group] = {}

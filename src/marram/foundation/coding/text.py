@@ -17,8 +17,8 @@ from typing import Final
 
 BYTE_ORDER_MARK: Final = codecs.BOM_UTF8
 
-# Without a mark, the zeros in two ASCII characters show UTF-16. Order matters: the mark of UTF-32
-# begins with that of UTF-16.
+# UTF-16 without a byte order mark is recognized by the zero bytes in its first two ASCII
+# characters. UTF-32 must be tested first, because its mark begins with the mark of UTF-16.
 _BEGINNINGS: Final = (
     (rb"\xff\xfe\0\0|\0\0\xfe\xff", "UTF-32"),
     (rb"\xff\xfe|\xfe\xff", "UTF-16"),
@@ -30,9 +30,9 @@ _BEGINNINGS: Final = (
 def as_utf8(pieces: Iterable[bytes], encoding: str | None = None) -> Iterator[bytes]:
     """Yield a file's text in UTF-8, without a byte order mark.
 
-    pieces: the file's bytes. The first has at least four of them, unless the file is shorter.
-    encoding: None to recognize UTF-16 and UTF-32, and to pass all else on unchecked.
-    Raises ValueError, with a message that names the encoding, if the bytes are not of it.
+    pieces: the file's bytes. The first piece has at least four bytes, unless the file is shorter.
+    encoding: None to detect UTF-16 and UTF-32, and to pass any other bytes on unchecked.
+    Raises ValueError, naming the encoding, if the bytes are not valid in that encoding.
     """
     pieces = iter(pieces)
     first = next(pieces, b"")

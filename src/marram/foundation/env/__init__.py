@@ -41,8 +41,9 @@
     shared_values.py  values in shared memory, which those processes read without a message
     kernel.py         two Linux services for shared directories: robust futexes and inotify
 
-posix.py refuses an unknown system, where a store on another Env runs all the same (marram.testing).
-So it is loaded on first use, and what a store or a node imports asks nothing of the system then.
+Importing posix.py fails on an unknown system, where a store can still run on another Env
+(marram.testing). So posix.py is loaded on first use, and the modules that a store or a node imports
+need nothing from the system at import time.
 
 The tests have two more implementations: tests/simulated/disk.py, a disk that can lose power, and
 tests/simulated/faulty.py, which injects errors.
@@ -77,11 +78,12 @@ def posix_env() -> Env:
 
 
 def new_env() -> Env:
-    """A real env whose failed threads no other env reports."""
+    """Return a new real Env, with its own record of failed threads."""
     return type(posix_env())()
 
 
-if not TYPE_CHECKING:  # with a __getattr__, a type checker would accept any name
+# Hide __getattr__ from type checkers, which would otherwise accept any name.
+if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> Any:
         if name != "PosixEnv":

@@ -1,7 +1,7 @@
-"""Tells the exception of a program's signal handler from a failure of the system.
+"""Distinguishes an exception from a program's signal handler from a failed system call.
 
-A handler that ends a wait, as after signal.alarm(), usually raises TimeoutError. That is an
-OSError, so a clean-up that ignores those would lose it, and the wait would go on.
+A handler that ends a wait, as after signal.alarm(), usually raises TimeoutError. That is a subclass
+of OSError, so clean-up code that ignores OSError would swallow it, and the wait would continue.
 
 Threading: any thread.
 """
@@ -13,7 +13,7 @@ from contextlib import contextmanager
 
 
 def is_alarm(error: BaseException) -> bool:
-    """Whether this is a timeout or an interruption that no system call has reported."""
+    """Whether `error` is a timeout or an interruption without an errno, as a handler raises it."""
     return isinstance(error, TimeoutError | InterruptedError) and error.errno is None
 
 

@@ -33,7 +33,10 @@ _IDLE_S = 0.25
 _KILL_S = 10.0
 
 ISOLATED: Final = ("-P", "-S")
-"""A child's Python imports nothing from its directory, and needs no `site`: see module_paths()."""
+"""Flags that keep a child's Python from importing from its directory, and from running `site`.
+
+module_paths() supplies the search path instead.
+"""
 
 _KEPT_VARIABLES: Final = (
     "PYTHONHOME",  # Python may be unable to start without it
@@ -68,7 +71,8 @@ class PosixChild:
             stdout=subprocess.PIPE,
             close_fds=True,
             pass_fds=(fd,) if path else (),
-            start_new_session=True,  # no terminal, so no Ctrl-C
+            # A new session has no terminal, so Ctrl-C does not reach the child.
+            start_new_session=True,
         )
         assert self._process.stdin is not None
         assert self._process.stdout is not None
@@ -184,7 +188,7 @@ def module_paths() -> list[str]:
 
 
 def _write_all(fd: int, data: bytes, wait_s: float, idle: Callable[[], None]) -> None:
-    """Write to a pipe; idle() is called whenever it took nothing for wait_s."""
+    """Write to a pipe. idle() is called whenever the pipe has stayed full for `wait_s`."""
     view = memoryview(data)
     writable = new_poll()
     writable.register(fd, WRITABLE)

@@ -29,7 +29,7 @@ class ControlGroups:
         self._limited = [each for each in self._groups if _number(each / "memory.max", 0)]
 
     def memory(self) -> list[tuple[int, int]]:
-        """Return the free bytes and the limit of each group that has one."""
+        """Return (free bytes, limit) for each group that has a memory limit."""
         limits = [(group, _number(group / "memory.max", 0)) for group in self._limited]
         return [(most - _used(group) + self._free_swap(), most) for group, most in limits if most]
 

@@ -6,11 +6,12 @@ only notes its calls, runs the call, puts the handler back, and then makes the c
 
 Wherever that would be less safe than the helper thread, the helper thread is used:
 
-    several signals have Python handlers   one that is back could raise before the others are
-    the program has threads of its own     one could raise here, with PyThreadState_SetAsyncExc()
-    C code or siginterrupt() has changed   signal.signal() would undo that
-      how the signal is handled
-    the call may have to wait              handlers must run meanwhile, and a second Ctrl-C get out
+* Several signals have Python handlers. A restored handler could raise before the others are
+  restored.
+* The program has threads of its own. They could raise an exception in the main thread, with
+  PyThreadState_SetAsyncExc().
+* C code or siginterrupt() has changed how the signal is handled. signal.signal() would undo that.
+* The call may have to wait. Handlers must run meanwhile, and a second Ctrl-C must end the wait.
 
 A write that began on an idle store may still have to grow the log, or find that a background thread
 has just taken it. The handler then waits for that one step, as it does in compiled code.
@@ -44,13 +45,15 @@ from marram.foundation.env.uninterrupted import listed_threads, own_threads
 T = TypeVar("T")
 
 RETRY_CALLS: Final = 100
-"""This many calls use the helper thread before a plan is made."""
+"""How many calls use the helper thread before each attempt to create a _Plan."""
 
-with suppress(ImportError):  # now, because a signal handler may raise in a later import
+# Import ctypes now, because a signal handler could raise in the middle of a later import.
+with suppress(ImportError):
     import ctypes  # noqa: F401
 
 _SIGNALS: Final = sorted(valid_signals())
-_SIGACTION: Final = {"Linux": "P128xi", "Darwin": "P4xi"}  # its fields sa_handler and sa_flags
+# The struct formats that extract sa_handler and sa_flags from a `struct sigaction`.
+_SIGACTION: Final = {"Linux": "P128xi", "Darwin": "P4xi"}
 
 
 class _StandIn:
@@ -70,7 +73,7 @@ class _StandIn:
 
 
 class _Plan:
-    """What run() replaces, for as long as the program's handlers stay as they are.
+    """Says which handler run() replaces. It is valid until the program changes its handlers.
 
     number: the signal that has a Python handler; 0 if none has.
     handlers: what getsignal() shows for all signals while the stand-in is in place.
@@ -87,7 +90,7 @@ class _Plan:
 
 
 class _Kernel:
-    """Shows what the kernel does with a signal, which Python's signal module cannot."""
+    """Reads a signal's disposition with sigaction(), which Python's signal module cannot do."""
 
     def __init__(self) -> None:
         """Raises ImportError, AttributeError or KeyError if that is impossible here."""
@@ -104,7 +107,7 @@ class _Kernel:
         return self._fields(self._room) == self._usual
 
     def learn_usual(self, number: int) -> None:
-        """Install the signal's Python handler again, see what that does, and undo it."""
+        """Record the disposition that signal.signal() sets, and then restore the previous one."""
         if self._usual is None:
             before = type(self._room)()
             self._sigaction(number, None, before)
@@ -114,7 +117,9 @@ class _Kernel:
                 self._usual = self._fields(self._room)
             except ValueError as error:
                 if error.__traceback__ and error.__traceback__.tb_next:
-                    raise  # a handler's. signal()'s own means that this is a subinterpreter
+                    # A deeper traceback means that a signal handler raised the error. If signal()
+                    # itself raised it, this is a subinterpreter, and _usual stays None.
+                    raise
             finally:
                 self._sigaction(number, before, None)
 
@@ -126,8 +131,8 @@ _calls_left = RETRY_CALLS  # until the next attempt to make a plan
 def run(work: Callable[[], T], is_brief: Callable[[], bool]) -> T:
     """Return work(), which no signal handler interrupts.
 
-    is_brief: whether work() would end without waiting for another thread or for a sync. No handler
-    interrupts that either.
+    is_brief: returns whether work() would end without waiting for another thread or for a sync. It
+        is shielded from handlers too.
     """
     notice_fork()
     plan = _plan
@@ -135,7 +140,8 @@ def run(work: Callable[[], T], is_brief: Callable[[], bool]) -> T:
         _count_call()
         return uninterrupted.run(work)
     number, stand_in = plan.number, plan.stand_in
-    if get_ident() != plan.thread or stand_in.missed is not None:  # a handler's call, or nested
+    # `missed` is set if this call is nested in another run(), or comes from a handler during one.
+    if get_ident() != plan.thread or stand_in.missed is not None:
         return uninterrupted.run(work)
     if number and not (getsignal(number) is stand_in.handler and plan.kernel.is_usual(number)):
         _drop_plan()
@@ -145,8 +151,11 @@ def run(work: Callable[[], T], is_brief: Callable[[], bool]) -> T:
     try:
         stand_in.missed = missed
         if number:
-            replaced.extend(map(signal, (number,), (stand_in,)))  # no exception loses the result
-        # Checked only now, because until now a handler could run, and install others.
+            # extend(map()) runs in C, so no handler can raise between signal() and saving its
+            # result.
+            replaced.extend(map(signal, (number,), (stand_in,)))
+        # Check the handlers only now. Until the stand-in was installed, a handler could run and
+        # install others.
         if (
             list(map(getsignal, _SIGNALS)) != plan.handlers
             or not listed_threads.keys() <= own_threads
@@ -159,7 +168,8 @@ def run(work: Callable[[], T], is_brief: Callable[[], bool]) -> T:
         uninterrupted.is_deferring = False
         try:
             if replaced and (newer := signal(number, replaced[0])) is not stand_in:
-                signal(number, newer)  # a finalizer has installed this one
+                # A finalizer has installed another handler during the call, so keep that handler.
+                signal(number, newer)
         finally:
             stand_in.missed = None
             for frame in missed:
@@ -168,7 +178,7 @@ def run(work: Callable[[], T], is_brief: Callable[[], bool]) -> T:
 
 
 def _deliver(number: int, frame: FrameType | None) -> None:
-    """Handle a missed signal as the program asks by now."""
+    """Deliver a deferred signal to the handler that is installed now."""
     handler = getsignal(number)
     if callable(handler):
         handler(number, frame)
@@ -214,7 +224,7 @@ def _drop_plan() -> None:
 
 
 def _forget_in_child() -> None:
-    """The child of a fork by another thread has no call running, whatever the main thread did."""
+    """Reset the state in a forked child. Another thread may have forked during a run()."""
     if _plan is not None:
         _plan.stand_in.missed = None
     uninterrupted.is_deferring = False

@@ -1,8 +1,9 @@
 """Keeps marram's files and connections off the descriptors 0, 1 and 2.
 
-Rule not-standard-streams: a daemon may have closed its standard streams, and what is opened next
-gets their numbers. What the program prints would then overwrite a log, or reach a server as a
-command. Redirecting a stream would replace the file, and a new process gets its own there.
+Rule not-standard-streams: a daemon may have closed its standard streams, and the next files to be
+opened get their numbers. The program's print() would then overwrite a log, or reach a server as a
+command. Redirecting a stream would replace marram's file, and so would the streams of a child
+process.
 
 Threading: any thread.
 """
@@ -19,7 +20,7 @@ STANDARD_MAX: Final = 2
 
 
 def above_standard(fd: int) -> int:
-    """Return a new descriptor, moved to a higher number if necessary. Raises OSError."""
+    """Return the newly opened `fd`, moved to a number above 2 if necessary. Raises OSError."""
     if fd > STANDARD_MAX:
         return fd
     try:

@@ -29,7 +29,8 @@ NO_FD: Final = 2**31 - 1  # no descriptor has this number: use of a closed file 
 _ZEROS = bytes(1 << 20)  # takes no physical memory, because it is never written to
 # The most that a read copies while holding the GIL: some microseconds.
 _QUICK_BYTES = knob("env.file.quick_bytes", 1 << 16)
-_NEAR_BYTES = 1 << 15  # a read that skips no more than this continues the one before it
+# A read that starts at most this far after the previous read counts as sequential.
+_NEAR_BYTES = 1 << 15
 # Without this argument, mmap keeps a copy of the descriptor.
 _NO_COPY: dict[str, Any] = {"trackfd": False} if sys.version_info >= (3, 13) else {}
 _PIECES = knob("env.file.pieces", 1024)  # the most that one pwritev() takes: IOV_MAX
@@ -66,8 +67,8 @@ class PosixFile:
     def __init__(self, path: str, fd: int) -> None:
         self.path: str = path
         self.fd: int = fd
-        # Both are looked up here, so that a write never calls stat(). stat() multiplies large
-        # integers, and Python runs signal handlers during that.
+        # Look up _has_windows and _place now, so that a write never calls stat(). stat() multiplies
+        # large integers, and Python runs signal handlers during that.
         self._has_windows = writes_in_place(os.fstat(fd).st_dev)
         self._place = place_of(fd)
         self._reads_ahead = True
@@ -97,7 +98,7 @@ class PosixFile:
             except InterruptedError:
                 continue
             if len(part) == size and not parts:
-                return part  # nearly always
+                return part  # the usual case
             parts.append(part)
             size -= len(part)
             offset += len(part)
@@ -105,9 +106,10 @@ class PosixFile:
                 return b"".join(parts)
 
     def _advise(self, size: int, offset: int) -> None:
-        """Let the kernel read ahead only while reads from the disk are long or follow each other.
+        """Enable the kernel's read-ahead only while reads from the disk are long or sequential.
 
-        By itself it also does so beside any cached page, which adds a fifth to random reads.
+        By default the kernel also reads ahead next to any cached page, which adds a fifth to the
+        cost of random reads.
         """
         is_sequential = size > _QUICK_BYTES or 0 <= offset - self._read_until <= _NEAR_BYTES
         self._read_until = offset + size
@@ -128,7 +130,7 @@ class PosixFile:
             except InterruptedError:
                 continue
             if done == len(data):
-                return  # nearly always
+                return  # the usual case
             if done == 0:
                 raise OSError(errno.EIO, "the device took no bytes", self.path)
             data = memoryview(data).cast("B")[done:]
@@ -155,13 +157,14 @@ class PosixFile:
             if not self._reserve(offset, size):
                 self._fill(before, offset + size)
         except OSError:
-            # ext4 grows the file piece by piece: a disk that fills up half-way leaves some of it.
+            # Undo a partial allocation: ext4 leaves the file longer if the disk fills up halfway.
             if self.size() > before:
                 os.ftruncate(self.fd, before)
             raise
 
     def prewrite(self, offset: int, size: int) -> None:
-        # Page by page: one large write makes one large page, and each sync would walk all of it.
+        # Write page by page. One large write would create one large page in the page cache, and
+        # each sync would walk all of it.
         stop = offset + size
         while self._has_windows and offset < stop:
             size = min(mmap.PAGESIZE - offset % mmap.PAGESIZE, stop - offset)
@@ -171,7 +174,8 @@ class PosixFile:
     def window(self, offset: int, size: int) -> MappedRange | None:
         if not self._has_windows:
             return None
-        if not _NO_COPY and _would_be_standard(self.fd):  # mmap() keeps a copy of the descriptor
+        # Before Python 3.13, mmap() duplicates the descriptor (rule not-standard-streams).
+        if not _NO_COPY and _would_be_standard(self.fd):
             return None
         # Write the range once with pwrite(), so that any failure happens here, where it can be
         # reported, and without the GIL. This also brings the pages into memory: copying 192 bytes
@@ -180,7 +184,8 @@ class PosixFile:
         skip = offset % mmap.ALLOCATIONGRANULARITY
         try:
             mapped = mmap.mmap(self.fd, skip + size, offset=offset - skip, **_NO_COPY)
-        except (OSError, ValueError):  # no memory for it, or a limit on mappings
+        except (OSError, ValueError):
+            # The process is out of memory, or has reached its limit of mappings.
             return None
         return memoryview(mapped)[skip:]
 
@@ -211,11 +216,12 @@ class PosixFile:
     def __del__(self) -> None:
         try:  # noqa: SIM105 - at exit, `suppress` may be gone
             self.close()
-        except AttributeError:  # a frozen program's `os` is gone at its exit, which closes the file
+        except AttributeError:
+            # In a frozen program, `os` may be torn down at exit. The exit closes the file anyway.
             pass
 
     def _write_in_steps(self, pieces: list[bytes], offset: int) -> None:
-        """write_pieces() in the background: other threads get the processor between the steps."""
+        """Like write_pieces(), for a background thread: yield the processor between the steps."""
         for piece in pieces:
             for start in range(0, len(piece), _STEP_BYTES):
                 if start:
@@ -240,7 +246,7 @@ class PosixFile:
 
 
 def _would_be_standard(fd: int) -> bool:
-    """Whether a copy of this descriptor would get a standard stream's number, or none at all."""
+    """Whether dup(fd) would fail, or return the number of a standard stream."""
     try:
         copy = os.dup(fd)
     except OSError:
@@ -251,7 +257,11 @@ def _would_be_standard(fd: int) -> bool:
 
 @functools.cache
 def _link_of(fd: int) -> str:
-    """Cached from a file's opening on: Python runs signal handlers while it formats a number."""
+    """Return the descriptor's link in /proc.
+
+    The result is cached when the file is opened. Python runs signal handlers while it formats a
+    number, which must not happen during a write.
+    """
     return f"/proc/self/fd/{fd}"
 
 

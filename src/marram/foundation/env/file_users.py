@@ -57,7 +57,8 @@ def make_directory(path: str, *, dir_fd: int | None = None) -> None:
         os.mkdir(name, _DIRECTORY_MODE, dir_fd=folder)
         fd = os.open(name, os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
         try:
-            if not os.listdir(fd):  # if it has entries, it was swapped for another directory
+            # If the new directory has entries, another process has swapped it for an existing one.
+            if not os.listdir(fd):
                 _give(fd, folder)
         finally:
             os.close(fd)
@@ -109,5 +110,6 @@ def _folder(path: str, dir_fd: int | None) -> Iterator[tuple[str, int]]:
 
 def _give(fd: int, folder: int) -> None:
     about = os.fstat(folder)
-    with suppress(OSError):  # fails on some network file systems, and for some users in containers
+    # fchown() fails on some network file systems, and for some users in containers.
+    with suppress(OSError):
         os.fchown(fd, about.st_uid, about.st_gid)

@@ -32,7 +32,7 @@ def is_patched() -> bool:
 
 
 class GreenTask:
-    """A Task in a patched process. Unlike with threading.Thread, the starter goes on at once."""
+    """A Task in a patched process. Unlike Thread.start(), starting it never yields."""
 
     __slots__ = ("_ended", "_forks")
 
@@ -52,7 +52,9 @@ class GreenTask:
                 _running.add(greenlet)
                 work()
         except BaseException:
-            if self._forks == forks.fork_count():  # else its clean-up has met closed descriptors
+            # Ignore errors in a forked child, where the task's clean-up finds its descriptors
+            # closed.
+            if self._forks == forks.fork_count():
                 raise
         finally:
             _running.discard(greenlet)
@@ -63,7 +65,8 @@ _running: Final[set[Any]] = set()  # the greenlets of GreenTasks
 
 
 def _end_in_child() -> None:
-    # Not at once: their clean-up may let other greenlets run, even in a child that is to exec().
+    # Only schedule the throw(). The tasks' clean-up may let other greenlets run, which must not
+    # happen in a child that is about to exec().
     while _running:
         _thread.start_new_thread(_running.pop().throw, ())
 

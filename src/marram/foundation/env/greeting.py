@@ -42,5 +42,5 @@ class Secrets(NamedTuple):
         return int(pid) if compare_digest(secret, self.of_client) else 0
 
     def is_answer(self, answer: bytes) -> bool:
-        """Whether these first bytes are the owner's."""
+        """Whether `answer`, the first bytes from the listener, is the owner's secret."""
         return compare_digest(answer, self.of_owner)

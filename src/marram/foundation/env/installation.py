@@ -17,7 +17,7 @@ def install_command(extra: str) -> str:
 
 
 def pip_command(package: str) -> str:
-    """Return the command that installs a package. An environment that uv has made has no pip."""
+    """Return the command that installs a package: uv in environments of uv, which lack pip."""
     try:
         with open(os.path.join(sys.prefix, "pyvenv.cfg"), "rb") as file:
             is_of_uv = any(line.startswith(b"uv = ") for line in file)
@@ -26,5 +26,6 @@ def pip_command(package: str) -> str:
     if is_of_uv:
         return f'uv pip install --python "{sys.executable}" {package}'
     python = sys.executable or "python"
-    quote = '"' if " " in python else ""  # only then: PowerShell does not run a quoted name
+    # Quote the path only if necessary, because PowerShell does not run a quoted name.
+    quote = '"' if " " in python else ""
     return f"{quote}{python}{quote} -m pip install {package}"

@@ -71,7 +71,8 @@ def invalidate_all(env: Env, directory: str) -> None:
     path = f"{directory}/{OWNER_TOUCHES}"
     if not env.exists(path):
         return
-    if size_of(env, path) < _BYTES:  # a full disk has cut it short, so no process has mapped it
+    # A full disk has left the file incomplete, so no process can have mapped it.
+    if size_of(env, path) < _BYTES:
         env.remove(path)
         return
     file = env.open(path, write=True)
@@ -102,7 +103,9 @@ class KeyVersions:
         self.identity: tuple[int, int] = status.st_dev, status.st_ino
         self._counts = counts
         self._status = status
-        self._path = None if counts[ALL] >> _HALF_BITS else path  # unless the kernel marks its end
+        # A nonzero upper half means that the kernel marks the owner's death. Otherwise generation()
+        # has to check that the file is still at `path`.
+        self._path = None if counts[ALL] >> _HALF_BITS else path
         self._never_twice = 1 << 62
 
     def count_of(self, key: bytes) -> int:
@@ -114,10 +117,12 @@ class KeyVersions:
         return self._counts[index]
 
     def generation(self) -> int:
-        """The counter for all keys. It costs a stat() where the kernel marks no owner's end."""
+        """Return the counter for all keys. Without mark_thread_end(), this costs a stat()."""
         if self._path is None or self._is_in_place(self._path):
             return self._counts[ALL]
-        self._never_twice += 2  # no owner counts here any more; 1 would look like an own write
+        # No owner updates this file any more, so never return the same number twice. The step is 2
+        # because a reader would take a step of 1 for its own write.
+        self._never_twice += 2
         return self._never_twice
 
     def _is_in_place(self, path: str) -> bool:
@@ -127,7 +132,7 @@ class KeyVersions:
             return False
 
     def shared_values(self, before: SharedValues | None) -> SharedValues | None:
-        """Map the owner's copies of values, unless they are `before`; None if that fails."""
+        """Map the owner's shared values, or reuse `before` if it has them; None on failure."""
         if before is not None and before.address == self._address:
             return before
         with suppress(OSError):
@@ -143,7 +148,8 @@ class KeyVersions:
 class KeyVersionWriter:
     """The counters, as the owner writes them. Create it on a thread that lasts until exit.
 
-    changed: the last keys whose copies in shared memory were ended by a change, oldest first.
+    changed: the most recent keys whose copies in shared memory a write has invalidated, oldest
+        first.
     """
 
     __slots__ = ("_counts", "_fd", "_is_mapped", "_place", "_values", "changed")
@@ -154,16 +160,19 @@ class KeyVersionWriter:
         flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
         self._fd = fd = open_file(f"{directory}/{OWNER_TOUCHES}", flags)
         try:
-            while (size := os.fstat(fd).st_size) < _BYTES:  # a nearly full disk takes only a part
+            # On a nearly full disk, pwrite() may write only a part.
+            while (size := os.fstat(fd).st_size) < _BYTES:
                 os.pwrite(fd, bytes(_BYTES - size), size)
             self._place = system.place_of(fd)
             mapped = mmap.mmap(fd, _BYTES)
-            # On other file systems pwrite() is used: a write through mmap can't report a full disk.
+            # Unless the file system writes in place, use pwrite(): a write through mmap can't
+            # report a full disk.
             self._is_mapped = writes_in_place(os.fstat(fd).st_dev)
             self._counts: memoryview | array[int] = (
                 memoryview(mapped).cast("Q") if self._is_mapped else array("Q", bytes(mapped))
             )
-            mark = mark_thread_end(mapped, _UPPER_HALF)  # invalidates all keys if we are killed
+            # Have the kernel invalidate all keys if this process is killed.
+            mark = mark_thread_end(mapped, _UPPER_HALF)
             self._counts[ALL] = self._counts[ALL] % (1 << _HALF_BITS) | mark << _HALF_BITS
             self._add(ALL)
             self._values = _shared_values(fd)
@@ -199,7 +208,8 @@ class KeyVersionWriter:
     def close(self) -> None:
         """Invalidate all keys one last time and close the file; idempotent."""
         if self._fd != NO_FD:
-            with suppress(OSError):  # on a full disk, the thread's end invalidates them instead
+            # If the disk is full, the kernel still invalidates all keys when the thread ends.
+            with suppress(OSError):
                 self.invalidate_all()
             fd, self._fd = self._fd, NO_FD
             os.close(fd)
@@ -214,11 +224,12 @@ class KeyVersionWriter:
 
 
 def _shared_values(fd: int) -> SharedValueWriter | None:
-    """Create the memory for values, and write its address to the counters' file; or None."""
+    """Create the shared memory for values, and write its address to `fd`; None on failure."""
     try:
         values = SharedValueWriter()
     except OSError:
         return None
-    with suppress(OSError):  # on a full disk, readers do without it
+    # If the disk is full, readers don't get the address, and ask the owner for each value.
+    with suppress(OSError):
         os.pwrite(fd, values.address, _BYTES)
     return values

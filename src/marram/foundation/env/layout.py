@@ -61,13 +61,13 @@ OWNER_LOG = "owner.log"
 OWNER_TOUCHES = "owner.touches"
 OWNER_BACKUP = "owner.backup"
 OWNER_WATCH = "owner.watch."
-"""The beginning of the names of these files."""
+"""The prefix of the names of watch files (watch_files.py)."""
 LOST_FOUND = "lost+found"
 """A new file system has this in its root, and that root may be a store's directory."""
 KEPT = frozenset((LOST_FOUND, ".gitkeep", ".keep", ".gitignore", "CACHEDIR.TAG"))
-"""What marram never removes. Projects and tools mark a directory with these files."""
+"""Names that marram never removes. Projects and tools mark a directory with these files."""
 LEFT_BY_SYSTEM = KEPT | {".DS_Store"}
-"""A directory that has only these counts as empty. macOS's Finder leaves the last."""
+"""A directory that has only these names counts as empty. macOS's Finder creates .DS_Store."""
 
 _NAMES = frozenset(
     {
@@ -244,7 +244,7 @@ def open_required(env: FileSource, path: str) -> File:
 
 
 def read_start(env: Env, path: str) -> bytes:
-    """Read the first 32 bytes of a file, which is all of a number or a word. Raises OSError."""
+    """Read the first 32 bytes of a file, enough for one number or word. Raises OSError."""
     file = env.open(path)
     try:
         return file.read(32, 0)
@@ -271,7 +271,8 @@ def write_new(env: Env, path: str, text: Callable[[File], bytes]) -> None:
 
     text: called with the new file; returns its contents.
     """
-    if env.exists(path):  # left by a crash before put_in_place()
+    # A crash before put_in_place() may have left this file.
+    if env.exists(path):
         env.remove(path)
     file = env.open(path, write=True, create=True)
     try:

@@ -23,11 +23,11 @@ _PLAIN: Final = re.compile(r"[\w./-]{1,103}", re.ASCII)  # 103 bytes is macOS's 
 def plain_path(directory: str, name: str) -> str:
     """Return a path to directory/name that fits a socket's address and needs no escapes in a URL.
 
-    directory: an absolute path. Raises OSError if that takes a link, and none can be made.
+    directory: an absolute path. Raises OSError if a link is needed and cannot be created.
     """
     if _PLAIN.fullmatch(path := f"{directory}/{name}"):
         return path
-    # Not $TMPDIR, which may be the very path that is too long.
+    # Don't use $TMPDIR, which may itself be too long.
     folder = f"/tmp/marram-{os.geteuid()}"
     with suppress(FileExistsError):
         os.mkdir(folder, 0o700)
@@ -37,7 +37,8 @@ def plain_path(directory: str, name: str) -> str:
         raise PermissionError(errno.EACCES, why, folder)
     link = f"{folder}/{hashlib.sha256(os.fsencode(directory)).hexdigest()[:24]}"
     try:
-        os.utime(link, follow_symlinks=False)  # cleaners of /tmp go by age
+        # Touch the link, because cleaners of /tmp remove files by age.
+        os.utime(link, follow_symlinks=False)
     except FileNotFoundError:
         with suppress(FileExistsError):
             os.symlink(directory, link)

@@ -1,4 +1,4 @@
-"""What Linux does in its own way. macos.py has the same names, and current.py chooses one of them.
+"""The Linux-specific parts. macos.py defines the same names, and current.py picks the module.
 
 Not here: calls that all POSIX systems share (posix.py, processes.py), and services of Linux that
 marram can do without (kernel.py).
@@ -48,13 +48,13 @@ __all__ = [
 ]
 
 IS_POSIX: Final = True
-"""Whether posix.py and posix_processes.py work here. Only this package asks."""
+"""Whether posix.py and posix_processes.py work here. Only this package reads the flag."""
 
 HAS_FILE_MODES: Final = True
 """Whether a file's mode says which users may read it."""
 
 HAS_UNIX_SOCKETS: Final = True
-"""Whether owner.sock is one. Otherwise it names a TCP port (greeting.py)."""
+"""Whether owner.sock is a Unix socket. If not, that file names a TCP port (greeting.py)."""
 
 REMOVES_OPEN_DIRECTORIES: Final = True
 """Whether a directory can be removed while a process has its store open."""
@@ -66,12 +66,13 @@ SOCKETS_MAX: Final[int | None] = None
 """How many sockets a server's event loop can wait for; None for as many as it may open."""
 
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
-"""The signals that ask a process to end in order."""
+"""The signals that request a graceful shutdown."""
 
 SYNC_NEEDS_WRITE: Final = False
 """Whether only a file that is open for writing can be synced."""
 
-O_LOOKUP: Final = getattr(os, "O_PATH", 0)  # unknown systems import this module, too
+# O_PATH may be missing, because unknown systems import this module too.
+O_LOOKUP: Final = getattr(os, "O_PATH", 0)
 """The flag that opens a directory only to look up names in it."""
 
 SOCKET_PATH_MAX: Final = 107
@@ -84,16 +85,19 @@ _UCRED: Final = struct.Struct("3i")  # pid, uid, gid: unix(7)
 
 
 def require(feature: str, advice: str) -> None:
-    """Raise UnsupportedSystem on a system that has only the library and a single server."""
+    """Raise UnsupportedSystem if this system lacks `feature`. Linux has every feature."""
 
 
 def this_user() -> int:
-    """The user that this process runs as, in the numbers of stat()."""
+    """Return the id of this process's user, comparable with stat()'s st_uid."""
     return os.geteuid()
 
 
 def opener(path: str, flags: int) -> int:
-    """For open(): the file can be renamed or removed while it is open. A new one has mode 0600."""
+    """An `opener` for open(), whose files can be renamed or removed while they are open.
+
+    A new file gets mode 0600.
+    """
     return os.open(path, flags, 0o600)
 
 
@@ -123,7 +127,9 @@ def lock_holder(fd: int) -> int:
             if " FLOCK " in line and int(inode) == status.st_ino:
                 found = int(pid)
                 if place == device:
-                    break  # on btrfs the device never matches: stat() reports a different one
+                    # Prefer a match on the device, but don't require it: on btrfs, stat() reports a
+                    # different device.
+                    break
     return found
 
 
@@ -156,11 +162,16 @@ def short_path(directory: str) -> Iterator[str]:
 
 
 def admit_to_socket(name: str, folder: int, mode: int) -> None:
-    """Give a socket that was just bound the mode, and its directory's owner. Raises OSError."""
+    """Set the mode of a newly bound socket. As root, also give it to the owner of `folder`.
+
+    Raises OSError.
+    """
     fd = os.open(name, O_LOOKUP | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
     try:
-        if stat.S_ISSOCK(os.fstat(fd).st_mode):  # it may have been swapped for another file
-            with suppress(FileNotFoundError):  # a chroot without /proc
+        # Another process may have swapped the socket for another file.
+        if stat.S_ISSOCK(os.fstat(fd).st_mode):
+            # A chroot may have no /proc.
+            with suppress(FileNotFoundError):
                 os.chmod(f"/proc/self/fd/{fd}", mode)
                 if not os.geteuid():
                     about = os.fstat(folder)

@@ -11,7 +11,7 @@ LOCK contains one line of JSON. While the store is open, it names the owner ("pi
 "started_ms", "address"). After a clean close it is the close note, "closed", which says how far the
 last log was synced. A note without a valid checksum is ignored. A stale note is still true, because
 logs only grow; code that truncates a log removes the note first (forget_note()). A shorter line is
-padded with spaces, so that the next owner finds room for its own on a full disk.
+padded with spaces, so that the next owner can write its own line even on a full disk.
 
 Not here: the locking itself (Env.lock()).
 Threading: the callers serialize.
@@ -65,7 +65,8 @@ class DirectoryLock:
         path = f"{directory}/{LOCK}"
         before: DirectoryLock | None = None
         while True:
-            # Look first: its close may end right after the attempt.
+            # Look up a dropped handle before trying the lock, because its close() may finish right
+            # after a failed attempt.
             lost = _lost[directory]() if directory in _lost else None
             try:
                 return cls(directory, env.lock(path, write=write, alone=alone))
@@ -76,7 +77,8 @@ class DirectoryLock:
                 if pid != env.pid() or lost is None or lost is before or lost._leaving is None:
                     raise _locked(env, directory, pid) from None
                 before = lost
-                lost._leaving.join()  # a dropped handle of this process is closing: wait, retry
+                # A dropped handle of this process is still closing. Wait for it, and retry.
+                lost._leaving.join()
 
     def read_note(self) -> CloseNote | None:
         """The note of the last clean close, or None if there is no intact one. Raises OSError."""
@@ -100,7 +102,8 @@ class DirectoryLock:
 
     def forget_note(self) -> None:
         """Remove the note of an earlier close, durably. Raises OSError."""
-        size_bytes = len(_read_text(self.env, self._directory))  # the disk may have no more room
+        # Write no more than the file has now, because the disk may be full.
+        size_bytes = len(_read_text(self.env, self._directory))
         self._write(self._owner[:size_bytes]).sync()
 
     def release(self) -> None:
@@ -112,7 +115,8 @@ class DirectoryLock:
 
         A finalizer must not wait: it may have interrupted the very work that close() waits for.
         """
-        with suppress(RuntimeError):  # no more threads: the lock then ends with the process
+        # If no thread can be started, the lock is held until the process ends.
+        with suppress(RuntimeError):
             self._leaving = self.env.start("marram-close", close)
             _lost[self._directory] = ref(self)
 
@@ -157,7 +161,8 @@ def _read_fields(env: Env, directory: str) -> dict[str, object]:
     """The fields in LOCK; empty if the file is missing or damaged. Raises OSError."""
     try:
         fields = json.loads(_read_text(env, directory))
-    except (ValueError, RecursionError):  # never written, or damaged; the text is optional
+    except (ValueError, RecursionError):
+        # LOCK was never written, or is damaged. Its text is only informative.
         return {}
     return fields if isinstance(fields, dict) else {}
 
@@ -169,13 +174,15 @@ def _locked(env: Env, directory: str, pid: int) -> Locked:
         fields = _read_fields(env, directory)
     recorded_pid = fields.get("pid")
     if not pid and isinstance(recorded_pid, int):
-        pid = recorded_pid  # on another machine, or in another container
+        # The kernel reports no holder on another machine or in another container, so trust LOCK.
+        pid = recorded_pid
     if not pid:
         return Locked(f"{directory} is in use by another handle; {_SHARE}")
     where, share = f"pid {pid}", _SHARE
     if pid == env.pid():
         where, share = f"this process, pid {pid}", "use the handle that has it, or close that first"
-    if pid != recorded_pid:  # an earlier owner's text: the present one has not written its own yet
+    # LOCK still has an earlier owner's text, because the current owner has not written it yet.
+    if pid != recorded_pid:
         return Locked(f"{directory} is in use by {where}; {share}", pid)
     host, address = fields.get("host"), fields.get("address")
     if host != env.hostname():

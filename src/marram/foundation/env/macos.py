@@ -1,4 +1,4 @@
-"""What macOS does in its own way. linux.py has the same names, and says what they mean.
+"""The macOS-specific parts. linux.py defines the same names, and documents them.
 
 * fsync() leaves data in the drive's cache there. Every sync is F_FULLFSYNC, so that `sync` promises
   the same as on Linux.
@@ -39,7 +39,8 @@ STOP_SIGNALS: Final = linux.STOP_SIGNALS
 SYNC_NEEDS_WRITE: Final = False
 O_LOOKUP: Final = os.O_RDONLY
 SOCKET_PATH_MAX: Final = 103
-DRAINS_AFTER_SHUTDOWN: Final = False  # it discards both, and tells the peer nothing
+# After SHUT_RD, macOS discards both received and future data, and the peer gets no error.
+DRAINS_AFTER_SHUTDOWN: Final = False
 
 _F_GETPATH: Final = 50
 _F_FULLFSYNC: Final = 51
@@ -156,7 +157,7 @@ def _ask(pid: int, flavor: int, answer: struct.Struct) -> tuple[int, int]:
 
 
 def peer_of(sock: socket.socket) -> tuple[int, int]:
-    """(pid, uid) of the process at the other end of a Unix socket. pid is 0 once that is closed."""
+    """(pid, uid) of the peer of a Unix socket. pid is 0 once the peer has closed its end."""
     (uid,) = _XUCRED.unpack(sock.getsockopt(_SOL_LOCAL, _LOCAL_PEERCRED, _XUCRED.size))
     try:
         return sock.getsockopt(_SOL_LOCAL, _LOCAL_PEERPID), uid
@@ -175,10 +176,11 @@ def short_path(directory: str) -> Iterator[str]:
 
 
 def admit_to_socket(name: str, folder: int, mode: int) -> None:
-    """Give a socket that was just bound the mode. Raises OSError.
+    """Set the mode of a newly bound socket. Raises OSError.
 
-    A socket can only be changed by its name here, under which the directory's owner could put
-    another file. So root changes nothing in another user's directory, and keeps the socket.
+    macOS can change a socket only by its name, and the directory's owner could put another file
+    under that name. So root changes nothing in another user's directory, and remains the socket's
+    owner.
     """
     if os.geteuid() or not os.fstat(folder).st_uid:
         os.chmod(name, mode, dir_fd=folder, follow_symlinks=False)

@@ -12,15 +12,15 @@ import select
 from collections.abc import Collection
 from typing import Final, Protocol
 
-# As on Linux and macOS. eventlet removes these names together with select.poll().
+# The values of POLLIN and POLLOUT on Linux and macOS. eventlet removes those names from `select`.
 READABLE: Final = 1
 WRITABLE: Final = 4
 
 
 def wait_readable(fds: Collection[int], timeout_s: float | None) -> list[int]:
-    """Return the descriptors that are readable or have ended; none after the timeout.
+    """Return the descriptors that are readable or at end of file; [] after the timeout.
 
-    One that another thread has closed may be among them, or raise OSError.
+    A descriptor that another thread has closed may be in the result, or cause an OSError.
     """
     poll = new_poll()
     for fd in fds:
@@ -41,7 +41,7 @@ class Poll(Protocol):
 
 
 def new_poll() -> Poll:
-    """Return select.poll(), or the same on select(): eventlet and Windows have only that."""
+    """Return select.poll(), or an emulation on select() for eventlet and Windows, which lack it."""
     return select.poll() if hasattr(select, "poll") else _SelectPoll()
 
 

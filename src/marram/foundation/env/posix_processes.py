@@ -2,11 +2,12 @@
 
 * A process started here is detached. No parent has to wait for it, and neither Ctrl-C nor a hang-up
   of this terminal ends it. It inherits only the descriptors that it was given.
-* Where this process adopts orphans, as pid 1 does, an ended one is its zombie until the next start.
-* It stays in this process's session. The scheduler divides CPU time by session, and in a session of
-  its own each durable write took several times as long.
-* A forked child keeps no copy of its parent's listening sockets, pipes or lock files. With one, it
-  would look like an owner that never answers.
+* If this process adopts orphans, as pid 1 does, a detached process that has ended stays a zombie
+  until the next start_detached().
+* A detached process stays in this process's session. The scheduler divides CPU time by session, and
+  in a session of its own each durable write took several times as long.
+* A forked child keeps no copy of its parent's listening sockets, pipes or lock files. With such a
+  copy, it would look like an owner that never answers.
 
 Not here: what the processes say to each other, and when one is started (marram/shared).
 Threading: functions from any thread; each object from one thread at a time.
@@ -17,7 +18,8 @@ from __future__ import annotations
 from marram.foundation.env.posix import stopped_owner as stopped_owner  # noqa: PLC0414
 
 # isort: split
-# That comes first, because it says what marram needs on a system without these.
+# posix.py is imported first, because it raises a clear error on a system that lacks the modules
+# below.
 import fcntl
 import os
 import posix
@@ -73,12 +75,13 @@ class Descriptor:
     __slots__ = ("fd", "is_polled")
 
     secrets: Secrets | None = None
-    """What the clients of a listener have to prove; None if the kernel knows their user."""
+    """The secrets that a listener's clients must know; None if the kernel reports their user."""
 
     def __init__(self, fd: int) -> None:
         """Call this under forks.postponed(); see _keep()."""
         self.fd: int = fd
-        self.is_polled = False  # another thread may be waiting for it when it is closed
+        # Set is_polled if another thread may be waiting on the descriptor when it is closed.
+        self.is_polled = False
         _own.add(self)
 
     def read(self, size: int) -> bytes:
@@ -103,8 +106,9 @@ class Descriptor:
             fd, self.fd = self.fd, NO_FD
             if fd != NO_FD:
                 _own.discard(self)
-                # gevent's os.close() ends such waits, but closes only at the hub's next event. An
-                # idle process has none, and the other end of a pipe would wait for ever.
+                # gevent's os.close() wakes the waiters on a descriptor, but delays the close until
+                # the hub's next event. In an idle process, the other end of a pipe would wait for
+                # ever. So use os.close() only if there may be a waiter.
                 (os.close if self.is_polled else posix.close)(fd)
 
     def __enter__(self) -> Self:
@@ -122,7 +126,8 @@ def _keep(make: Callable[[], Sequence[int]]) -> list[Descriptor]:
 
 def _forget_in_child() -> None:
     for own in list(_own):
-        with suppress(OSError):  # a host that forks in C may have closed it
+        # A host that forks in C may have closed the descriptor already.
+        with suppress(OSError):
             own.close()
 
 
@@ -148,7 +153,7 @@ def lock(fd: int, *, alone: bool = True, waits: bool = False) -> bool:
 
 
 def unlock(fd: int) -> None:
-    """End the lock, if there is one. Closing may not: a forked child has a copy."""
+    """Release the lock, if it is held. Closing is not enough if a forked child has a copy."""
     fcntl.flock(fd, fcntl.LOCK_UN)
 
 
@@ -202,7 +207,8 @@ def listen(directory: str, name: str) -> Descriptor:
         with _short(directory) as folder, socket.socket(socket.AF_UNIX) as sock:
             with suppress(FileNotFoundError):
                 os.unlink(f"{folder}/{name}")
-            with suppress(OSError):  # macOS refuses; no client gets in before listen() anyway
+            # macOS refuses fchmod() here. That is harmless: no client can connect before listen().
+            with suppress(OSError):
                 os.fchmod(sock.fileno(), 0o600)  # bind() gives the file this mode, less the umask
             sock.bind(f"{folder}/{name}")
             admit_to_socket(f"{folder}/{name}")
@@ -281,13 +287,13 @@ def start_detached(module: str, argument: str, inherited: Sequence[int], log: st
     command += [" ".join(map(str, inherited)), *module_paths()]
     flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW
     with _keep(lambda: [open_file(log, flags)])[0] as output:
-        # A descriptor stays open across exec() once dup2() has made it, here by way of 0.
+        # dup2() clears the close-on-exec flag, so copy each inherited descriptor to 0 and back.
         copies = [pair for fd in inherited for pair in ((fd, 0), (0, fd))]
         copies += [(output.fd, 1), (output.fd, 2)]
         actions: list[tuple[Any, ...]] = [(os.POSIX_SPAWN_DUP2, *pair) for pair in copies]
         actions.append((os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0))
-        # Not through `subprocess` or `os`. gevent replaces them, with a fork that runs Python's
-        # hooks, and with waits that work only on the main thread.
+        # Avoid `subprocess` and `os`. gevent patches them with a fork that runs Python's hooks, and
+        # with waits that work only on the main thread.
         pid = posix.posix_spawn(
             command[0],
             command,
@@ -297,7 +303,8 @@ def start_detached(module: str, argument: str, inherited: Sequence[int], log: st
             setsigmask=(),
         )
     code = 0
-    with suppress(ChildProcessError):  # the host reaps all children
+    # waitpid() fails if the host program reaps all children itself.
+    with suppress(ChildProcessError):
         code = os.waitstatus_to_exitcode(posix.waitpid(pid, 0)[1])
     _groups.add(pid)
     _reap()
@@ -305,7 +312,8 @@ def start_detached(module: str, argument: str, inherited: Sequence[int], log: st
         raise ChildProcessError(f"{command[0]} ended with code {code}; see {log}")
 
 
-_groups: set[int] = set()  # of the detached processes that this process may have adopted
+# The process groups of the detached processes that this process may have adopted.
+_groups: set[int] = set()
 forks.in_child(_groups.clear)
 
 
@@ -333,11 +341,12 @@ def is_log_held(log: str) -> bool:
 
 
 def bound_log(size_max: int, fd: int = 2) -> None:
-    """In a detached process: if the log exceeds `size_max` bytes, keep half that, from its end."""
+    """In a detached process: cut a log above `size_max` bytes to its last size_max / 2 bytes."""
     size = os.fstat(fd).st_size
     if size > size_max:
         rest = os.pread(fd, size_max // 2, size - size_max // 2)
-        os.ftruncate(fd, 0)  # it is open for appending
+        # The log is open for appending, so the next write starts at offset 0.
+        os.ftruncate(fd, 0)
         os.write(fd, rest[rest.find(b"\n") + 1 :])
 
 

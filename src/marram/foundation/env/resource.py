@@ -31,14 +31,18 @@ from marram.foundation.env.forks import fork_count
 
 
 class Resource:
-    """The base of all that a handle's close() closes. is_closing: it is closing or closed."""
+    """The base class of the objects that a handle's close() closes.
+
+    is_closing: the resource is closing or closed.
+    """
 
     def __init__(self, env: Env) -> None:
         self.is_closing: bool = False
         self._env = env
-        self._is_made_at_exit = sys.is_finalizing()  # no other thread has used it
+        # No other thread can have used a resource that is created during the interpreter's exit.
+        self._is_made_at_exit = sys.is_finalizing()
         self._job_locks: dict[int, threading.RLock] = {}  # by fork_count()
-        self._is_job_running = self._is_closed = False  # written under this process's lock
+        self._is_job_running = self._is_closed = False  # written under a lock of _job_locks
         self._unreported: list[Exception] = []  # the job's error; replaced when a caller gets it
 
     def check_not_closing(self) -> None:
@@ -62,22 +66,25 @@ class Resource:
             if not self._is_closed:
                 self._run_shielded(lambda: self._job(errors))
         except RuntimeError:
-            if self._is_closed:  # a signal handler has raised it
+            # The job has run, so the error came from a signal handler.
+            if self._is_closed:
                 raise
-            self._job(errors)  # no thread can be started
+            # No thread could be started, so run the job unshielded.
+            self._job(errors)
         self._report(errors)
 
     def start_close(self, on_end: Callable[[], None]) -> Callable[[], None]:
-        """close() without waiting: the job gets a thread of its own, which then calls on_end().
+        """Start closing on a new thread, which calls on_end() when it is done.
 
-        Returns the function to call after that, which raises what close() does.
+        Returns a function to call after on_end(). That function raises what close() would raise.
         """
         if sys.is_finalizing():  # a new thread would never run
             on_end()
             return self.close
         errors, thread, ended = self._unreported, None, threading.Event()
-        # The caller may be cancelled, and an Env's threads are daemons. atexit would not hold up
-        # a forked child of multiprocessing.
+        # This non-daemon thread delays the exit until the job ends. The caller may be cancelled,
+        # and an Env's threads are daemons. atexit is not enough, because a forked child of
+        # multiprocessing skips it.
         exit_guard = threading.Thread(target=ended.wait, name="marram-exit", daemon=False)  # noqa: TID251 - no daemon
 
         def work() -> None:
@@ -104,7 +111,7 @@ class Resource:
         return finish
 
     def _refuse_calls(self) -> None:
-        """Make calls raise Closed, also those that wait. It may be called again, on any thread."""
+        """Make new and waiting calls raise Closed. May be called repeatedly, on any thread."""
 
     def _release(self) -> None:
         """The rest of close(), which may block. It is called after _refuse_calls()."""
@@ -117,7 +124,8 @@ class Resource:
         self._env.uninterrupted(job)
 
     def _job(self, errors: list[Exception]) -> None:
-        # Reentrant for a finalizer, and made only now (rule look-up-late).
+        # The lock is reentrant because a finalizer may call close() during the job. It is created
+        # only now (rule look-up-late).
         with self._job_locks.setdefault(fork_count(), threading.RLock()):
             if self._is_closed or self._is_job_running:
                 return
@@ -127,7 +135,9 @@ class Resource:
                 self._release()
             except Exception as error:
                 errors.append(error)
-            finally:  # a greenlet has no shield: after an interrupt, the next close() goes on
+            finally:
+                # A signal handler can interrupt the job in a greenlet. The next close() then runs
+                # it again.
                 self._is_job_running = False
             self._is_closed = True
 

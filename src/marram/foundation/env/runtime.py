@@ -90,7 +90,7 @@ class Runtime:
         self._failed_threads: dict[str, str] = {}
 
     def serve_process(self) -> None:
-        """Become the default env, whose failed threads every other one reports, too."""
+        """Make this the default env. Every other env also reports this env's failed threads."""
         Runtime._of_process = self
         forks.in_child(lambda: self._failed_threads.clear())  # noqa: PLW0108 - it is replaced
 
@@ -120,25 +120,28 @@ class Runtime:
         try:
             work()
         except BaseException as error:
-            # A new dict, because another thread may be iterating over the old one.
+            # Replace the dict, because another thread may be iterating over it.
             self._failed_threads = {**self._failed_threads, name: repr(error)}
-            raise  # for threading.excepthook, which prints the traceback
+            # Let threading.excepthook print the traceback.
+            raise
 
     if TYPE_CHECKING:
 
         def uninterrupted(self, work: Callable[[], T]) -> T: ...
     else:
-        uninterrupted = staticmethod(
-            run_uninterrupted
-        )  # a method would be one more frame of the interpreter
+        # A method that forwards the call would add an interpreter frame.
+        uninterrupted = staticmethod(run_uninterrupted)
 
     def pause(self) -> None:
-        # sleep(0) drops the GIL for 60 us. A waiting thread on an idle core can take longer to wake
-        # up, and each drop restarts its switch interval: it has missed the GIL for 30 ms in a row.
+        # sleep(0) releases the GIL for 60 us. A waiting thread on an idle core can take longer to
+        # wake up, and each release restarts its switch interval, so it can miss the GIL for 30 ms.
+        # Background threads therefore sleep for _REST_S from time to time.
         if is_patched():
             before = forks.fork_count()
             time.sleep(0)
-            if forks.fork_count() != before:  # this greenlet was due before its end in the child
+            # The process forked during the sleep, and the child resumed this greenlet before
+            # green.py could end it.
+            if forks.fork_count() != before:
                 raise Forked("this work belongs to the parent process")
         elif time.monotonic() < Runtime._rest_at or threading.get_ident() not in own_threads:
             time.sleep(0)

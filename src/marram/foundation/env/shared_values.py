@@ -1,8 +1,8 @@
 """Values in shared memory, which a directory's other processes read without asking its owner.
 
-The owner copies committed values into a ring of records, and points a slot, chosen by the checksum
-of the key, at each. Before it changes a key, it clears that slot. So a record that a reader reaches
-through a slot was current at that instant.
+The owner copies committed values into a ring of records. A slot, chosen by the checksum of the key,
+points at each record. Before the owner changes a key, it clears that slot. So a record that a
+reader reaches through a slot was current at that instant.
 
     slots    2**19 positions of records, 0 for none; then the position of the ring's end
     ring     records: checksum, size | position, generation, keyspace, key size, key, value
@@ -12,8 +12,9 @@ for all keys (key_versions.py), so whatever invalidates all keys, the owner's de
 ends all records. A reader takes no lock. It copies a record, and then checks that the ring's end
 has not reached it, and that the checksum fits.
 
-The memory is no file of the directory: it costs no disk writes, and ends with its last user. Other
-processes open it through /proc, so there is none on macOS or in another PID namespace.
+The memory is a memfd, not a file in the directory: it costs no disk writes, and ends with its last
+user. Other processes open it through /proc, so it is unavailable on macOS or from another PID
+namespace.
 
 Not here: which values are copied (server/control/read_ahead.py), and telling readers where the
 memory is (key_versions.py).
@@ -35,12 +36,13 @@ if False:  # seen by the compiler only; see foundation/interpreted.py
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else they are inlined
+# The compiled build gets these functions from .pxd files, as C.
+if not cython.compiled:
     from marram.foundation.coding.raw import first_of, order, u32s, u64s, view
 
 RING_BYTES: Final = 64 << 20
 RECORD_MAX_BYTES: Final = 64 << 10
-"""The largest key and value, together. For a larger one the message is the smaller cost."""
+"""The size limit of a key and its value together. A larger value is cheaper to send in a reply."""
 
 ADDRESS: Final = Struct("=4Q")
 """Where the memory is: its owner's pid and descriptor, its device and inode."""
@@ -48,7 +50,8 @@ ADDRESS: Final = Struct("=4Q")
 _END: Final = 1 << 19  # the number of slots, and the index of the ring's end
 _MASK: Final = _END - 1
 _RING_AT: Final = 8 * (_END + 1)
-_BYTES: Final = _RING_AT + RING_BYTES + 2 * RECORD_MAX_BYTES  # the last record does not wrap
+# The ring has spare space after it, so that the last record need not wrap around.
+_BYTES: Final = _RING_AT + RING_BYTES + 2 * RECORD_MAX_BYTES
 _SEAL: Final = Struct("<II")
 _HEAD: Final = Struct("<QQBI")
 # Offsets in a record.
@@ -68,7 +71,9 @@ class SharedValues:
         """Map the memory at an ADDRESS. Raises OSError."""
         pid, fd, *identity = ADDRESS.unpack(address)
         path = f"/proc/{pid}/fd/{fd}"
-        _check(os.stat(path), identity)  # the pid may be another process's: don't open its files
+        # Check before opening: the pid may belong to another process, whose files must not be
+        # opened.
+        _check(os.stat(path), identity)
         with open(path, "rb", buffering=0) as file:
             _check(os.fstat(file.fileno()), identity)
             self._map(mmap.mmap(file.fileno(), _BYTES, prot=mmap.PROT_READ), address)
@@ -136,14 +141,16 @@ class SharedValueWriter(SharedValues):
         record = _HEAD.pack(position, generation, keyspace, len(key)) + key + value
         record = _SEAL.pack(crc32_short(record, 0, len(record), 0), len(record)) + record
         self.is_used = True
-        self._writable_slots[_END] = position + len(record)  # first: it ends the records it covers
+        # Advance the ring's end first, which invalidates the records that are about to be
+        # overwritten.
+        self._writable_slots[_END] = position + len(record)
         at = _RING_AT + position % self._ring_bytes
         self._memory[at : at + len(record)] = record
         self._writable_slots[crc32_short(key, 0, len(key), 0) & _MASK] = position
         return True
 
     def remove(self, checksum: int) -> bool:
-        """End the copy of the key with this CRC-32; return whether its slot had one."""
+        """Clear the slot of the key with this CRC-32; return whether the slot was in use."""
         had_copy = self._slots[checksum & _MASK] != 0
         self._writable_slots[checksum & _MASK] = 0
         return had_copy

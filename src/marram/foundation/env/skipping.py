@@ -1,11 +1,11 @@
 """SkippingEnv: the real Env, with clocks that a test can set forward (marram.testing.FakeClock).
 
 A store on it expires its keys by these clocks. Its handles also measure delays, leases, time limits
-and timeouts by them. What waits for code to react stays in real time: the renewal of leases, a
-worker's grace period, and the pauses during an outage.
+and timeouts by them. Waits that give other code time to react stay in real time: the renewal of
+leases, a worker's grace period, and the pauses during an outage.
 
-A skip wakes nothing. Instead, no sleep on such a clock is long (sleep_limit_s()), so a skip cannot
-be missed between a look at the clock and the sleep.
+Setting the clocks forward wakes no thread. Instead, all sleeps on these clocks are kept short
+(sleep_limit_s()), so a sleeper notices the change soon, whenever it happens.
 
 Threading: any thread.
 """
@@ -46,13 +46,14 @@ class _Locked:
 
 
 def clock_of(env: Env) -> Env:
-    """Return the clocks for the handles of a store on `env`.
+    """Return the Env by whose clocks the handles of a store on `env` measure their waits.
 
-    Those of any other stand-in for the system may stand still, and would never end a wait.
+    That is the real Env unless `env` is a SkippingEnv. The clocks of any other simulated Env may
+    stand still, so a wait would never end.
     """
     return env if isinstance(env, SkippingEnv) else posix_env()
 
 
 def sleep_limit_s(clock: Env, seconds: float) -> float:
-    """Return how long to sleep at once, of so many seconds by this clock."""
+    """Return `seconds`, capped at _SLEEP_MAX_S if `clock` may be set forward during the sleep."""
     return min(seconds, _SLEEP_MAX_S) if isinstance(clock, SkippingEnv) else seconds

@@ -16,7 +16,7 @@ _REPEAT_NS: Final = 10**9
 
 
 class StopSignals:
-    """at_once: whether a signal has come a second or more after the first."""
+    """Records stop signals. at_once: another signal came at least 1 s after the first."""
 
     def __init__(self) -> None:
         self._first_ns: int | None = None

@@ -26,7 +26,8 @@ from marram.foundation.env.forks import handle_signal
 _REPORT: Final = struct.Struct("=Bq")  # so short that a pipe never splits it
 _READ_BYTES: Final = _REPORT.size * 8192
 
-# A service manager may send SIGTERM to all processes, long before the last one ends.
+# The guard ignores stop signals: a service manager may send SIGTERM to all processes, long before
+# the supervised process ends.
 _GUARD: Final = """
 import os, signal
 for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
@@ -63,29 +64,31 @@ class Supervised:
         self.pid: int = self._process.pid
 
     def exit_code(self) -> int | None:
-        """Return None while it runs; minus the signal's number if one has ended it."""
+        """Return the exit code: None while the process runs, and -N if signal N has ended it."""
         return self._process.poll()
 
     def reports(self) -> list[tuple[int, int]]:
-        """Return what it has reported since the last call, without waiting."""
+        """Return the child's reports since the last call, without waiting."""
         try:
             return list(_REPORT.iter_unpack(os.read(self._reports, _READ_BYTES)))
         except BlockingIOError:
             return []
 
     def stop(self, *, at_once: bool) -> None:
-        """Ask it to end; see Supervision.on_stop()."""
+        """Ask the process to end; see Supervision.on_stop()."""
         self._process.send_signal(signal.SIGINT if at_once else signal.SIGTERM)
 
     def kill(self) -> None:
-        """Kill it, and the processes that it has started."""
-        # The guard has not been waited for, so no other group has this id.
-        with suppress(ProcessLookupError, PermissionError):  # macOS: if only zombies are left
+        """Kill the process, and the processes that it has started."""
+        # The guard has not been reaped yet, so no other process group can have its id.
+        # macOS raises an error if the group has only zombies left.
+        with suppress(ProcessLookupError, PermissionError):
             os.killpg(self._guard.pid, signal.SIGKILL)
-        self._process.kill()  # it may have left the group
+        # The process may have left the guard's group.
+        self._process.kill()
 
     def close(self) -> None:
-        """Kill what is left of it, and wait for that. Call this once."""
+        """Kill any remaining processes, and wait for the child. Call this once."""
         with self._undo:
             self.kill()
             self._process.wait()
@@ -101,7 +104,8 @@ class Supervision:
 
     def report(self, kind: int, number: int) -> None:
         """Send the parent a kind, which is below 256, and a number."""
-        with suppress(BrokenPipeError):  # the guard is about to end this process
+        # A broken pipe means that the parent has ended, so the guard is about to kill this process.
+        with suppress(BrokenPipeError):
             os.write(self._reports, _REPORT.pack(kind, number))
 
     def on_stop(self, stop: Callable[[bool], None]) -> None:

@@ -17,8 +17,10 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # compiled, ticks.pxd defines it
-    with suppress(ImportError):  # Windows has none, and no PosixEnv that would call it
+# In the compiled build, ticks.pxd defines clock_gettime_ns().
+if not cython.compiled:
+    # Windows lacks this function, but never calls boot_ns().
+    with suppress(ImportError):
         from time import clock_gettime_ns
 
 BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", 0))

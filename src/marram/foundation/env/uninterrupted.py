@@ -10,7 +10,7 @@ and the main thread waits. However often that wait is interrupted, the call runs
   the background.
 * A handler may call the store, and be interrupted in turn. Each nested call gets its own thread.
 * A helper thread waits for the next call only while this process has a store open.
-* Under gevent and eventlet there is none: a handler can interrupt any greenlet.
+* Under gevent and eventlet there is no helper thread, and a handler can interrupt any greenlet.
 
 Rule threads-import-nothing: no thread of marram's imports a module, so neither does a call that
 runs here. A fork, or an exception from a signal handler, can leave an import's lock taken for ever.
@@ -99,7 +99,8 @@ class _Worker:
         while (call := self.call) is not _END:
             assert call is not None
             call.run()
-            # current_thread() may have listed it. The caller must not find it there afterwards.
+            # If the call used current_thread(), `threading` has registered this thread. Unregister
+            # it before the caller resumes.
             listed_threads.pop(get_ident(), None)
             self.call = None if _are_kept else _END
             call.is_over = True
@@ -135,7 +136,7 @@ def _give(call: _Call) -> None:
             worker.call, call.threads = call, [0]
             release()
             return
-    # In one step of C, so that no handler can raise between the start and the record of it.
+    # extend(map()) runs in C, so no handler can raise between starting the thread and recording it.
     call.threads.extend(map(start_new_thread, (_Worker(call).work,), ((),)))
 
 

@@ -1,11 +1,11 @@
-"""The files by which the open watches of a shared directory keep its log.
+"""The files through which the open watches of a shared directory keep its logs from removal.
 
 The store moves between processes, also while a watch's own process is busy with other things. So a
 watch cannot tell each new owner what it needs. It has a file owner.watch.X instead, which says up
 to which batch it has read, and which it keeps locked (presence.py). The store reads these files
 before it removes a log, and removes those that a killed process has left.
 
-* The file is written only once it is locked. So one that has a text and no lock is left over.
+* The file is written only once it is locked. So a file with text but without a lock is stale.
 * The text has the number twice, and the lower one counts: a read that overlaps a write may get a
   mixture of old and new digits in one of them.
 * 0 stands for all logs that the store has: the watch has no position yet.

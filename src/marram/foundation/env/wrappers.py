@@ -85,7 +85,7 @@ class FileWrapper:
 
 
 class EnvWrapper:
-    """All of an Env but open(), which the subclass adds."""
+    """Forwards every method of an Env except open(), which the subclass must add."""
 
     def __init__(self, env: Env) -> None:
         self._env = env

@@ -84,11 +84,11 @@ def read_items(ops: bytes, at: int, count: int) -> tuple[list[bytes], int]:
 
 
 def defer_freeing(is_deferred: bool) -> None:
-    """Promise to call free_some() whenever unfreed() is not 0, or take one such promise back.
+    """Register (True) or unregister (False) a caller that runs free_some() when unfreed() > 0.
 
-    While there is a promise, a large collection that loses its last reference is quick to drop.
-    This holds for the whole process, so only a server's own process may promise it. The fallback
-    always frees at once.
+    While any caller is registered, a large collection that loses its last reference is queued for
+    free_some() instead of being freed. This affects the whole process, so only a dedicated server
+    process may register. The fallback always frees at once.
     """
 
 
@@ -102,7 +102,10 @@ def unfreed() -> int:
 
 
 def free_some() -> bool:
-    """Do some of it, on any thread, and keep the GIL only briefly; False if there was none."""
+    """Free a slice of the queued collections; return False if there were none.
+
+    Any thread may call this. It holds the GIL only briefly.
+    """
     return False
 
 
@@ -130,13 +133,13 @@ class Collection:
         return b"".join(self.parts())
 
     def parts(self) -> Iterator[bytes]:
-        """Yield its bytes, a slice of elements at a time. It must not be changed meanwhile."""
+        """Yield the encoded collection in slices. The collection must not change meanwhile."""
         raise AssertionError("every type has its own")
 
     def reserve(self, count: int, may_yield: bool) -> None:
-        """A hint that it will grow to `count` elements, so that it need not grow in steps.
+        """Preallocate for `count` elements, so that the collection need not grow in steps.
 
-        may_yield: it may release the GIL. No other thread may have the collection then.
+        may_yield: the call may release the GIL. No other thread may use the collection then.
         """
 
     def count(self) -> int:
@@ -191,7 +194,7 @@ class Table(Collection):
         return None if place is None else self._values[place]
 
     def get_many(self, names: Sequence[bytes]) -> list[bytes | None]:
-        """get() of each."""
+        """Return get() of each name."""
         return list(map(self.get, names))
 
     def put(self, name: bytes, value: bytes) -> bool:

@@ -48,14 +48,15 @@ NAMES, VALUES = 1, 2
 Pair = tuple[float, bytes]
 
 cdef uint32_t _LARGE = 0xFFFFFFFF  # as the value of _used, it means that _data is a Large
-cdef uint32_t _PAST = 0xFFFFFFFE  # likewise, that _data is a reference to an _Undo
+cdef uint32_t _PAST = 0xFFFFFFFE  # as the value of _used, it means that _data is an _Undo
 cdef uint32_t _PIECE_COUNT = 128
 cdef size_t _PIECE_BYTES = 8192
 
 cdef enum:
     _FREED_AT_ONCE = 8192  # elements
-    _UNFREED_MAX = 1 << 24  # elements; beyond that, free_some() has fallen behind
-    _BLOCK_LISTS_MAX = 16  # likewise, lists and streams
+    # With more unfreed elements than this, free_some() has fallen behind.
+    _UNFREED_MAX = 1 << 24
+    _BLOCK_LISTS_MAX = 16  # the same limit, as a number of lists and streams
     _AHEAD = 8  # how many elements a loop over all of them prefetches
 
 
@@ -296,7 +297,8 @@ cdef class Table(Collection):
         if not may_yield:
             resize(large, count)
             return
-        with nogil:  # each element that it has already lands on a page that is not mapped yet
+        # Release the GIL, because rehashing causes a page fault for each existing element.
+        with nogil:
             resize(large, count)
             touch_slots(large)
 
@@ -419,13 +421,14 @@ cpdef double score_of(bytes item) except? -1:
 
 
 cdef class Ranking(Table):
-    # Up to _PIECE_COUNT members are a piece in the order of their scores, and _order is NULL.
+    # Up to _PIECE_COUNT members are stored in one piece, ordered by score. _order is then NULL.
 
     def __dealloc__(self):
         if self._order is not NULL and self._used == _LARGE:
             _discard(<Large*>self._data, self._count, <Order*>self._order)
             self._data, self._used = NULL, 0
-        elif self._order is not NULL:  # _enlarge() found no memory
+        elif self._order is not NULL:
+            # _enlarge() ran out of memory after it had created the order.
             free_order(<Order*>self._order)
 
     cpdef score(self, bytes member):
@@ -564,7 +567,8 @@ cdef class Ranking(Table):
             found[at] = order.runs[run].members[start].element
             start += 1
         if start < order.runs[run].count:
-            fetch_line(order.runs[run].members[start].element)  # for a caller that pops one by one
+            # Prefetch the next member, for a caller that pops members one by one.
+            fetch_line(order.runs[run].members[start].element)
         return found
 
     cdef list _slice(self, Py_ssize_t start, Py_ssize_t stop, bint with_scores):
@@ -578,7 +582,8 @@ cdef class Ranking(Table):
                 see(elements[at], &it)
                 name = name_of(&it)
                 found.append((read_score(it.value), name) if with_scores else name)
-            if count == 1 and self._used == _LARGE:  # it is likely to be taken out next
+            # A single member is probably about to be removed, so prefetch its slot.
+            if count == 1 and self._used == _LARGE:
                 fetch_slot(<Large*>self._data, <uint32_t>hash_of(name))
         finally:
             free(elements)
@@ -598,7 +603,7 @@ cdef class _Undo:
     """
 
     cdef dict saved
-    cdef uint32_t count  # of the version; no later index is saved
+    cdef uint32_t count  # the past version's length; higher indexes are not saved
     cdef _Undo later
     cdef Table newest
 
@@ -610,7 +615,8 @@ cdef class _Undo:
         if self.newest is not None:
             (<Large*>self.newest._data).undo = NULL
         self.later = None
-        while later is not None and Py_REFCNT(<PyObject*>later) == 1:  # a chain needs no recursion
+        # Free the chain in a loop, because nested __dealloc__ calls could overflow the C stack.
+        while later is not None and Py_REFCNT(<PyObject*>later) == 1:
             following, later.later = later.later, None
             later, following = following, None
 
@@ -695,7 +701,7 @@ cdef int _rebuild(Table past) except -1:
                 made._add(name_of(&it), it.value, it.value_size)
     finally:
         free(elements)
-    past._data, made._data = made._data, past._data  # `made` takes the _Undo with it
+    past._data, made._data = made._data, past._data  # `made` now owns the _Undo
     past._used, made._used = _LARGE, _PAST
     if is_scored:
         (<Ranking>past)._order, (<Ranking>made)._order = (<Ranking>made)._order, NULL
@@ -705,7 +711,7 @@ cdef int _rebuild(Table past) except -1:
 # -- freeing ---------------------------------------------------------------------------------------
 
 
-cdef struct Unfreed:  # the memory of a collection that is no more
+cdef struct Unfreed:  # the memory of a collection that was dropped
     Large* large
     uint32_t count
     Order* order

@@ -15,7 +15,7 @@ from typing import Final
 
 
 class ForkMark:
-    """The class of `mark`. handler: what notice() calls; it ends with clear()."""
+    """The class of `mark`. handler: called by notice(); it must finish by calling clear()."""
 
     __slots__ = ("_pid", "handler")
 

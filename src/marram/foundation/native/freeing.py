@@ -4,8 +4,8 @@ Rule loop-frees-little: a server's loop frees nothing whose size has no bound. A
 dropped map and a snapshot's old versions come here instead, as *slices*: an iterator that frees a
 little at each step, and yields True in between.
 
-They wait in a backlog only while a thread has promised to work on it, and only while it keeps up.
-Otherwise the caller does the work at once, so the backlog is bounded.
+Such iterators wait in a backlog only while a thread is registered to work on it (defer()), and only
+while that thread keeps up. Otherwise the caller does the work at once, so the backlog is bounded.
 
 Not here: that thread (server/node/large_values.py), and the backlog of collections, which is in C
 (elements.py).
@@ -25,7 +25,7 @@ _NO_LOCK: Final = nullcontext()
 
 
 class Backlog:
-    """What waits to be freed. freers: how many promises there are to call free_some()."""
+    """The queue of objects to be freed. freers: how many callers have registered with defer()."""
 
     def __init__(self, limit: int) -> None:
         """limit: how many iterators may wait."""
@@ -35,16 +35,19 @@ class Backlog:
         self._working = threading.Lock()  # two threads cannot advance one iterator at a time
 
     def __len__(self) -> int:
-        """About how much waits: the iterators, and the elements of collections."""
+        """Estimate the pending work: the queued iterators, plus the elements of collections."""
         return len(self._waiting) + elements.unfreed()
 
     def defer(self, is_deferred: bool) -> None:
-        """Promise to call free_some() whenever anything waits, or take one such promise back."""
+        """Register (True) or unregister (False) a caller that runs free_some() when work waits."""
         self.freers += 1 if is_deferred else -1
         elements.defer_freeing(is_deferred)
 
     def free(self, slices: Iterator[bool], lock: AbstractContextManager[object] = _NO_LOCK) -> None:
-        """Run slices, now or later. lock: the caller has it, and each slice needs it."""
+        """Run `slices` to its end, now or in the background.
+
+        lock: the lock that each slice needs. The caller holds it now.
+        """
         if self.freers and len(self._waiting) < self._limit:
             self._waiting.append((slices, lock))
         else:
@@ -52,7 +55,9 @@ class Backlog:
 
     def free_some(self) -> bool:
         """Run one slice; False if there was none. The caller must not have a store's lock."""
-        if elements.free_some():  # first, or a map's collections would overflow their backlog
+        # Free collections first. A slice of a map may queue more of them, and would overflow their
+        # backlog.
+        if elements.free_some():
             return True
         with self._working:
             if not self._waiting:
@@ -65,4 +70,4 @@ class Backlog:
 
 
 BACKLOG: Final = Backlog(64)  # FLUSHALL may drop two maps for each of sixteen keyspaces
-"""That of the whole process. So only a server's own process may promise to work on it."""
+"""The backlog of the whole process. Only a dedicated server process may call its defer()."""

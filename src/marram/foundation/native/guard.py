@@ -3,7 +3,7 @@
 * One thread holds it at a time. That thread may enter again, and must leave as often as it entered.
 * No signal handler runs inside the calls that enter and leave, so an exception from a handler never
   leaves the lock taken.
-* A `with` block that could not be left for the recursion limit is not entered.
+* A `with` block is not entered if the recursion limit would keep it from being left.
 * Compiled, garbage collection is off while the lock is held, so no finalizer runs in the middle of
   a change.
 * A waiting thread does not starve, even if other threads take the lock again right after leaving.
@@ -25,7 +25,7 @@ class Guard(RLock):  # type: ignore[misc]  # final for mypy alone
     The fallback is CPython's RLock: entering and leaving are C calls, which no handler interrupts.
     """
 
-    enter: Callable[..., bool] = RLock.acquire  # compiled, a call of C
+    enter: Callable[..., bool] = RLock.acquire  # a C call in the compiled build
     leave: Callable[..., None] = RLock.release
 
     def is_mine(self) -> bool:

@@ -24,7 +24,8 @@ _raw_decode: Final = json.JSONDecoder().raw_decode
 
 def loads(text: bytes) -> Any:
     """Return json.loads(text). Raises ValueError."""
-    try:  # HOT: json.loads() starts slowly
+    # HOT: raw_decode() avoids the per-call overhead of json.loads().
+    try:
         value, end = _raw_decode(decoded := text.decode())
         if end == len(decoded):
             return value
@@ -34,10 +35,11 @@ def loads(text: bytes) -> Any:
 
 
 def dumps(value: object) -> bytes | None:
-    """Return compact JSON in UTF-8, as the json module writes it; None to leave the value to that.
+    """Return compact JSON in UTF-8, as the json module writes it; None if the caller must use json.
 
-    Compiled, it writes the values that come back exactly, unless they are nested deeply. For a
-    small dict, that takes a fraction of the time of json and the checks. The fallback writes none.
+    The compiled version handles the values that survive a round trip exactly, unless they are
+    nested deeply. For a small dict, that takes a fraction of the time of json and the checks. The
+    fallback always returns None.
     """
     return None
 
@@ -45,9 +47,9 @@ def dumps(value: object) -> bytes | None:
 def loads_many(texts: list[bytes]) -> list[Any]:
     """Return json.loads() of each text. Raises ValueError.
 
-    The fallback parses them as one array, which avoids 1 us a text. Broken texts could join to a
-    valid array: b"[1" and b"2]". So a null is put between them, which must come out as every second
-    item.
+    The fallback parses the texts as one array, which saves 1 us for each text. Invalid texts could
+    combine into a valid array: b"[1" and b"2]". So a null is put between the texts, and every
+    second item of the result must be None.
     """
     with suppress(ValueError):
         items: list[Any] = json.loads(b"[%s]" % b",null,".join(texts))
@@ -57,10 +59,12 @@ def loads_many(texts: list[bytes]) -> list[Any]:
 
 
 def member_columns(texts: list[bytes], names: list[bytes]) -> list[list[Any]] | None:
-    """Return for each name the values that the texts have for it; None to use loads_many().
+    """Parse JSON objects into one list of values for each name; None if loads_many() is needed.
 
-    Compiled, it reads objects without spaces that have exactly these members, in this order, and
-    makes no dicts. names: one or more identifiers. The fallback reads none.
+    The compiled version creates no dicts. It handles only objects without spaces whose members are
+    exactly `names`, in this order. The fallback always returns None.
+
+    names: one or more identifiers.
     """
     return None
 
@@ -96,7 +100,7 @@ def _field(data: bytes) -> tuple[bytes, bytes]:
 def dumped_strings(lines: bytes, keyspaces: int) -> list[tuple[int, bytes, bytes, int, int]] | None:
     """Return the rows of a dump's lines, which "\\n" separates; None if they need a real parser.
 
-    Compiled, it reads the records of strings that are laid out as dump.py writes them, if their
-    keyspaces are below `keyspaces`. The fallback reads none.
+    The compiled version reads records of plain values that are laid out as dump.py writes them, if
+    their keyspaces are below `keyspaces`. The fallback always returns None.
     """
     return None

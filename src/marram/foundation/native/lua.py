@@ -138,7 +138,7 @@ class Interpreter:
     def begin(self, text: bytes, name: bytes, *given: Any) -> Any:
         """Run the bootstrap chunk `text`; return its results after the first two functions."""
         me = ref(self)  # a strong reference from Lua would be a cycle that is never collected
-        own: Any = me  # never dead while Lua runs
+        own: Any = me  # the referent is always alive while Lua runs
         self._run, ready, call, pcall, is_plain = self._lua.execute(
             _TABLES, lambda *words: own().called(list(words)), name=b"=tables"
         )

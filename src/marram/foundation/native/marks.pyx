@@ -40,7 +40,8 @@ cdef class Marks:
 
     cpdef add_all(self, keys):
         cdef bytes key
-        while 2 * (self._count + len(keys)) > self._room:  # at once, while there is little to move
+        # Grow the table before adding the keys, while there are few entries to move.
+        while 2 * (self._count + len(keys)) > self._room:
             self._grow()
         for key in keys:
             self._add(_number_of(key))

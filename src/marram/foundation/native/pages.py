@@ -23,11 +23,11 @@ def expect(fd: int, size: int, offset: int) -> None:
 
 
 def read_ahead(fd: int, is_on: bool) -> None:
-    """Tell the kernel whether to read more than it is asked for, as it does at first."""
+    """Turn the kernel's read-ahead for this file on or off. It is on by default."""
 
 
 def write_back(fd: int, size: int, offset: int) -> None:
-    """Start writing these bytes to the disk, and wait until the `size` bytes before them are there.
+    """Start writing this range to the disk, and wait for the write of the `size` bytes before it.
 
     Raises OSError if the disk failed or is full.
     """

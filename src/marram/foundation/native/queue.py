@@ -49,7 +49,8 @@ class Queue(Collection):
     def slice(self, start: int, stop: int) -> list[bytes]:
         """The elements [start, stop), 0 <= start <= stop <= count()."""
         items = self._items
-        if start > len(items) // 2:  # from the nearer end
+        # Walk the deque from the nearer end.
+        if start > len(items) // 2:
             found = list(islice(reversed(items), len(items) - stop, len(items) - start))
             found.reverse()
             return found

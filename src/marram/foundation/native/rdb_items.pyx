@@ -84,7 +84,8 @@ cdef inline byte* _put_integer(byte* to, const byte* text, size_t size) noexcept
         if not b"0" <= text[place] <= b"9":
             return NULL
         value = 10 * value + text[place] - 48
-    most = value - <int64_t>first  # a negative number may be one larger
+    # In two's complement, the magnitude of a negative number may be one larger.
+    most = value - <int64_t>first
     if most >> 31:
         return NULL
     width = 4 if most >> 15 else 2 if most >> 7 else 1

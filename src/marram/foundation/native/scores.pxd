@@ -140,7 +140,8 @@ cdef inline int enter(Order* order, double score, byte* element) except -1:
     if run.count == _RUN_MAX:
         _new_run(order, at + 1)
         run = &order.runs[at]
-        if place == _RUN_MAX:  # members that arrive in order leave full runs behind
+        # Start a new run instead of splitting, so that members added in order leave the runs full.
+        if place == _RUN_MAX:
             run, place = run + 1, 0
         else:
             _fill(run + 1, 0, &run.members[_RUN_MAX // 2], _RUN_MAX - _RUN_MAX // 2)

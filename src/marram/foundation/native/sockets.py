@@ -36,7 +36,7 @@ __all__ = [
 ]
 
 BATCH_MIN: Final = 3
-"""A batch pays for this many sockets or more."""
+"""The fewest sockets for which a batch is faster than separate system calls."""
 BATCH_MAX: Final = 64
 """The most sockets that one system call serves."""
 SLOT_BYTES: Final = 4096
@@ -62,7 +62,7 @@ class Polled:
         self.own_reads: int = 0
 
     def keep_unsent(self, data: bytes) -> None:
-        """The socket is full or broken, and did not accept these bytes. Must not use the batch."""
+        """Take back bytes that a full or broken socket did not accept. Must not use the batch."""
         raise AssertionError("every socket that a batch sends to has its own")
 
 
@@ -97,8 +97,8 @@ def send(fd: int, pieces: list[bytes]) -> int:
 class SocketBatch:
     """Collects receives, or sends, and makes them in one system call, by io_uring.
 
-    Hot: of 7 us for a recv() and a send() on loopback, that saves 2.4. With 50 clients, a server
-    takes 4 to 14 % less processor time for GET and durable SET, with and without pipelines.
+    Hot: this saves 2.4 of the 7 us that a recv() and a send() take on loopback. With 50 clients, a
+    server takes 4 to 14 % less processor time for GET and durable SET, with and without pipelines.
 
     The batch may decline any call, which the caller then makes itself. It declines all if the
     kernel has no io_uring or forbids it, as Docker's default profile does. So does the fallback.
@@ -115,16 +115,17 @@ class SocketBatch:
         self.number: int = 0
 
     def read_ahead(self, sockets: list[_Socket]) -> None:
-        """Read up to SLOT_BYTES from each socket that is only ready to be read, if that pays.
+        """Read up to SLOT_BYTES from each socket whose only event is "readable", if worthwhile.
 
-        At the end of its stream or after an error a socket gets nothing: a receive() says why.
+        A socket that is at the end of its stream, or has an error, gets no bytes. The next
+        receive() reports the reason.
         """
 
     def begin_sends(self, count: int) -> None:
-        """Collect sends from now on, if that pays for about `count` of them."""
+        """Start collecting sends, if batching is worthwhile for about `count` of them."""
 
     def add_send(self, socket: Polled, pieces: list[bytes], size: int) -> bool:
-        """Move pieces of `size` bytes in total out of their list; return False to decline.
+        """Queue a send of `pieces`, `size` bytes in all, and empty that list; False to decline.
 
         The socket must stay open until send_all(), and nothing else may be sent on it.
         """

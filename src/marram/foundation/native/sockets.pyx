@@ -179,8 +179,8 @@ cdef _receive_all(State* state, PyObject** sockets):
             _cut_off(<Polled>sockets[at])
 
 
-# The next two print an exception, such as MemoryError, and return False for it. If they raised it,
-# the other sockets of the batch would lose their bytes.
+# The next two functions print an exception, such as MemoryError, and return False. If they raised
+# it, the other sockets of the batch would lose their bytes.
 
 
 cdef bint _give(Polled socket, char* data, Py_ssize_t size) noexcept:
@@ -208,7 +208,7 @@ cdef inline void _cut_off(Polled socket) noexcept:
 cdef class SocketBatch:
     def __cinit__(self):
         self._senders = []
-        self._pieces = []  # of the collected sends that point to them
+        self._pieces = []  # keeps alive the bytes that the collected sends point to
 
     def __dealloc__(self):
         if self._state != NULL:

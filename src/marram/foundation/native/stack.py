@@ -3,11 +3,11 @@
 A RecursionError can strike at any call, also at the one that would release a lock or finish a
 change. No `finally` is safe from it.
 
-Rule stack-first: a user's call checks for room before it locks, changes or sends anything. What it
-calls after that does not check again, and neither does clean-up. A recipe, whose clean-up is made
-of such calls, asks for twice the room.
+Rule stack-first: a user's call runs check_stack() before it locks, changes or sends anything. The
+code that it calls afterwards does not check again, and neither does clean-up. A recipe checks for
+twice as many frames, because its clean-up consists of calls that check.
 
-Compiled, this reads the interpreter's counters. The fallback has to try.
+The compiled version reads the interpreter's recursion counters. The fallback tests by recursing.
 
 Threading: any thread.
 """
@@ -20,7 +20,10 @@ from typing import Final, TypeAlias
 _Kinds: TypeAlias = "type | tuple[_Kinds]"
 
 FRAMES: Final = 50
-"""The room for one call. tests/api/test_deep_stack.py tries each kind of call with just that."""
+"""The stack frames that one call may need.
+
+tests/api/test_deep_stack.py runs each kind of call with only this many left.
+"""
 
 TOO_DEEP: Final = "too close to the recursion limit for a call of marram, which has changed nothing"
 
@@ -32,13 +35,13 @@ def _nested(depth: int) -> _Kinds:
     return kinds
 
 
-# isinstance() recurses into nested tuples, ten times as fast as a function into itself.
+# isinstance() recurses into nested tuples, which is ten times as fast as a recursive function.
 _NESTED: Final = [_nested(times * FRAMES) for times in range(3)]
 _COUNTS_C_APART: Final = sys.version_info >= (3, 12)
 
 
 def check_stack(times: int = 1) -> None:
-    """Raise RecursionError unless there is room for FRAMES more frames; or, with 2, twice that."""
+    """Raise RecursionError unless `times` * FRAMES more frames fit the stack. times: 1 or 2."""
     try:
         isinstance(0, _NESTED[times])
     except RecursionError:

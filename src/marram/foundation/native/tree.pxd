@@ -152,7 +152,8 @@ cdef inline Py_ssize_t find(Node* node, const char* key, Py_ssize_t size, bint* 
         else:
             high = middle
     high = node.count
-    while low < high and heads[low] == mine:  # nearly always once
+    # Compare whole keys among equal heads. This nearly always takes one iteration.
+    while low < high and heads[low] == mine:
         middle = (low + high) >> 1
         if heads[middle] > mine:
             high = middle
@@ -300,7 +301,9 @@ cdef inline void _insert_many(Tree* tree, Placed* new, Py_ssize_t count) noexcep
         turn = min(count - at, <Py_ssize_t>_TURN)
         for ahead in range(at + turn, min(at + turn + _TURN, count)):
             fetch_line(new[ahead].item)
-        if are_scattered:  # as the last turn's keys were; otherwise the extra searches don't pay
+        # Prefetching leaves costs extra searches, so do it only if the previous keys were
+        # scattered.
+        if are_scattered:
             _fetch_leaves(tree, new + at, turn)
         are_scattered = 3 * _insert_sorted(tree, new + at, turn, skip) > turn
 
@@ -312,7 +315,9 @@ cdef inline Py_ssize_t _set_words(Placed* new, Py_ssize_t count) noexcept:
         if at + 2 * AHEAD < count:
             fetch_line(new[at + 2 * AHEAD].item)
         same = _shared(new[0].item, new[at].item)
-        if same < skip:  # nearly always among the first few, so most items are read only once
+        # The shared prefix nearly always shrinks within the first few items, so few words are
+        # stale.
+        if same < skip:
             skip, stale = same, at
         new[at].word = _word(new[at].item, skip)
     for at in range(stale):
@@ -337,7 +342,8 @@ cdef inline void _fetch_leaves(Tree* tree, Placed* new, Py_ssize_t count) noexce
     cdef int level
     for at in range(count):
         node = tree.root
-        for level in range(tree.depth):  # testing is_leaf would wait for the leaf
+        # Count the levels, because testing is_leaf would stall on the leaf's cache miss.
+        for level in range(tree.depth):
             node = <Node*>node.items[_below(node, key_of(new[at].item), key_size_of(new[at].item))]
         leaves[at] = node
         fetch(node)
@@ -378,14 +384,16 @@ cdef inline Py_ssize_t _insert_sorted(
             stop = <uint64_t>-1
             if leaf.after != NULL and _shared(leaf.after.low, new[at].item) >= skip:
                 stop = _word(leaf.after.low, skip)
-                if at + 1 < count and new[at + 1].word < stop:  # they will reach the next leaf, too
+                # Several keys go into this leaf, so later keys will probably need the next leaf.
+                if at + 1 < count and new[at + 1].word < stop:
                     fetch_entries(leaf.after)
                     fetch_line(leaf.after.after)
         before = leaf.count
         insert(tree, tree.depth, place, new[at].item)
         place += 1
         if leaf.count != before + 1:
-            stop = 0  # it was split
+            # The leaf was split, so search again for the next key.
+            stop = 0
     return searches
 
 
@@ -522,6 +530,7 @@ cdef inline void _merge(Tree* tree, int level, Py_ssize_t at) noexcept:
     if right.after != NULL:
         right.after.before = left
     _index(left)
-    tree.path[level] = NULL  # it may be the node that is freed
+    # The path may point to `right`, which is freed next.
+    tree.path[level] = NULL
     _free_node(right)
     take_out(tree, level - 1, at + 1)

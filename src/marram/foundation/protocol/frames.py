@@ -31,7 +31,7 @@ _REQUEST_FIXED: Final = _REQUEST.size - 4
 # frameLen, status, vlen
 _RESPONSE: Final = struct.Struct("<IBI")
 _RESPONSE_FIXED: Final = _RESPONSE.size - 4
-# ... and of an error also msgLen
+# frameLen, status, vlen, msgLen
 _ERROR: Final = struct.Struct("<IBII")
 _ERROR_FIXED: Final = _ERROR.size - 4
 _U32: Final = struct.Struct("<I")
@@ -129,9 +129,11 @@ class FrameParser:
             raise InvalidArgument(f"max_frame_bytes must be at least {_REQUEST_FIXED}")
         self.error = None
         self._max_frame_bytes = max_frame_bytes
-        self._is_too_large = False  # `error` is about the size; _tail begins with that frame
+        # True if `error` is about a frame's size. _tail then begins with that frame.
+        self._is_too_large = False
         self._tail = b""  # a header cut by the end of a read
-        self._op = Op.PING  # of the request whose key and value are still arriving
+        # The op, key and value of a request that has not fully arrived yet.
+        self._op = Op.PING
         self._key: PartialBytes | None = None
         self._value: PartialBytes | None = None
 
@@ -233,7 +235,8 @@ class FrameReplyParser:
         self.error = None
         self.max_frame_bytes: int = max_frame_bytes
         self._tail = b""  # a header cut by the end of a read
-        self._status = Status.OK  # of the response whose payload is still arriving
+        # The status and payload of a response that has not fully arrived yet.
+        self._status = Status.OK
         self._payload: PartialBytes | None = None
 
     def feed(self, data: bytes) -> list[FrameReply]:

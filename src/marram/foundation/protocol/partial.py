@@ -57,9 +57,9 @@ class PartialBytes:
         return self.take()
 
     def _reserve(self) -> None:
-        """Move to a buffer with room for the rest, because growing one copies it in a long step.
+        """Preallocate the buffer, because growing a large buffer would copy it in one long step.
 
-        That takes address space. bytes(n) maps no page yet, and BytesIO does not copy it.
+        This costs only address space: bytes(n) touches no page, and BytesIO does not copy it.
         """
         begun = self._bytes.getvalue()
         self._bytes = BytesIO(bytes(min(len(begun) + self.missing, _RESERVED_BYTES)))

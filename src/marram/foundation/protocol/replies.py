@@ -77,7 +77,8 @@ class ErrorReply:
         return self.text.startswith("MISCONF no room")
 
 
-# HOT: the next three are never changed, but are not frozen: a frozen one takes 0.3 us to make.
+# HOT: the next three classes are never mutated. They are not frozen, because a frozen dataclass
+# takes 0.3 us to construct.
 
 
 @final
@@ -198,7 +199,7 @@ def loose(reply: Bulks) -> list[bytes] | SetReply | dict[bytes, bytes]:
 NULL_ARRAY: Final = NullArray()
 NO_REPLY: Final = NoReply()
 CLOSING_PUSH: Final = Push([b"closing"])
-"""A server may send this last to a handle: no request that it left unanswered has run."""
+"""A server's last message to a handle. It promises that no unanswered request has run."""
 
 OK: Final = Simple("OK")
 PONG: Final = Simple("PONG")

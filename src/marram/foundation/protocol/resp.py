@@ -69,7 +69,7 @@ _NULL_3: Final = b"_\r\n"
 # A longer read skips the fast path: bulk strings that large are better sliced out.
 _FAST_BYTES: Final = knob("protocol.resp.fast_bytes", 1 << 20)
 
-# A request that lacks more arguments than these is read by read_bulks().
+# read_bulks() is used when a request still lacks more than this many arguments.
 _MANY_ARGS: Final = 16
 
 # What Redis's string2ll takes: no sign but "-", no leading zero, no "-0", no blank.
@@ -85,8 +85,8 @@ class RespLimits:
     """Limits on what one connection may send.
 
     max_buffer_bytes bounds one whole request, headers included, while it arrives. The before_auth
-    limits apply until the connection is authenticated; max_buffer_bytes_before_auth bounds the
-    bytes that are kept from a request on that has to wait for authentication.
+    limits apply until the connection is authenticated. A request that exceeds them is held back,
+    and max_buffer_bytes_before_auth bounds that request together with the bytes that follow it.
     Raises InvalidArgument if a limit is below its minimum.
     """
 
@@ -147,12 +147,12 @@ class RequestParser:
     def __init__(self, limits: RespLimits = DEFAULT_LIMITS, *, authenticated: bool = False) -> None:
         self.error = None
         self._limits = limits
-        # Including the LF. Limits are capped, because compiled they are C integers.
+        # _max_line includes the LF. Limits are capped, because they are C integers when compiled.
         self._max_line = min(limits.max_inline_bytes, _SIZE_MAX) + 1
-        self._args: list[bytes] = []  # of the request being read
+        self._args: list[bytes] = []  # the arguments of the request being read
         self._missing_args = 0  # arguments the open request still lacks; 0: between requests
-        self._request_bytes = 0  # the open request's size, up to and with the current bulk string
-        self._bulk: PartialBytes | None = None  # cut by the end of a read; with its CRLF
+        self._request_bytes = 0  # the open request's size, including the current bulk string
+        self._bulk: PartialBytes | None = None  # a partly received bulk string, with its CRLF
         self._tail = bytearray()  # a line cut by the end of a read
         self._held = False  # _tail starts with a request that needs authentication
         self.authenticated = authenticated
@@ -217,7 +217,7 @@ class RequestParser:
             self._fast_below = min(_FAST_BYTES, limits.max_bulk_bytes, limits.max_buffer_bytes)
 
     def _feed_slowly(self, data: bytes) -> list[list[bytes]]:
-        """Do feed()'s work if the fast path cannot start, or would not pay."""
+        """Do feed()'s work if the fast path cannot start, or would be no faster."""
         commands: list[list[bytes]] = []
         if self.error is not None:
             self._hold(data)
@@ -282,7 +282,8 @@ class RequestParser:
         max_line = self._max_line
         if self._missing_args > _MANY_ARGS and (
             self._request_bytes + end - at <= self._limits.max_buffer_bytes
-        ):  # HOT: a bulk load. Whatever this leaves, the loop below reads or refuses.
+        ):
+            # HOT: a bulk load. The loop below reads or refuses any remaining arguments.
             count, start = len(args), at
             at = read_bulks(args, data, start, self._missing_args, self._max_bulk)
             self._missing_args -= len(args) - count
@@ -448,7 +449,7 @@ def encode(reply: Reply, protocol: int) -> bytes:
 
 
 def gathered(pieces: list[bytes], long_bytes: int) -> list[bytes]:
-    """Return the pieces of replies, with adjacent ones joined that are shorter than long_bytes."""
+    """Join adjacent pieces that are shorter than `long_bytes`. Longer pieces are not copied."""
     parts = []
     start = 0
     for at, piece in enumerate(pieces):
@@ -468,7 +469,8 @@ def encode_into(out: list[bytes], reply: Reply, protocol: int) -> int:
     A large bulk string is a piece of its own, and is not copied. Raises the same as encode(); `out`
     may then contain a part of the reply.
     """
-    # HOT: compiled, three pieces are fastest, joined later; interpreted, one concatenation is.
+    # HOT: for a bulk string, compiled code is fastest with three pieces that are joined later, and
+    # interpreted code with one concatenation.
     value: Any = reply
     kind = type(value)
     if kind is bytes:
@@ -507,7 +509,8 @@ def encode_into(out: list[bytes], reply: Reply, protocol: int) -> int:
 
 def format_double(number: float) -> bytes:
     """Format a double as Redis 7.0 does: with 17 digits, so that it reads back the same."""
-    if -_WHOLE < number < _WHOLE and number:  # HOT: most are counts or times
+    # HOT: most doubles are whole numbers, such as counts or times.
+    if -_WHOLE < number < _WHOLE and number:
         whole = int(number)
         if whole == number:
             return decimal(b"", whole, b"")
@@ -527,7 +530,8 @@ def _write(out: list[bytes], reply: Any, protocol: int, depth: int) -> None:
         return
     writer = _WRITERS.get(kind)
     if writer is None:
-        for parent in kind.__mro__:  # IntEnum, OrderedDict, named tuples
+        # Handle subclasses, such as IntEnum, OrderedDict and named tuples.
+        for parent in kind.__mro__:
             writer = _WRITERS.get(parent)
             if writer is not None:
                 break

@@ -39,14 +39,16 @@ _BULK, _BULK_ERROR, _VERBATIM = b"$!="
 _AGGREGATES: Final = frozenset((_ARRAY, _MAP, _SET, _PUSH, _ATTRIBUTE))
 _BULKS: Final = frozenset((_BULK, _BULK_ERROR, _VERBATIM))
 
-_MANY_ARGUMENTS: Final = 8  # with more, one call of compiled code is faster than the loop
+# With more arguments than this, write_bulks() is faster than the loop in encode_command().
+_MANY_ARGUMENTS: Final = 8
 _TABLE_SIZE: Final = 1024
 _BULK_LINES: Final = tuple(b"$%d\r\n" % n for n in range(_TABLE_SIZE))
 _BULK_SIZES: Final = {b"%d" % n: n for n in range(_TABLE_SIZE)}
 
 _SIZE: Final = re.compile(rb"0|[1-9][0-9]{0,18}")
 _INTEGER: Final = re.compile(rb"[+-]?[0-9]{1,19}")
-_BIG_NUMBER: Final = re.compile(rb"[+-]?[0-9]{1,4000}")  # int() of more text is refused by Python
+# The length is limited because int() refuses much longer texts.
+_BIG_NUMBER: Final = re.compile(rb"[+-]?[0-9]{1,4000}")
 _DOUBLE: Final = re.compile(rb"[+-]?[0-9]+(\.[0-9]*)?([eE][+-]?[0-9]{1,4})?|[+-]?(inf|nan)")
 
 
@@ -145,7 +147,7 @@ class ReplyParser:
         self._quick_bytes = min(limits.max_bulk_bytes, limits.max_reply_bytes - _HEADER_BYTES)
         self._open: list[_Aggregate] = []  # the innermost last
         self._reply_bytes = 0  # the open reply's size so far, with the current bulk string
-        self._bulk: PartialBytes | None = None  # cut by the end of a read; with its CRLF
+        self._bulk: PartialBytes | None = None  # a partly received bulk string, with its CRLF
         self._bulk_kind = 0
         self._tail = b""  # a line cut by the end of a read
 
@@ -293,7 +295,8 @@ class ReplyParser:
             self._open.pop()
             value = aggregate.value()
             if aggregate.kind == _ATTRIBUTE:
-                return  # it annotates the value that follows
+                # An attribute only annotates the value that follows, so drop it.
+                return
         replies.append(value)
         self._reply_bytes = 0
 

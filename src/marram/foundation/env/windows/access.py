@@ -1,7 +1,7 @@
 """Access control lists, which do on Windows what the modes 0600 and 0700 do elsewhere.
 
-A list is given when its file is created, so there is no moment without it. It is protected: it
-inherits nothing from the directory above. The texts are in Microsoft's SDDL.
+An ACL is set when its file is created, so the file never exists without it. The ACL is protected:
+it inherits nothing from the parent directory. The ACLs here are written in Microsoft's SDDL.
 
 Threading: any thread.
 """
@@ -23,22 +23,23 @@ _TOKEN_USER_WORDS: Final = 32  # a pointer, flags, and a SID of at most 68 bytes
 
 @cache
 def for_secret() -> calls.SecurityAttributes:
-    """For a file that belongs to this user, and admits no other."""
+    """Return the attributes for a file that this user owns, and that no other user can access."""
     return _attributes(f"O:{user()}D:P(A;;FA;;;{user()})")
 
 
 @cache
 def for_directory() -> calls.SecurityAttributes:
-    """For a directory and all in it: this user, the system, and the administrators."""
+    """Return inheritable attributes that admit this user, the system, and the administrators."""
     return _attributes("D:P" + "".join(f"(A;OICI;FA;;;{sid})" for sid in (user(), "SY", "BA")))
 
 
 def is_enforced(fd: int) -> bool:
-    """Whether the file's volume has such lists. FAT ignores them, without an error."""
+    """Whether the file's volume supports ACLs. FAT ignores them, without an error."""
     flags, handle = DWORD(), msvcrt.get_osfhandle(fd)
     try:
         calls.GetVolumeInformationByHandleW(handle, None, 0, None, None, byref(flags), None, 0)
-    except OSError:  # a network share need not tell
+    except OSError:
+        # The query may fail on a network share.
         return False
     return bool(flags.value & calls.FILE_PERSISTENT_ACLS)
 
@@ -79,7 +80,8 @@ def _text_of(sid: LPVOID) -> str:
 
 
 def _attributes(text: str) -> calls.SecurityAttributes:
-    descriptor = LPVOID()  # never freed: the callers keep it
+    # The descriptor is never freed, because the callers cache it.
+    descriptor = LPVOID()
     calls.ConvertStringSecurityDescriptorToSecurityDescriptorW(
         text, calls.SDDL_REVISION_1, byref(descriptor), None
     )

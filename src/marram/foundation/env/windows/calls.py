@@ -70,7 +70,7 @@ class SecurityAttributes(ctypes.Structure):
     _fields_ = (("length", DWORD), ("descriptor", LPVOID), ("is_inherited", BOOL))
 
 
-# Instances of our own, because the types of a function's arguments are set for all of its callers.
+# Use private WinDLL instances, because `argtypes` applies to all users of an instance.
 _kernel: Final = ctypes.WinDLL("kernel32", use_last_error=True)
 _security: Final = ctypes.WinDLL("advapi32", use_last_error=True)
 
@@ -82,7 +82,10 @@ def _declare(
     result: type = BOOL,
     failure: int | None = 0,
 ) -> Callable[..., int]:
-    """failure: the result that makes it raise; None if the caller checks that."""
+    """Wrap a function of `library` so that it raises OSError when it fails.
+
+    failure: the return value that means failure; None if the caller checks the result itself.
+    """
     function = getattr(library, name)
     function.argtypes, function.restype = arguments, result
 
@@ -92,7 +95,8 @@ def _declare(
             return returned
         code = ctypes.get_last_error()
         is_full = code in (ERROR_HANDLE_DISK_FULL, ERROR_DISK_QUOTA_EXCEEDED)
-        raise ctypes.WinError(ERROR_DISK_FULL if is_full else code)  # only that one is ENOSPC
+        # Python maps only ERROR_DISK_FULL to ENOSPC.
+        raise ctypes.WinError(ERROR_DISK_FULL if is_full else code)
 
     return call
 

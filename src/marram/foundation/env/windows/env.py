@@ -7,7 +7,7 @@ It differs from what api.py describes in three ways, none of which a single stor
 * rename() takes only files, and raises FileBusy for a target that is open, also in this process.
 * Only a file that is open for writing can be synced.
 
-A new directory admits no other user (access.py), and files inherit their directory's list.
+Other users cannot access a new directory (access.py), and files inherit their directory's ACL.
 
 Threading: as posix.py.
 """
@@ -99,7 +99,8 @@ class WindowsEnv(Runtime):
         try:
             calls.CreateDirectoryW(place, byref(access.for_directory()))
         except OSError as error:
-            if not os.path.isdir(place):  # else another process has just made it
+            # If the directory exists now, another process has just created it.
+            if not os.path.isdir(place):
                 error.filename = path
                 raise
 
@@ -121,13 +122,16 @@ class WindowsEnv(Runtime):
         place = self._place(path)
         try:
             fd = _open_to_sync(place)
-        except FileBusy as error:  # the caller has changed something, which that would deny
+        except FileBusy as error:
+            # FileBusy promises that nothing has changed, but the caller has already changed the
+            # directory.
             raise OSError(errno.EIO, error.strerror, path) from error
         with closing(files.File(place, fd)) as directory:
             try:
                 directory.sync()
             except OSError as error:
-                # A network share, which may hold backups, leaves its directories to its server.
+                # A network share, which may hold backups, cannot sync a directory. Its server is
+                # responsible for that.
                 if error.winerror != calls.ERROR_INVALID_FUNCTION:
                     raise
 
@@ -136,7 +140,8 @@ class WindowsEnv(Runtime):
 
     def has_memory(self, size_bytes: int) -> bool:
         with ignoring(OSError, ValueError, OverflowError):
-            mmap.mmap(-1, size_bytes).close()  # no page of it is touched
+            # The mapping uses no physical memory, because none of its pages is touched.
+            mmap.mmap(-1, size_bytes).close()
             return True
         return False
 

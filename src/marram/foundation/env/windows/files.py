@@ -1,10 +1,11 @@
 """Files on Windows.
 
 * A file is opened so that it can be renamed and removed meanwhile.
-* Another program, such as a virus scanner, may have opened it otherwise. A call that meets such a
-  file is repeated for BUSY_S, and then raises FileBusy. It has changed nothing.
+* Another program, such as a virus scanner, may have opened a file without allowing that. A call on
+  such a file is retried for BUSY_S, and then raises FileBusy. It has changed nothing.
 * A deleted file may keep its name until its last handle is closed. So it is renamed first.
-* Windows enforces a lock against reads and writes. So a lock covers one byte far behind the text.
+* Windows enforces a lock against reads and writes. So a lock covers one byte far beyond the end of
+  the file.
 
 Not here: directories (env.py, locks.py).
 Threading: as file.py.
@@ -32,7 +33,7 @@ T = TypeVar("T")
 
 BUSY_S: Final = 2.0
 REMOVED: Final = ".marram-removed-"
-"""How the name of a removed file begins, while a handle keeps it in its directory."""
+"""The name prefix of a removed file that an open handle still keeps in its directory."""
 
 SHARE_ALL: Final = calls.FILE_SHARE_READ | calls.FILE_SHARE_WRITE | calls.FILE_SHARE_DELETE
 
@@ -47,7 +48,7 @@ _CALL_BYTES: Final = 1 << 24  # the most that one call reads or writes
 
 
 class File(PosixFile):
-    """An open descriptor. It is never mapped, because a mapped file cannot be cut."""
+    """An open descriptor. It is never mapped, because a mapped file cannot be truncated."""
 
     __slots__ = ()
 
@@ -105,7 +106,8 @@ class File(PosixFile):
             offset += len(piece)
 
     def truncate(self, size: int) -> None:
-        # Not os.ftruncate(), which relies on the file's position: another thread's read moves that.
+        # Avoid os.ftruncate(). It relies on the file position, which another thread's read may
+        # move.
         end = ctypes.c_int64(size)
         arguments = (
             self._handle_for(size, 0),
@@ -122,7 +124,8 @@ class File(PosixFile):
         calls.FlushFileBuffers(msvcrt.get_osfhandle(self.fd))
 
     def _reserve(self, offset: int, size: int) -> bool:
-        return False  # a file that is only extended is not promised to read as zeros
+        # Windows does not promise that a file which is merely extended reads as zeros.
+        return False
 
     def _handle_for(self, size: int, offset: int) -> int:
         if size < 0 or offset < 0:  # to WriteFile(), -1 means the end of the file
@@ -131,7 +134,10 @@ class File(PosixFile):
 
 
 def patiently(call: Callable[[], T], path: str, held: tuple[int, ...] = _HELD) -> T:
-    """Return call(), once it fails with none of these codes. Raises FileBusy, OSError."""
+    """Return call(), retrying for BUSY_S while it fails with an error code in `held`.
+
+    Raises FileBusy, OSError.
+    """
     pause_s, until = _PAUSE_MIN_S, time.monotonic() + BUSY_S
     while True:
         try:
@@ -194,14 +200,14 @@ def check_not_file(path: str) -> None:
 
 
 def checked(path: str) -> str:
-    """Return a path for ctypes, which would silently end it at a null character."""
+    """Return `path`, or raise ValueError for a null character, at which ctypes would cut it off."""
     if "\0" in path:
         raise ValueError("embedded null character")
     return path
 
 
 def has_writer(path: str) -> bool:
-    """Whether a process has the file open for writing, or for itself alone. Raises OSError."""
+    """Whether a process has the file open for writing, or exclusively. Raises OSError."""
     try:
         os.close(open_handle(path, calls.GENERIC_READ, share=SHARE_ALL & ~calls.FILE_SHARE_WRITE))
     except FileNotFoundError:
@@ -245,12 +251,13 @@ def remove(path: str) -> None:
         raise IsADirectoryError(errno.EISDIR, "it is a directory", path)
     aside = os.path.join(os.path.dirname(path), REMOVED + os.urandom(8).hex())
     patiently(lambda: os.rename(path, aside), path)
-    with suppress(OSError):  # sweep() tries again
+    # If the file cannot be deleted now, sweep() tries again later.
+    with suppress(OSError):
         patiently(lambda: os.unlink(aside), aside)
 
 
 def sweep(directory: str) -> None:
-    """Delete what remove() has left, because of a crash or of another program."""
+    """Delete the files that remove() has left behind, because of a crash or another program."""
     with suppress(OSError):
         for name in os.listdir(directory):
             if name.startswith(REMOVED):

@@ -1,12 +1,13 @@
-"""The lock of a directory. Windows has none, so a holder keeps three things, which end with it:
+"""The lock of a directory. Windows has no such lock, so a Holder combines three things:
 
     a handle of the directory   which does not let it be moved or removed
     a lock on the file LOCK     if the directory has one, as that of every open store does
     a named mutex               for a directory without LOCK, such as the target of a backup
 
-No thread owns the mutex: what counts is that its name exists. A holder creates the name for its
-kind of lock, and then looks for that of the other kind. The names are those of the logon session,
-so that a user in another session cannot block a store by taking them.
+No thread acquires the mutex: only the existence of its name matters. A holder creates the name for
+its kind of lock, shared or exclusive, and then checks that the other kind's name does not exist.
+The names are local to the logon session, so that a user in another session cannot block a store by
+taking them.
 
 Threading: any thread.
 """
@@ -26,7 +27,8 @@ from marram.foundation.env.api import DirectoryBusy
 from marram.foundation.env.uninterrupted import keep_threads
 from marram.foundation.env.windows import calls, files
 
-# A rival's failed attempt keeps a name for a moment, and a killed process's locks may end late.
+# Locking is retried: another process's failed attempt keeps a mutex name for a moment, and a killed
+# process's locks may be released late.
 _TRIES: Final = 5
 _PAUSE_S: Final = 0.01
 
@@ -45,7 +47,7 @@ class Holder:
             fd = files.open_directory(os.path.dirname(path), calls.FILE_LIST_DIRECTORY, share)
             held.callback(os.close, fd)
             status = os.fstat(fd)
-            # Only the bits that all versions of Python report.
+            # Use only the bits of st_dev and st_ino that all versions of Python report.
             self._name = f"Local\\marram-{status.st_dev % 2**32:x}-{status.st_ino % 2**64:x}"
             for _ in range(_TRIES):
                 with forks.postponed(), ExitStack() as attempt:
@@ -78,7 +80,8 @@ class Holder:
             handle = calls.CreateMutexW(None, False, f"{self._name}-{own}")
             is_new = ctypes.get_last_error() != calls.ERROR_ALREADY_EXISTS
             held.callback(CloseHandle, handle)
-        except PermissionError:  # a process with other rights has created it
+        except PermissionError:
+            # A process with other access rights has created the mutex.
             is_new = False
         return (is_new or not self._is_alone) and not _exists(f"{self._name}-{other}")
 

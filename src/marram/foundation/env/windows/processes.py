@@ -63,7 +63,8 @@ class LockFile:
     def __init__(self, path: str) -> None:
         self._file = files.File(path, files.open_file(path, write=True, create=True))
         self._written = self._file.read(_TEXT_MAX, 0)
-        self._is_locked = False  # a second lock would conflict with the first
+        # Never lock twice, because a second lock would conflict with this object's own first one.
+        self._is_locked = False
 
     def wait(self) -> None:
         self._is_locked = self._is_locked or lock(self._file.fd, waits=True)
@@ -73,8 +74,9 @@ class LockFile:
         return self._is_locked
 
     def write(self, text: bytes) -> None:
-        # A file's time stamp may lag while it is open, so is_as_written() compares the text. Random
-        # white space tells it from another owner's with the same options.
+        # A file's time stamp may lag while it is open, so is_as_written() compares the text. Append
+        # random white space, so that the text differs from that of another owner with the same
+        # options.
         mark = bytes(b" \t"[byte & 1] for byte in os.urandom(64))
         self._written = (text + mark).ljust(self._file.size())
         self._file.write(self._written, 0)
@@ -94,11 +96,13 @@ def start_detached(module: str, argument: str, inherited: Sequence[int], log: st
     output = files.patiently(lambda: files.open_handle(log, rights, calls.OPEN_ALWAYS), log)
     try:
         process = _start(command, output, subprocess.CREATE_BREAKAWAY_FROM_JOB)
-    except PermissionError:  # the job forbids that
+    except PermissionError:
+        # This process's job object does not allow breaking away.
         process = _start(command, output, 0)
     finally:
         os.close(output)
-    process.returncode = 0  # nothing waits for it, and Windows has no zombies
+    # Tell Popen that the process needs no wait(). Windows has no zombies.
+    process.returncode = 0
     assert process.stdin is not None
     assert process.stdout is not None
     try:
@@ -115,7 +119,9 @@ def _start(command: list[str], output: int, flags: int) -> subprocess.Popen[byte
     return subprocess.Popen(
         command,
         env=isolated_variables(),
-        cwd=os.path.dirname(command[0]),  # a current directory cannot be removed
+        # Run in the interpreter's directory, because a process's current directory cannot be
+        # removed.
+        cwd=os.path.dirname(command[0]),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=output,
@@ -124,7 +130,10 @@ def _start(command: list[str], output: int, flags: int) -> subprocess.Popen[byte
 
 
 def _copy(own: Descriptor, pid: int) -> tuple[int, str, str, int]:
-    """Duplicate it for a process; return its number, the socket, and its file's path and handle."""
+    """Duplicate a Descriptor for process `pid`.
+
+    Returns its number, the data for socket.fromshare() in hex, and its file's path and handle.
+    """
     if own.file is None:
         return own.fd, own.share(pid).hex(), "", 0
     source = _winapi.GetCurrentProcess(), msvcrt.get_osfhandle(own.file.fd)
@@ -137,7 +146,7 @@ def _copy(own: Descriptor, pid: int) -> tuple[int, str, str, int]:
 
 
 def _python() -> str:
-    """The interpreter itself. A virtual environment's python.exe starts it, under another pid."""
+    """Return the base interpreter. A venv's python.exe would run it with another pid."""
     for path in (getattr(sys, "_base_executable", ""), f"{sys.base_exec_prefix}\\python.exe"):
         if is_python(path) and not getattr(sys, "frozen", False):
             return path
@@ -166,9 +175,10 @@ def inherit(fd: int) -> Descriptor:
 
 
 def bound_log(size_max: int) -> None:
-    """If the log exceeds `size_max` bytes, keep half that, from its end."""
+    """If the log exceeds `size_max` bytes, keep only its last size_max / 2 bytes."""
     size, path = os.fstat(_STDERR).st_size, sys.argv[2]
-    if size > size_max:  # a handle that only appends cannot cut its file
+    if size > size_max:
+        # Open the log again, because an append-only handle cannot truncate its file.
         with suppress(OSError), closing(files.File(path, files.open_file(path, write=True))) as log:
             rest = log.read(size_max // 2, size - size_max // 2)
             log.truncate(0)

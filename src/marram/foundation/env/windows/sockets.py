@@ -34,17 +34,18 @@ from marram.foundation.env.windows import access, calls, files
 
 _LOOPBACK: Final = "127.0.0.1"
 _ADDRESS: Final = struct.Struct(f"<HI{SECRET_BYTES}s{SECRET_BYTES}s")  # port, pid, secrets
-_REFUSAL_S: Final = 2.0  # for all visitors together to greet, and to read their refusal
+# The total time that refuse() gives all clients to send their greeting and read the refusal.
+_REFUSAL_S: Final = 2.0
 _READ_BYTES: Final = 1 << 12
 
 descriptors: Final[WeakValueDictionary[int, Descriptor]] = WeakValueDictionary()
-"""The open ones, by number."""
+"""The open Descriptors, by number."""
 
 _closing: Final = threading.RLock()  # guards `descriptors` against close(), and _is_in_select
 
 
 class Descriptor:
-    """A socket. file: of a listener, the one that has its address."""
+    """A socket. file: for a listener, the file that contains its address; otherwise None."""
 
     def __init__(self, sock: Socket, file: files.File | None = None) -> None:
         sock.setblocking(True)  # the program may have set a default timeout
@@ -97,7 +98,7 @@ class Descriptor:
 
 
 class _Visit(Socket):
-    """A connection to a listener, with what its file has said."""
+    """A connection to a listener, with the pid and the secrets from the listener's file."""
 
     __slots__ = ("pid", "secrets")
 
@@ -106,7 +107,10 @@ class _Visit(Socket):
 
 
 def wait_for_any(fds: Collection[int], timeout_s: float) -> list[int]:
-    """Winsock forbids closing a socket during a call on it, so this call closes it afterwards."""
+    """Like wait_readable(), for Descriptors that another thread may close meanwhile.
+
+    Winsock forbids closing a socket during a call on it, so such a socket is closed after the wait.
+    """
     with _closing:
         found = {fd: each for fd in fds if (each := descriptors.get(fd)) is not None}
         for each in found.values():
@@ -137,13 +141,14 @@ def listen(directory: str, name: str) -> Descriptor:
     """Listen on a new port, and replace the file. Raises UnsupportedSystem, OSError."""
     path = f"{directory}/{name}"
     with ExitStack() as undo:
-        # With the protocol named, asyncio turns Nagle's algorithm off for each client.
+        # asyncio turns off Nagle's algorithm for accepted sockets only if IPPROTO_TCP is given.
         sock = undo.enter_context(Socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP))
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_EXCLUSIVEADDRUSE, 1)
         sock.bind((_LOOPBACK, 0))
         sock.listen(socket.SOMAXCONN)
         with suppress(FileNotFoundError):
-            files.remove(path)  # an existing file would keep its own list
+            # Remove the old file, because an existing file would keep its own ACL.
+            files.remove(path)
         rights = calls.GENERIC_READ | calls.GENERIC_WRITE
         fd = files.open_handle(path, rights, calls.CREATE_NEW, security=access.for_secret())
         undo.callback(files.remove, path)
@@ -170,7 +175,8 @@ def reach(directory: str, name: str) -> Socket | None:
             if access.owner_of(file.fd) != access.user():
                 raise _of_another_user(directory)
             port, pid, secrets = _read_address(file)
-    except (FileNotFoundError, struct.error):  # the latter if it is not written yet
+    except (FileNotFoundError, struct.error):
+        # struct.error means that the owner has not written the file yet.
         return None
     except PermissionError as error:
         raise _of_another_user(directory) from error
@@ -179,7 +185,9 @@ def reach(directory: str, name: str) -> Socket | None:
         sock.pid, sock.secrets = pid, secrets
         set_options(sock)
         sock.connect((_LOOPBACK, port))
-        with suppress(ConnectionError):  # first_reply() will report it; there is a listener
+        # A listener exists, so return the socket even if this fails. first_reply() reports the
+        # error.
+        with suppress(ConnectionError):
             sock.sendall(secrets.greeting(os.getpid()))
         undo.pop_all()
         return sock
@@ -209,7 +217,8 @@ def refuse(listener: Descriptor, visitors: list[Socket], reply: bytes) -> None:
             visitor.settimeout(max(0, until - time.monotonic()))
             if secrets.pid_in(visitor.recv(GREETING_BYTES)):
                 visitor.sendall(secrets.of_owner + reply)
-                while visitor.recv(_READ_BYTES):  # an unread request would cause a reset
+                # Drain the connection, because closing it with an unread request would reset it.
+                while visitor.recv(_READ_BYTES):
                     pass
 
 

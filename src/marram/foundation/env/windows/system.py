@@ -14,13 +14,14 @@ from marram.foundation.env.windows.files import open_file
 
 IS_POSIX: Final = False
 HAS_FILE_MODES: Final = False
-HAS_UNIX_SOCKETS: Final = False  # not in Python
+HAS_UNIX_SOCKETS: Final = False  # Python has no AF_UNIX on Windows
 REMOVES_OPEN_DIRECTORIES: Final = False
-SHARES_MEMORY: Final = False  # a mapping is not promised to see what WriteFile() writes
-SOCKETS_MAX: Final = 512  # of Python's select()
+# Windows does not promise that a memory mapping sees what WriteFile() writes.
+SHARES_MEMORY: Final = False
+SOCKETS_MAX: Final = 512  # the limit of Python's select()
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
 SYNC_NEEDS_WRITE: Final = True
-DRAINS_AFTER_SHUTDOWN: Final = False  # it resets the connection
+DRAINS_AFTER_SHUTDOWN: Final = False  # SHUT_RD leads to a reset of the connection
 
 
 def require(feature: str, advice: str) -> None:
@@ -34,5 +35,5 @@ def this_user() -> int:
 
 
 def opener(path: str, flags: int) -> int:
-    """For open() with the mode "rb"; or with "ab", if the caller keeps the position at the end."""
+    """An `opener` for open() in mode "rb", or "ab" if the caller keeps the position at the end."""
     return open_file(path, write=bool(flags & os.O_WRONLY), create=bool(flags & os.O_CREAT))
