@@ -44,7 +44,7 @@ class _Field(NamedTuple):
 class _Operation(NamedTuple):
     name: bytes  # GET, SET or INCRBY
     field: _Field
-    operand: int  # of SET and INCRBY
+    operand: int  # the value of SET, or the increment of INCRBY
     overflow: bytes
 
 
@@ -84,7 +84,8 @@ def bitfield(reader: KeyspaceReader, args: Args) -> Reply | Batch:
         if entry is None:
             changes.append(put(keyspace, key, b""))
         if size > len(value):
-            changes.append(patch(keyspace, key, size, b""))  # grow first, even if no write follows
+            # Grow the string first, even if no write follows.
+            changes.append(patch(keyspace, key, size, b""))
     replies: list[Reply] = []
     for operation in operations:
         reply, change = _run(overlay, operation, keyspace, key)
@@ -164,7 +165,8 @@ def _run(
     if after is None:
         return None, None
     if after == before:
-        return before, None  # as in Redis, this is not a write, and does not trigger WATCH
+        # As in Redis, an unchanged field is not a write, and does not trigger WATCH.
+        return before, None
     start = field.offset >> 3
     size = field.last_byte + 1 - start
     shift = (field.last_byte + 1) * 8 - field.offset - field.width

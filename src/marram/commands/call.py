@@ -38,12 +38,12 @@ class Call(NamedTuple, Generic[T]):
 
 
 class Parking(Call[T]):
-    """A write that the server may keep waiting. It gets a connection that no other call needs."""
+    """A write that the server may block. It gets a connection that no other call is using."""
 
     __slots__ = ()
 
 
 class Urgent(Call[T]):
-    """A call that is safe to repeat. It gets a new connection: open ones may be silent or busy."""
+    """A call that is safe to repeat. It uses a new connection, as open ones may hang or be busy."""
 
     __slots__ = ()

@@ -83,13 +83,15 @@ def commitif(reader: KeyspaceReader, args: Args) -> Reply | Batch:
 
 
 def incrat(reader: KeyspaceReader, args: Args) -> Reply | Batch:
-    """INCRAT key offset increment check-offset check set-offset set [TIMEOUT ms]: the sum; or no
-    change, and the key's value or null.
+    """INCRAT key offset increment check-offset check set-offset set [TIMEOUT ms].
 
-    If the string has the bytes `check` at check-offset, add to the signed little-endian 64-bit
-    integer at `offset`, and then write `set` at set-offset. So clients can count in a record of
-    theirs without reading it first. Nothing changes if the sum overflows, or the string is too
-    short. The key keeps its deadline. TIMEOUT: as for COMMITIF.
+    If the string has the bytes `check` at check-offset, add `increment` to the signed little-endian
+    64-bit integer at `offset`, write `set` at set-offset, and reply with the sum. So a client can
+    update a counter inside a binary record without reading the record first. The key keeps its
+    deadline.
+
+    If the check fails, the sum overflows, or the string is too short, nothing changes, and the
+    reply is the key's value. It is null for a missing key. TIMEOUT: as for COMMITIF.
     """
     at, increment = _offset(args[2]), integer(args[3])
     check_at, check, set_at, new = _offset(args[4]), args[5], _offset(args[6]), args[7]
@@ -151,7 +153,7 @@ def _present(reader: KeyspaceReader, args: Args, parsed: _Parsed) -> list[Reply]
 
 
 def _parse(args: Args) -> _Parsed:
-    """Raises CommandError if the counts don't match the items that follow."""
+    """Parse COMMITIF's arguments. Raises CommandError if a count doesn't match its items."""
     parsed, at = _Parsed(), 2
     for _ in range(counted(args, 1, 2)):
         name = _keyword(args, at + 1, at, _CHECKS)
@@ -162,7 +164,8 @@ def _parse(args: Args) -> _Parsed:
     for _ in range(count):
         name = _keyword(args, at, at, _WRITES)
         if name == b"PUT" and args[at + 3] != b"0":
-            batch_time(args[at + 3], "commitif")  # it is refused even if a check fails
+            # Validate the deadline now, so that a bad one is refused even if a check fails.
+            batch_time(args[at + 3], "commitif")
         elif name == b"ADD" and args[at + 1] in written:
             raise CommandError("ERR ADD has a key that the batch has written before")
         written.add(args[at + 1])
@@ -199,7 +202,7 @@ def _keys(args: Args) -> list[int]:
 
 
 def _access(args: Args) -> list[str]:
-    """COMMITIF reads the keys of its checks, which come first, and of ADD."""
+    """Return the access flags of each key. COMMITIF reads the keys of its checks and of ADD."""
     parsed = _parse(args)
     writes = ["RW access update" if item[0] == b"ADD" else "OW update" for item in parsed.writes]
     return ["RO access"] * len(parsed.checks) + (writes or ["OW update"])

@@ -57,7 +57,7 @@ def _add(reader: KeyspaceReader, key: bytes, increment: int) -> Batch:
         before = integer(entry)
     elif entry is not None:
         before, at_ms = integer(string_of(entry)), deadline_of(entry)
-    # Checked before the addition, which has 64 bits when compiled.
+    # Check for overflow before adding, because the compiled addition has only 64 bits.
     if before > _MAX - increment if increment > 0 else before < _MIN - increment:
         raise CommandError("ERR increment or decrement would overflow")
     count = before + increment

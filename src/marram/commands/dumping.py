@@ -39,7 +39,8 @@ def dump(reader: KeyspaceReader, args: Args) -> Reply:
     if entry is None:
         return None
     if 0 < first_due_of(entry.value, entry.type) <= reader.now_ms:
-        reader.collection(args[1], HASH)  # so that the expired fields are deleted
+        # Reading the hash through the reader causes its expired fields to be deleted.
+        reader.collection(args[1], HASH)
     return reader.reply_from(
         args[1], entry, partial(_payload, entry, reader.now_ms, reader.ahead_ms)
     )
@@ -93,7 +94,7 @@ def restore(context: BlockingContext, args: Args) -> Reply:
         return OK
     value = by_clock(type_, value, reader.ahead_ms)
     context.append([(PUT, reader.keyspace, key, value, until_ms, type_)])
-    # Only now, because the write itself counts as a use.
+    # Set IDLETIME or FREQ after the write, because the write itself counts as a use of the key.
     if idle_s >= 0:
         reader.usage().set_idle(key, idle_s * 1000)
     elif frequency >= 0:

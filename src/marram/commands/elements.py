@@ -99,7 +99,7 @@ def span(start: int, stop: int, count: int) -> tuple[int, int]:
 
 
 def by_presence(collection: Table, args: Args, is_there: bool) -> Args:
-    """The distinct names in args[2:] that are in the collection (`is_there`), or are not."""
+    """Return the distinct names in args[2:] for which collection.has() equals `is_there`."""
     if len(args) == 3:  # HOT
         return args[2:] if collection.has(args[2]) == is_there else []
     return [name for name in dict.fromkeys(args[2:]) if collection.has(name) == is_there]
@@ -162,7 +162,7 @@ def scanned(args: Args, total: int, members: Slice, least: int) -> tuple[bytes, 
     visit. New members are added at the end, and a removal only moves others to lower indexes. So a
     member that exists throughout the scan is never missed.
 
-    least: the first so many members are returned in one call, because their order may change.
+    least: the first `least` members are returned in a single call, because their order may change.
     """
     cursor = parse_cursor(args[2])
     if not total:

@@ -1,9 +1,9 @@
 """Runs a plain function whose reads have to be awaited, such as a step in a transaction.
 
-The function cannot await. So whenever it needs something that has not been fetched, it is ended by
-an exception, that thing is fetched, and the function starts again.
+The function cannot await. So whenever it needs a value that has not been fetched, an exception
+aborts it, the value is fetched, and the function is called again from the start.
 
-Threading: one thread or task at a time for each dict of what is known.
+Threading: one thread or task at a time for each `known` dict.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ T = TypeVar("T")
 
 
 class _Unfetched(Exception):
-    """The function needs something that fetch() has to get first."""
+    """Aborts the function, which needs a value that `fetch` must get first."""
 
     def __init__(self, fetch: Callable[[], Awaitable[None]]) -> None:
         self.fetch = fetch
 
 
 async def run_fetching(function: Callable[[], T]) -> T:
-    """Call a function that reads through fetched(), until it has all that it needs."""
+    """Call `function`, which reads through fetched(), repeatedly until it lacks no value."""
     while True:
         try:
             return function()
@@ -32,7 +32,7 @@ async def run_fetching(function: Callable[[], T]) -> T:
 
 
 def fetched(known: dict[Hashable, T], name: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
-    """Return what has been fetched under a name. If nothing has, the function starts again."""
+    """Return known[name]. If it is missing, make run_fetching() await fetch() and start again."""
     if name in known:
         return known[name]
 

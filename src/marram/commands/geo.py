@@ -249,7 +249,10 @@ _SEARCHES: Final = {**_OPTIONS, b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS":
 
 
 def _read(search: _Search, args: Args, options: dict[bytes, int], stores: str) -> None:
-    """Parse options into `search`. Raises CommandError; `stores` names the store option in it."""
+    """Parse options into `search`. Raises CommandError.
+
+    stores: the name that error messages use for the option or command that stores the result.
+    """
     at = 0
     while at < len(args):
         option = args[at].upper()

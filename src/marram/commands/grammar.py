@@ -40,7 +40,7 @@ _NAMES: Final = {
     "string": "",
 }
 _TYPES: Final = {name: type_ for type_, names in _NAMES.items() for name in names.split()}
-"""The type of an argument by its name. All others are strings."""
+"""The type of an argument by its name. Arguments that are not listed have the type "string"."""
 
 
 def row(
@@ -78,7 +78,7 @@ def syntax(text: str) -> tuple[Arg, ...]:
     return tuple(found)
 
 
-# In all of these, `words` is a stack, with the next word last.
+# In the functions below, `words` is a stack whose last item is the next word.
 
 
 def _sequence(words: list[str]) -> list[Arg]:
@@ -115,7 +115,7 @@ def _keyword(token: str, words: list[str]) -> Arg:
 
 
 def _group(words: list[str]) -> Arg:
-    """Parse what is in brackets, and the closing one."""
+    """Parse the contents of a pair of brackets, and consume the closing bracket."""
     label = words.pop()[:-1] if words[-1].endswith(":") else ""
     choices = [_sequence(words)]
     while words.pop() == "|":
@@ -127,5 +127,5 @@ def _group(words: list[str]) -> Arg:
 
 
 def _block(args: list[Arg], name: str = "") -> Arg:
-    """Several arguments as one."""
+    """Combine several arguments into one "block" argument. A single argument stays as it is."""
     return args[0] if len(args) == 1 else Arg(name or args[0].name, "block", parts=tuple(args))

@@ -76,10 +76,14 @@ def _time(reader: KeyspaceReader, text: bytes, unit: Unit, command: str) -> int:
 def _deadline_changes(
     reader: KeyspaceReader, key: bytes, hash_: Hash, fields: Sequence[bytes], at_ms: int
 ) -> list[Change]:
-    """The changes that set the fields' deadline, or clear it (0). They exist and are distinct."""
+    """Return the changes that set the fields' deadline to `at_ms`, or clear it if that is 0.
+
+    The fields must exist and be distinct.
+    """
     if not fields:
         return []
-    if 0 < at_ms <= reader.now_ms:  # it has passed already
+    # The deadline has passed already, so delete the fields.
+    if 0 < at_ms <= reader.now_ms:
         return [take(reader, key, HASH, REMOVE, fields, hash_.count() - len(fields))]
     time = number(at_ms)
     ops = op(UNTIL, [item for field in fields for item in (time, field)])
@@ -100,7 +104,8 @@ def _expire(reader: KeyspaceReader, args: Args, unit: Unit) -> Batch:
     changed: dict[bytes, None] = {}
     replies = []
     for field in fields:
-        before_ms = at_ms if field in changed else hash_.deadline(field)  # it may be named twice
+        # A field may be named twice, and its second mention sees the new deadline.
+        before_ms = at_ms if field in changed else hash_.deadline(field)
         if not hash_.has(field) or (field in changed and at_ms <= reader.now_ms):
             replies.append(_NO_FIELD)
         elif condition and not _may_expire(condition, before_ms, at_ms):
@@ -202,7 +207,8 @@ def hsetex(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     fields = list(dict.fromkeys(pairs[::2]))
     if condition and any(hash_.has(field) != (condition == b"FXX") for field in fields):
         return 0
-    if 0 < at_ms <= reader.now_ms:  # the fields would expire at once: only delete existing ones
+    # The fields would expire at once, so only delete those that exist.
+    if 0 < at_ms <= reader.now_ms:
         there = [field for field in fields if hash_.has(field)]
         return Batch(1, _deadline_changes(reader, args[1], hash_, there, at_ms))
     changes = [add(reader, args[1], HASH, ADD, pairs)]

@@ -216,7 +216,8 @@ def hscan(reader: KeyspaceReader, args: Args) -> Reply:
         at += 2
     has_values, args = at >= len(args), [*args[:at], *args[at + 1 :]]
     hash_ = _hash_at(reader, args[1])
-    stored = hash_.stored()  # a cursor counts expired fields too, as long as they are stored
+    # Scan the stored hash, whose indexes include expired fields, so that cursors stay valid.
+    stored = hash_.stored()
     cursor, fields = scanned(args, stored.count(), stored.names, _LISTED_MAX)
     pairs = zip(fields, hash_.get_many(fields), strict=True)
     found = flat([pair for pair in pairs if pair[1] is not None])

@@ -53,7 +53,7 @@ _STALE: Final = 0x80
 
 EMPTY: Final = _MAGIC + bytes((_SPARSE, 0, 0, 0)) + bytes(8) + b"\x7f\xff"
 
-_LONG_ZEROS, _VALUE = 0x40, 0x80  # the first opcodes of their kinds
+_LONG_ZEROS, _VALUE = 0x40, 0x80  # the lowest opcode of each of these two kinds of run
 _SPARSE_VALUE_MAX = 32
 _RUN_MAX = 4  # the longest run of a value other than zero
 _ZEROS_MAX = 64  # the longest run of zeros that fits in one byte
@@ -153,7 +153,8 @@ def highest(first: bytes, second: bytes) -> bytes:
         for index in range(_REGISTERS):
             higher[index] = max(ours[index], theirs[index])
         return bytes(found)
-    # All at once, as integers of 16 KiB: interpreted, the loop takes a hundred times longer.
+    # Compare all registers at once, as two integers of 16 KiB. Interpreted, the loop above would
+    # take a hundred times longer.
     left, right = int.from_bytes(first, "little"), int.from_bytes(second, "little")
     no_less = (left | _HIGH_BITS) - right & _HIGH_BITS
     chosen = no_less - (no_less >> 7)
@@ -170,7 +171,8 @@ def cached(value: bytes) -> int | None:
 def estimate(registers: bytes) -> int:
     """Estimate the number of distinct elements from the registers; in [0, 2**63]."""
     counts = []
-    for value in range(_HASH_BITS + 2):  # each pass is about half as long as the one before
+    # Each pass removes the registers with one value, so it is about half as long as the last.
+    for value in range(_HASH_BITS + 2):
         rest = registers.translate(None, bytes((value,)))
         counts.append(len(registers) - len(rest))
         registers = rest
@@ -179,7 +181,8 @@ def estimate(registers: bytes) -> int:
         total = (total + counts[value]) * 0.5
     total += REGISTERS * _sigma(counts[0] / REGISTERS)
     if not total:
-        return 1 << 63  # all registers are saturated; this is infinity as C casts it
+        # All registers are saturated. Return what C's cast of infinity gives in Redis.
+        return 1 << 63
     found = _ALPHA * REGISTERS * REGISTERS / total
     return int(found) + (found % 1 >= 0.5)
 
@@ -229,7 +232,8 @@ class Sketch:
         self.data: bytearray = bytearray(value)
         self.touched: set[int] = set()
         self._sparse_bytes = sparse_bytes
-        # The offset and first register of the run that _find() found last, and of the one before.
+        # _at and _first are the byte offset and the first register of the run that _find() found
+        # last. _before_at and _before_first describe the run before it.
         self._at = self._before_at = _HEADER_BYTES
         self._first = self._before_first = 0
 
@@ -237,7 +241,8 @@ class Sketch:
         """Add elements; return whether a register changed. Raises Damaged."""
         has_changed = False
         for element in elements:
-            # 14 bits of the hash choose the register. The rest give the position of their lowest 1.
+            # The low 14 bits of the hash choose the register. Its new value is the position of the
+            # lowest set bit among the other bits.
             hashed = _hash(element)
             rest, value = hashed >> 14, 1
             while not rest & 1 and value <= _HASH_BITS:
@@ -312,8 +317,9 @@ class Sketch:
 
         The first run counts as its own predecessor.
         """
-        # HOT: there may be 3000 runs. A change keeps the start of the run before the one found, so
-        # the next search can begin there, unless it is for a register in that run or before it.
+        # HOT: there may be 3000 runs. A change never moves the start of the preceding run, so the
+        # next search can begin at _before_at. Start from the beginning only for a register in that
+        # run or before it.
         data = self.data
         end = len(self.data)
         at, first = self._before_at, self._before_first

@@ -40,7 +40,7 @@ _NOT_AN_INT: Final = "ERR value is out of range, value must between -2147483648 
 
 
 def prefix_stop(prefix: bytes) -> bytes | None:
-    """The first key after all that start with `prefix`, or None where none can follow."""
+    """Return the first key after all keys that start with `prefix`; None if there is none."""
     short = prefix.rstrip(b"\xff")
     return short[:-1] + bytes((short[-1] + 1,)) if short else None
 
@@ -170,7 +170,10 @@ def _moved(
 def _stored(
     reply: Reply, keyspace: int, key: bytes, entry: Entry, source: list[Change], pause: Pause | None
 ) -> Batch:
-    """The batch that stores another key's entry. source: the deletion of that key, if it moves."""
+    """Return the batch that stores `entry`, which comes from another key, at `key`.
+
+    source: the deletion of the source key for a move; [] for a copy.
+    """
     changes = [(PUT, keyspace, key, *flat(entry, pause)), *source]
     if not is_large(entry):
         return Batch(reply, changes)
@@ -193,7 +196,7 @@ def flushall(reader: KeyspaceReader, args: Args) -> Batch:
 
 
 def _one_keyspace(reader: KeyspaceReader, args: Args) -> Reply:
-    """MOVE and SWAPDB in one of several shards."""
+    """Refuse MOVE and SWAPDB in a cluster of several shards."""
     name = args[0].decode().upper()
     raise CommandError(f"ERR {name} is not allowed in cluster mode")
 

@@ -112,7 +112,8 @@ def common_length(first: bytes, second: bytes) -> int:
 
 def common_runs(first: bytes, second: bytes) -> list[Match]:
     """The longest common subsequence that Redis would choose, as runs, the last one first."""
-    # Rows are the shorter string's: a few wide integers instead of a great many narrow ones.
+    # Use one row for each byte of the shorter string. A few wide integers are faster than many
+    # narrow ones.
     if len(first) <= len(second):
         return _runs(_walk(first, second, rows_are_first=True))
     return _runs(_walk(second, first, rows_are_first=False))

@@ -1,12 +1,12 @@
 """The steps of a lock: join its queue, wait for the turn, and leave.
 
-A lock's root is its counter, with the highest token so far. Each holder or waiter has an entry
-ROOT/TOKEN with a TTL, whose value is its random id. The first entry holds the lock. Each of the
-others waits only for the one before it, so a release wakes one waiter.
+A lock's root key is a counter, which holds the highest token so far. Each holder or waiter has an
+entry ROOT/TOKEN with a TTL, whose value is its random id. The first entry holds the lock. Every
+other entry waits only for its predecessor, so a release wakes one waiter.
 
-Tokens only grow. The next one is the last one plus one, or the time in milliseconds if that is
-higher. So they keep growing if the counter is lost, to clear() or with a server, unless more than
-one token a millisecond has taken them ahead of the clock.
+Tokens only grow. The next token is the last token plus one, or the time in milliseconds if that is
+higher. So tokens keep growing even if clear() or the loss of a server deletes the counter, unless
+more than one token a millisecond has taken them ahead of the clock.
 
 Not here: what a step is (steps.py), and deleting unused counters (api/locks/keys.py).
 Threading: pure functions.
@@ -34,18 +34,21 @@ def entry_of(root: bytes, token: int) -> bytes:
 
 
 def join(t: Keys, root: bytes, owner: bytes, ttl_ms: int) -> Result:
-    """Append an entry: [its token], and FIRST if it holds the lock. [] if there is no counter."""
+    """Append an entry to the lock's queue.
+
+    Returns [token], or [token, FIRST] if the entry holds the lock; [] if the lock has no counter.
+    """
     last = t.get(root)
     return _append(t, root, owner, ttl_ms, int(last)) if last else []
 
 
 def begin(t: Keys, root: bytes, owner: bytes, ttl_ms: int, floor: bytes) -> Result:
-    """join(); without a counter, continue from the key `floor` (rule tokens-never-repeat)."""
+    """Like join(), but a missing counter resumes at the key `floor` (rule tokens-never-repeat)."""
     return _append(t, root, owner, ttl_ms, int(t.get(root) or t.get(floor) or 0))
 
 
 def turn(t: Keys, root: bytes, owner: bytes, token: int) -> Result:
-    """[FIRST] if the entry holds the lock, and [] if it has expired; otherwise wait."""
+    """Return [FIRST] if the entry holds the lock, [] if it has expired, and otherwise a Wait."""
     entry = entry_of(root, token)
     if t.get(entry) != owner:
         return []
@@ -54,15 +57,18 @@ def turn(t: Keys, root: bytes, owner: bytes, token: int) -> Result:
 
 
 def give_up(t: Keys, root: bytes, owner: bytes, token: int) -> Result:
-    """Delete the entry of a waiter whose time is up: []. If it holds the lock by now: [FIRST].
+    """Delete the entry of a waiter that has timed out, and return [].
 
-    So the first entry always becomes a holder. Otherwise callers that don't wait would refuse each
-    other a free lock, each because of the entry of the one before it.
+    If the entry holds the lock by now, keep it and return [FIRST]. So the first entry always
+    becomes a holder. Otherwise non-blocking callers could all fail to get a free lock, each because
+    of its predecessor's entry.
     """
     found = turn(t, root, owner, token)
     if not isinstance(found, Wait):
         return found
-    t.get(found.key)  # rule steps-rely-on-get
+    # Read the predecessor, so that a transaction conflicts with its removal (rule
+    # steps-rely-on-get).
+    t.get(found.key)
     t.delete(entry_of(root, token))
     return []
 
@@ -70,7 +76,8 @@ def give_up(t: Keys, root: bytes, owner: bytes, token: int) -> Result:
 def leave(t: Keys, root: bytes, owner: bytes, start: bytes) -> Result:
     """Delete the entry of an owner that does not know its token, because a reply was lost.
 
-    start: b"", or the last reply's. Returns [where to go on looking], or [] at the end.
+    Each call searches one page of entries, from the cursor `start`, which is b"" at first. Returns
+    [the next cursor], or [] when the search is over.
     """
     rows = t.rows(root + b"/", _PAGE + 1, start)
     for key, value in rows:
@@ -81,7 +88,10 @@ def leave(t: Keys, root: bytes, owner: bytes, start: bytes) -> Result:
 
 
 def _append(t: Keys, root: bytes, owner: bytes, ttl_ms: int, last: int) -> Result:
-    """Competing transactions conflict on the counter, so the entries need no get()."""
+    """Add an entry with the next token, and return the reply of join().
+
+    Competing transactions conflict on the counter, so the entries need no get().
+    """
     token = max(last + 1, t.now_ms)
     digits, entry = b"%d" % token, entry_of(root, token)
     is_first = t.previous(root + b"/", entry) is None

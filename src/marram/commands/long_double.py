@@ -20,7 +20,7 @@ import re
 from typing import Final, NamedTuple
 
 _MANTISSA_BITS: Final = 64
-_MIN_EXPONENT: Final = -16445  # of the last bit of a subnormal number
+_MIN_EXPONENT: Final = -16445  # the exponent of a subnormal number's lowest bit
 _MAX_BITS: Final = 16384  # 2**16384 is infinite
 _MAX_TEXT_BYTES: Final = 5 * 1024 - 1
 # Beyond this power of ten, or of two, 5 KiB of digits cannot bring a number back into range.
@@ -107,7 +107,7 @@ def to_text(number: Number) -> bytes:
         scaled <<= exponent
     else:
         scaled = _divided(scaled, 1 << -exponent)
-    # By way of Decimal: Python refuses to print integers of more than 4300 digits.
+    # Format through Decimal, because Python refuses to print integers of more than 4300 digits.
     digits = str(Decimal(scaled)).rjust(_DECIMALS + 1, "0")
     text = f"{digits[:-_DECIMALS]}.{digits[-_DECIMALS:]}".rstrip("0").rstrip(".")
     return (f"-{text}" if mantissa < 0 and scaled else text).encode("ascii")
@@ -138,7 +138,8 @@ def _scaled(numerator: int, denominator: int, radix: int, power: bytes | None) -
 def _rounded(numerator: int, denominator: int) -> Number:
     """The nearest number to a quotient. Raises Infinite."""
     size = abs(numerator)
-    bits = size.bit_length() - denominator.bit_length()  # of the quotient's whole part, less one
+    # The difference of the bit lengths is the quotient's bit length, or one less.
+    bits = size.bit_length() - denominator.bit_length()
     if _divides(size, denominator, bits):
         bits += 1
     exponent = max(bits - _MANTISSA_BITS, _MIN_EXPONENT)

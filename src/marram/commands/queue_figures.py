@@ -1,4 +1,4 @@
-"""A queue as its operator sees it: its figures, its jobs, and the gauges for Prometheus.
+"""A queue as its operator sees it: its statistics, its jobs, and the gauges for Prometheus.
 
 Only a worker requeues jobs, so without workers the stored states go stale. Here a delayed job that
 is due counts as ready, and a taken job whose lease has expired is "lost".
@@ -33,8 +33,10 @@ from marram.foundation.coding.queue_keys import (
 
 STATES: Final = ("ready", "delayed", "taken", "lost", "dead")
 
-_READY_READ: Final = 100  # with `ahead`, the first job is not the one that has waited longest
-_ROWS_READ: Final = 2000  # of the leases, and of the schedules
+# figures() reads this many ready jobs to find the oldest. The first job need not be the oldest,
+# because a job can be put `ahead` of others.
+_READY_READ: Final = 100
+_ROWS_READ: Final = 2000  # how many leases, and how many schedules, are read
 
 
 class Ranges(Protocol):
@@ -53,7 +55,11 @@ class Ranges(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Firing:
-    """When a schedule last fired or, until it has, when it was declared. job: its last job's id."""
+    """A schedule's last firing.
+
+    last_ms: when the schedule last fired, or when it was declared if it has not fired yet.
+    job: the id of its last job.
+    """
 
     name: str
     last_ms: int
@@ -62,11 +68,13 @@ class Firing:
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """The figures of one queue.
+    """The statistics of one queue.
 
     jobs: how many there are in each of STATES.
-    oldest_ready_s: how long ago the oldest ready job was due; for a retried one, first due.
-    longest_running_s, longest_worker: of the job that has been running longest.
+    oldest_ready_s: how long ago the oldest ready job became due. A retried job counts from the
+        first time that it was due.
+    longest_running_s, longest_worker: the running time and the worker of the job that has been
+        running longest.
     """
 
     name: str
@@ -81,9 +89,11 @@ class Figures:
 class Summary:
     """A job without its value.
 
-    attempts: how many it has used. reason: why it last failed; "" if it never has.
-    due_ms: of a ready or delayed job. worker, running_s: of a taken one, unless 0.4 runs it.
-    traceback: the end of a dead job's; "" if it has none.
+    attempts: how many attempts the job has used.
+    reason: why the job last failed; "" if it never has.
+    due_ms: when a ready or delayed job is due.
+    worker, running_s: set for a taken job, unless its worker runs release 0.4.
+    traceback: the last part of a dead job's traceback; "" if there is none.
     """
 
     id: str
@@ -97,7 +107,7 @@ class Summary:
 
 
 def figures(t: Ranges, name: str) -> Figures:
-    """Return a queue's figures. Raises WrongType."""
+    """Return a queue's statistics. Raises WrongType."""
     keys = QueueKeys(root_of(name))
     due = t.count(keys.delayed, _not_yet_due(t))
     taken = t.count(keys.taken)
@@ -149,7 +159,7 @@ def job(t: Ranges, name: str, id_: bytes) -> Summary | None:
 
 
 def _summaries(t: Ranges, name: str, rows: list[Row], leases: list[Row]) -> list[Summary]:
-    """rows: of state keys. leases: at least those of the taken jobs among them."""
+    """Return a Summary for each state key in `rows`. `leases` must include those jobs' leases."""
     keys, held = QueueKeys(root_of(name)), dict(leases)
     with _decoding(name):
         return [_summary(t, keys, row, held) for row in rows]
@@ -185,12 +195,15 @@ def _firing(name: bytes, record: bytes) -> Firing:
 
 
 def _not_yet_due(t: Ranges) -> bytes:
-    """Return where the delayed jobs begin that are not due, without their prefix."""
+    """Return the key, without its prefix, from which on the delayed jobs are not due yet."""
     return b"%015d" % (t.now_ms + 1)
 
 
 def _seconds_since(t: Ranges, time_ms: int) -> float | None:
-    """None for 0, which is an unknown time. Another machine's clock may be ahead."""
+    """Return the seconds since `time_ms`, or None if it is 0 (unknown).
+
+    The result is never negative, although another machine's clock may be ahead.
+    """
     return max(0, t.now_ms - time_ms) / 1000 if time_ms else None
 
 

@@ -47,16 +47,18 @@ ROOT: Final = re.compile(rb"marram-queues/\{[^{}/]+\}/")
 
 OK: Final = b"ok"
 ALONE: Final = b"alone"
-"""A step has not claimed the oldest job, because its last worker was lost."""
+"""The reply of a step that has not claimed the oldest job, because its last worker was lost."""
 SEARCH: Final = b"search"
-"""drop() needs the time at which the job is due."""
+"""The reply of drop() if the caller must first look up when the delayed job is due."""
 
 ID_BYTES: Final = 1024
 UNLIMITED: Final = 2**62
 
-_SUSPECT_DELAY_MS: Final = 100  # it doubles whenever the job is put off
+# The first delay of a suspect job. It doubles each time that the job is put off.
+_SUSPECT_DELAY_MS: Final = 100
 _SUSPECT_DELAY_MAX_MS: Final = 10_000
-_LOOK_AGAIN_MS: Final = 1000  # if it is not known when a lease ends
+# How soon to check again if it is not known when the next lease ends.
+_LOOK_AGAIN_MS: Final = 1000
 _PAGE: Final = knob("commands.queue_steps.page", 128)  # the most taken jobs that one step reads
 # The most jobs of each kind that one step moves: etcd allows 128 changes in a commit.
 _MOVED_MAX: Final = knob("commands.queue_steps.moved_max", 30)
@@ -66,7 +68,9 @@ _MOVED_MAX: Final = knob("commands.queue_steps.moved_max", 30)
 
 
 def take(t: Keys, root: bytes, holder: bytes, lease_ms: int, is_alone: int) -> Result:
-    """Claim the oldest ready job: [id, state, value]. Or [AGAIN] after requeue(); or [ALONE].
+    """Claim the oldest ready job, and return [id, state, value].
+
+    If no job is ready, the result is a Wait, or [AGAIN] if the caller must run requeue() first.
 
     holder: a random id and the worker's name, for the lease.
     is_alone: 0 to get [ALONE] in place of a job whose last worker was lost.
@@ -78,9 +82,10 @@ def take(t: Keys, root: bytes, holder: bytes, lease_ms: int, is_alone: int) -> R
 def take_beside_suspect(
     t: Keys, root: bytes, attempts: int, holder: bytes, lease_ms: int, is_alone: int
 ) -> Result:
-    """take(), without waiting. A suspect is delayed instead: [ALONE, for how many milliseconds].
+    """Like take(), but never wait, and delay the oldest job if is_suspect() holds for it.
 
-    That counts as a release. attempts: as for requeue().
+    The reply is then [ALONE, the delay in ms], and the delay counts as a release of the job.
+    attempts: as for requeue().
     """
     keys = QueueKeys(root)
     key = t.oldest(keys.ready)
@@ -98,7 +103,11 @@ def take_beside_suspect(
 
 
 def is_suspect(id_: bytes, taken: Deliveries, attempts: int) -> bool:
-    """Whether a job's last worker was lost, and it has used two attempts or has only this one."""
+    """Whether a job may be what kills its workers.
+
+    That is assumed if its last worker was lost, and the delivery `taken` is at least its third
+    attempt, or its last one.
+    """
     return taken.reason == LOST and taken.attempts >= min(3, attempts_of(id_, attempts))
 
 
@@ -111,7 +120,8 @@ def ready(t: Keys, root: bytes) -> Result:
 def untake(t: Keys, root: bytes, holder: bytes, start: bytes) -> Result:
     """Undo a take() whose reply was lost, if it has committed. No worker has seen that delivery.
 
-    start: b"", or the last reply's. Returns [where to go on looking], or [] at the end.
+    Each call searches one page of leases, from the cursor `start`, which is b"" at first. Returns
+    [the next cursor], or [] when the search is over.
     """
     keys = QueueKeys(root)
     leases = t.rows(keys.held, _PAGE + 1, start)
@@ -129,8 +139,9 @@ def untake(t: Keys, root: bytes, holder: bytes, start: bytes) -> Result:
 def requeue(t: Keys, root: bytes, attempts: int, start: bytes) -> list[bytes]:
     """Make some jobs ready whose delay or lease has ended: [start, is_more_due, *lost].
 
-    attempts: of the jobs whose producer gave none.
-    start: b"", or the last reply's, which is b"" once all taken jobs have been examined.
+    attempts: the limit for jobs whose producer has set none.
+    start: a cursor into the taken jobs. Pass b"" at first, and then the last reply's `start`, which
+        is b"" again once all taken jobs have been examined.
     lost: for each job whose lease had expired, the key of its new state, ready or dead.
     """
     keys = QueueKeys(root)
@@ -153,7 +164,7 @@ def requeue_0_5(t: Keys, root: bytes, attempts: int, start: bytes) -> Result:
 
 
 def _claim(t: Keys, keys: QueueKeys, holder: bytes, lease_ms: int, is_alone: int) -> list[bytes]:
-    """take(), but [] if no job is ready."""
+    """Like take(), but return [] if no job is ready."""
     key = t.oldest(keys.ready)
     if key is None:
         return []
@@ -172,13 +183,15 @@ def _claim(t: Keys, keys: QueueKeys, holder: bytes, lease_ms: int, is_alone: int
 
 
 def _wait(t: Keys, keys: QueueKeys) -> Result:
-    """No job is ready: wait until the next delay or lease ends, or [AGAIN] if one has."""
+    """Return a Wait until the next delay or lease ends, or [AGAIN] if one has ended already."""
     wait_ms = FOR_EVER_MS
     for key, _ in t.rows(keys.delayed, 1):
         wait_ms = due_of(key) - t.now_ms
     taken = t.rows(keys.taken, _PAGE)
     if len(taken) == _PAGE:
-        wait_ms = min(wait_ms, _LOOK_AGAIN_MS)  # the caller's next requeue() examines the others
+        # There may be more taken jobs than this page, so look again soon. The caller's next
+        # requeue() examines them.
+        wait_ms = min(wait_ms, _LOOK_AGAIN_MS)
     for left_ms in _leases_left_ms(t, keys, taken):
         wait_ms = min(wait_ms, _LOOK_AGAIN_MS if left_ms == FOR_EVER_MS else left_ms)
     return Wait(keys.root, wait_ms) if wait_ms > 0 else [AGAIN]
@@ -220,7 +233,7 @@ def done_and_take(
 
 
 def succeed(t: Keys, root: bytes, id_: bytes, times: int, record: bytes, keep_ms: int) -> Result:
-    """done(), and keep a task's result for so long: [OK]."""
+    """Like done(), and store the task's result `record` for `keep_ms`. Returns [OK]."""
     if not done(t, root, id_, times):
         return []
     t.put(QueueKeys(root).result + id_, record, keep_ms)
@@ -247,7 +260,10 @@ def succeed_and_take(
 def retry(
     t: Keys, root: bytes, id_: bytes, times: int, due_ms: int, attempts: int, reason: bytes
 ) -> Result:
-    """Fail an attempt: [OK]. due_ms: when the job is ready again, if it has attempts; 0 for now."""
+    """Record a failed attempt, and return [OK].
+
+    due_ms: when the job becomes ready again if it has attempts left; 0 for now.
+    """
     keys = QueueKeys(root)
     deliveries = _end(t, keys, id_, times)
     if deliveries is None:
@@ -317,10 +333,14 @@ def _delete_value(t: Keys, keys: QueueKeys, id_: bytes) -> None:
 
 
 def add(t: Keys, root: bytes, id_: bytes, due_ms: int, data: bytes) -> Result:
-    """Add a job whose id has a unique key, unless one with that key waits: [the id that waits]."""
+    """Add a job whose id has a unique key, unless a job with that key is ready or delayed.
+
+    Returns [the id of the new job, or of the existing one].
+    """
     keys = QueueKeys(root)
     pointer = keys.unique + unique_of(id_)
-    last = t.get(pointer)  # workers of 0.4 leave it behind, so it may name a job that is done
+    # Workers of release 0.4 don't delete this key, so it may name a job that is done.
+    last = t.get(pointer)
     if last and _is_pending(t, keys, last) and t.get(keys.taken + last) is None:
         return [last]
     t.put(pointer, id_)
@@ -329,9 +349,10 @@ def add(t: Keys, root: bytes, id_: bytes, due_ms: int, data: bytes) -> Result:
 
 
 def fire(t: Keys, root: bytes, name: bytes, last_ms: int, id_: bytes, data: bytes) -> Result:
-    """Fire a schedule, if it last fired at `last_ms`: [when it has last fired now].
+    """Fire a schedule if it last fired at `last_ms`. Returns [the time of its latest firing].
 
-    No job is put while the schedule's last one waits or runs. A new schedule gets only its record.
+    No job is put while the schedule's previous job is waiting or running. For a new schedule, only
+    its record is written.
     """
     keys = QueueKeys(root)
     record = t.get(keys.schedule + name)
@@ -346,7 +367,7 @@ def fire(t: Keys, root: bytes, name: bytes, last_ms: int, id_: bytes, data: byte
 
 
 def sweep(t: Keys, root: bytes, start: bytes) -> Result:
-    """Delete some unique keys whose jobs are gone: [where to go on], or [] at the end."""
+    """Delete some unique keys of deleted jobs. Returns [the next `start`], or [] at the end."""
     keys = QueueKeys(root)
     rows = t.rows(keys.unique, _MOVED_MAX + 1, start)
     for key, id_ in rows[:_MOVED_MAX]:
@@ -375,10 +396,11 @@ def counts(t: Keys, root: bytes) -> Result:
 
 
 def look_up(t: Keys, root: bytes, id_: bytes, waits: int) -> Result:
-    """Find a job or its result: [what it is, its state, its value or the result's record].
+    """Find a job or its result. Returns [status, encoded Deliveries, job value or result].
 
-    It is done, dead, lost (on the last attempt that its id allows), taken, waiting or unknown.
-    waits: 1 to wait instead of replying that it is taken or waiting.
+    The status is done, dead, lost, taken, waiting or unknown. "lost" means that the lease has
+    expired on the last attempt that the job's id allows.
+    waits: 1 to return a Wait instead of the status taken or waiting.
     """
     keys = QueueKeys(root)
     data = t.get(keys.job + id_)
@@ -416,8 +438,9 @@ def revive(t: Keys, root: bytes, id_: bytes) -> Result:
 def drop(t: Keys, root: bytes, id_: bytes, due_ms: int, has_searched: int) -> Result:
     """Delete a job in any state: [OK], or [] if there is none with this id.
 
-    due_ms: when it is due, if it is delayed. If it is in no state that this finds, the reply is
-    [SEARCH]; unless the caller `has_searched` the delayed jobs in vain.
+    due_ms: the due time of a delayed job, which is part of its state key.
+    has_searched: 1 if the caller has searched the delayed jobs in vain. With 0, the reply is
+        [SEARCH] if the job's state key is not found.
     """
     keys = QueueKeys(root)
     if t.get(keys.job + id_) is None:
@@ -437,9 +460,10 @@ def drop(t: Keys, root: bytes, id_: bytes, due_ms: int, has_searched: int) -> Re
 def drop_listed(
     t: Keys, root: bytes, id_: bytes, name: bytes, due_ms: int, attempts: int
 ) -> Result:
-    """Delete a job if it is still as a listing has shown it: [OK], or [] if it has changed.
+    """Delete a job if it is unchanged since a listing. Returns [OK], or [] if it has changed.
 
-    name: of its state. A listing calls a delayed job ready once it is due, and a taken one lost.
+    name: the state that the listing has shown. A listing calls a delayed job "ready" once it is
+        due, and a taken job "lost" once its lease has expired.
     """
     keys = QueueKeys(root)
     places = {

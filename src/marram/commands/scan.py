@@ -77,7 +77,8 @@ class ScanCursors:
         digest = blake2b(b"%d " % keyspace + key, digest_size=8, key=self._seed).digest()
         cursor = int.from_bytes(digest, "big") & _CURSOR_MAX or 1
         while self._positions.get(cursor, position) != position:
-            # A collision. The other position keeps its number, or its client would skip keys.
+            # The hashes collide. The other position must keep its cursor, or its client would skip
+            # keys.
             cursor = cursor % _CURSOR_MAX + 1
         if self._positions.pop(cursor, None) is None:
             self.size_bytes += len(key)

@@ -71,7 +71,8 @@ def items_of(pairs: Iterable[Pair]) -> list[bytes]:
 
 def zadd(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]."""
-    if len(args) == 4 and args[2] < b":":  # HOT: one pair; options begin with a letter
+    # HOT: there is one pair and no option. Options begin with a letter, which sorts after ":".
+    if len(args) == 4 and args[2] < b":":
         return _add_one(reader, args[1], score_of(args[2]), args[3])
     at, options = 2, set[bytes]()
     while at < len(args) and args[at].upper() in _ADD_OPTIONS:

@@ -157,7 +157,8 @@ def sort(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     if not options.keeps_order:
         elements = _in_order(reader, elements, options)
     elif _is_set(reader, args[1]):
-        elements.sort(reverse=options.is_descending)  # a set has no order; scripts need one
+        # A set has no order, but scripts need a deterministic result.
+        elements.sort(reverse=options.is_descending)
     start = max(0, options.offset)
     stop = len(elements) if options.limit < 0 else start + options.limit
     elements = elements[start:stop]
@@ -192,14 +193,15 @@ def _patterns(args: Args) -> list[tuple[str, bytes]]:
 
 
 def _ranges(args: Args) -> list[KeyRange]:
-    """BY and GET may read any key."""
+    """Return the whole keyspace if a BY or GET pattern has a "*", because it may name any key."""
     return [(b"", None)] if any(b"*" in pattern for _, pattern in _patterns(args)) else []
 
 
 _row: Final = partial(row, "generic")
 _USAGE: Final = "key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC|DESC] [ALPHA]"
 _TIME: Final = "O(N+M*log(M)) for N elements, of which M are given"
-_READ_SPECS: Final = (KeySpec("RO access", 1), KeySpec("RO access"))  # the key; BY's and GET's
+# The first spec is for the key to sort, and the second for the keys that BY and GET read.
+_READ_SPECS: Final = (KeySpec("RO access", 1), KeySpec("RO access"))
 
 ROWS: Final[tuple[Command, ...]] = (
     _row(

@@ -44,7 +44,11 @@ from marram.storage.store.keyspace_reader import KeyspaceReader
 Args = Sequence[bytes]
 
 Handler = Callable[..., object]
-"""It returns a Reply, a Batch or a Deferred. The last is the server's, and can't be named here."""
+"""A handler returns a Reply, a Batch or a Deferred.
+
+The result is typed as object because Deferred belongs to the server, which this package cannot
+import.
+"""
 
 KeyRange = tuple[bytes, bytes | None]
 """The keys in [start, stop); a stop of None means no upper bound."""
@@ -183,8 +187,9 @@ class Command:
     # Its keyspace events: one name, Events, or a function of the arguments. The default name is
     # the command's own for a collection's command, and "set" for any other.
     events: str | Events | Callable[[Args], Events] = ""
-    # For a write that Redis reports even if it changes nothing, as LTRIM: a change without effect.
-    # It replaces an empty batch while clients watch keys, track them or get keyspace events.
+    # Returns a change without effect, for a write that Redis reports even if it changes nothing,
+    # such as LTRIM. That change replaces an empty batch while clients watch keys, track them or get
+    # keyspace events.
     touch: Callable[[KeyspaceReader, Args], Change] | None = field(default=None)
     # Whether a missing key causes a "keymiss" event. Default: yes for keys that it only reads.
     keymiss: bool | None = None
@@ -198,14 +203,17 @@ class Command:
     # The handler that replaces `run` in a shard that does not have all slots.
     run_in_cluster: Handler | None = field(default=None)
     subcommands: tuple[Command, ...] = ()
-    may_replicate: bool = False  # CLIENT PAUSE WRITE holds it, although it lacks the flag write
+    # CLIENT PAUSE WRITE delays the command, although it lacks the flag "write".
+    may_replicate: bool = False
     runs_script: bool = False  # as EVAL and FCALL do
-    stands_for: tuple[Command, ...] = ()  # a user must be allowed these, too
-    is_for_all: bool = False  # no ACL rule denies it, because it does nothing and clients send it
+    stands_for: tuple[Command, ...] = ()  # the user's ACL must allow these commands too
+    # No ACL rule can deny the command, because it does nothing and clients send it.
+    is_for_all: bool = False
     skips_queue: bool = False  # after MULTI it runs at once and is not queued
     while_subscribed: bool = False  # a RESP2 client may send it while it has subscriptions
     counts_hits: bool = False  # its replies count as keyspace hits, or as misses if null
-    uses_data: bool = False  # it needs the data, although neither keys nor flags show that
+    # The command needs the store's data, although neither its keys nor its flags show that.
+    uses_data: bool = False
     routed_by_keys: bool = True  # False: the leader runs it, whichever shard owns the keys
 
     @property
@@ -218,7 +226,7 @@ class Command:
         return count == self.arity if self.arity >= 0 else count >= -self.arity
 
     def ranges(self, args: Args) -> list[KeyRange]:
-        """Which ranges of keys it reads or writes, beside its keys."""
+        """Return the key ranges that a call reads or writes, in addition to its keys."""
         return [] if self.find_ranges is None else self.find_ranges(args)
 
     def key_indexes(self, args: Args) -> list[int]:
@@ -240,7 +248,7 @@ class Command:
 
     def access_parts(self) -> list[str]:
         """`access`, or its default, split into its parts."""
-        # A row that writes and states nothing gets the flags that need the most rights.
+        # A write command without an `access` gets the flags that need the most ACL permissions.
         return (self.access or ("RW access update" if self.writes else "RO access")).split(", ")
 
     def events_of(self, args: Args) -> Events:
@@ -257,7 +265,7 @@ class Command:
 
 
 def with_access(indexes: list[int], parts: list[str]) -> list[tuple[int, str]]:
-    """Pair each key's index with its part of an access. The last part holds for further keys."""
+    """Pair each key's index with its item of access_parts(). The last item covers further keys."""
     return [(index, parts[min(at, len(parts) - 1)]) for at, index in enumerate(indexes)]
 
 
@@ -282,7 +290,7 @@ def invalid_time(name: str) -> CommandError:
 
 # -- arguments ------------------------------------------------------------------------------------
 
-_DIGITS_MAX = 20  # of a 64-bit integer, sign included
+_DIGITS_MAX = 20  # the longest 64-bit integer in decimal, sign included
 _CURSOR: Final = re.compile(rb"[+-]?[0-9]{1,40}")  # without the spaces that strtoul skips
 _MAX_MS = MAX_MS  # an alias, which spec.pxd declares as a C integer
 
@@ -395,7 +403,10 @@ def batch_time(text: bytes, command: str) -> int:
 
 
 def batch_deadline(text: bytes, reader: KeyspaceReader, command: str) -> int:
-    """Parse that expiry into a deadline: Unix time in ms, +ms from now, or 0 for none."""
+    """Parse the expiry of a PUT in COMMITIF or COMMITAT into a deadline.
+
+    The text is a Unix time in ms, "+ms" from now, or 0 for no deadline.
+    """
     if text.startswith(b"+"):
         return deadline(text[1:], UNITS[b"PX"], reader, command)
     return store_time(batch_time(text, command), reader.ahead_ms)

@@ -13,7 +13,7 @@ step get()s every key that its writes depend on.
 A released step keeps its arguments and its replies. To change them, add a step with a new name.
 
 Not here: the steps themselves (queue_steps.py, lock_steps.py).
-Threading: pure functions; a StoredKeys as its KeyspaceReader.
+Threading: pure functions. A StoredKeys follows the rules of its KeyspaceReader.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Row = tuple[bytes, bytes]
 Argument = bytes | int
 
 FOR_EVER_MS: Final = 10**15
-"""As a time to wait: only a change of the keys ends the wait. It is also the largest time."""
+"""The largest time in ms. As Wait.ms, it means that only a change of the keys ends the wait."""
 
 AGAIN: Final = b"again"
 """The reply [AGAIN] asks the caller to run the step again: what it waited for has changed."""
@@ -39,8 +39,8 @@ AGAIN: Final = b"again"
 class Wait:
     """A step has found nothing to do yet.
 
-    key: the queue's root, a job's value, or the lock's entry, whose change ends the wait.
-    ms: how soon the result may change by the passing of time alone; 0 if a server has waited.
+    key: the key whose change ends the wait: a queue's root, a job's value, or a lock's entry.
+    ms: how soon the result may change just because time passes; 0 if the server has waited already.
     after: the position that the step has seen, if the caller is to wait on the change feed.
     """
 
@@ -81,7 +81,7 @@ class Keys(Protocol):
         ...
 
     def left_ms(self, keys: list[bytes]) -> list[int]:
-        """Return when each key expires: 0 if it is missing, FOR_EVER_MS if that is not known."""
+        """Return each key's time to live: 0 if the key is missing, FOR_EVER_MS if unknown."""
         ...
 
     def put(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
@@ -94,14 +94,17 @@ class Keys(Protocol):
 
 
 class Number(NamedTuple):
-    """The kind of an argument that is an integer in [least, most]."""
+    """Declares a step's argument as an integer in [least, most]."""
 
     least: int
     most: int
 
 
 class Text(NamedTuple):
-    """The kind of an argument of `least` to `most` bytes. is_key: a key outside the root."""
+    """Declares a step's argument as bytes, with a length in [least, most].
+
+    is_key: the argument names a key outside the step's root.
+    """
 
     least: int
     most: int
@@ -116,7 +119,7 @@ class Step:
     """A step, with the name and the kinds of arguments that STEP accepts for it.
 
     writes: False if it only reads, so that it may be sent again after a lost reply.
-    reads: returns, for its root and arguments, the keys that its transaction fetches as it opens.
+    reads(root, *arguments): returns the keys to prefetch when the step runs in a transaction.
     """
 
     __slots__ = ("kinds", "name", "reads", "run", "writes")
@@ -156,7 +159,7 @@ class Step:
 
 
 def end_of(prefix: bytes) -> bytes:
-    """Return the first key after all with a prefix that ends with "/"."""
+    """Return the first key after all keys with `prefix`, which must end with "/"."""
     return prefix[:-1] + b"0"
 
 

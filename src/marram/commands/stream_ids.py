@@ -104,9 +104,8 @@ class Trim(NamedTuple):
         if self.limit:
             trimmed = min(trimmed, self.limit)
         if self.is_rough and stream is not None and trimmed < stream.count() + (made is not None):
-            size_bytes = (
-                stream.weight() - len(NO_ID) * stream.count()
-            )  # Redis's ids take little room
+            # Don't count the ids, which take little space in Redis's nodes.
+            size_bytes = stream.weight() - len(NO_ID) * stream.count()
             together = (limits.stream_node_bytes or _MAX) * stream.count() // max(1, size_bytes)
             trimmed -= trimmed % max(1, min(together, limits.stream_node_entries or together))
         return trimmed
@@ -165,7 +164,10 @@ def _added_up_to(stream: Stream, id_: bytes) -> int:
 
 
 def read_after(stream: Stream, read: int, id_: bytes) -> int:
-    """A group's entries-read after it gets entry `id_`. read: the count before. -1: unknown."""
+    """Return a group's entries-read count after it receives entry `id_`; -1 if unknown.
+
+    read: the count before that entry, or -1.
+    """
     return read + 1 if read >= 0 and not _has_gaps_after(stream, id_) else _added_up_to(stream, id_)
 
 
