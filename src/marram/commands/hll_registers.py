@@ -137,7 +137,7 @@ def registers_of(value: bytes) -> bytes:
             raise Damaged("a run is cut short")
         first += span
     if at != end or first != _REGISTERS:
-        raise Damaged("the runs are not of 16384 registers")
+        raise Damaged("the runs must add up to 16384 registers")
     return bytes(found)
 
 

@@ -113,13 +113,13 @@ def test_a_huge_declared_length_costs_no_memory() -> None:
     ("fields", "message"),
     [
         ((8, 0, 0, 0, 1, 1), "a change of kind 8 is of a later release"),
-        ((7, 0, 0, 0, 1, 1), "a string has no ops"),
+        ((7, 0, 0, 0, 1, 1), "not to a string"),
         ((7, 0, 4, 0, 1, 1), "cut short"),
-        ((0, 0, 0, 0, 1, 1), "a change of no kind"),
+        ((0, 0, 0, 0, 1, 1), "kind must not be 0"),
         ((1, 0, 16, 0, 1, 1), "a value of type 16 is of a later"),
         ((1, 17, 0, 0, 1, 1), "keyspace 17 out of range"),
         ((1, 0, 0, 4, 1, 1), "a change with flags 0x4 is of a later"),
-        ((1, 0, 0, 2, 1, 1), "without an end"),
+        ((1, 0, 0, 2, 1, 1), "flagged as unbounded"),
     ],
 )
 def test_unknown_numbers_are_refused(fields: tuple[int, ...], message: str) -> None:

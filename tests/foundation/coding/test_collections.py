@@ -258,7 +258,7 @@ def test_what_comes_from_outside_is_no_empty_collection(type_: int) -> None:
     if type_ == STREAM:
         assert made_by(type_, b"") == bytes(Stream(0))
         return
-    with pytest.raises(ValueError, match="has elements"):
+    with pytest.raises(ValueError, match="must not be empty"):
         made_by(type_, b"")
 
 

@@ -728,7 +728,7 @@ def test_replies_nest_to_the_limit_and_no_deeper() -> None:
         reply = [reply]
     assert encode(reply, 2) == b"*1\r\n" * (MAX_DEPTH - 1) + b"*0\r\n"
     for deeper in ([reply], {b"k": reply}, SetReply([reply])):
-        with pytest.raises(InvalidArgument, match="nests at most 32 deep"):
+        with pytest.raises(InvalidArgument, match="must nest at most 32 deep"):
             encode(deeper, 3)
 
 
@@ -739,7 +739,7 @@ def test_what_is_not_a_reply_is_refused() -> None:
         encode([object()], 2)
     with pytest.raises(InvalidArgument, match="64 bits"):
         encode(2**63, 2)
-    with pytest.raises(InvalidArgument, match="NO_REPLY inside"):
+    with pytest.raises(InvalidArgument, match="NO_REPLY must not be inside"):
         encode([replies.NO_REPLY], 2)
 
 

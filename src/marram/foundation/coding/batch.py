@@ -615,7 +615,7 @@ def batch_end(buffer: bytes, start: int, limit: int) -> int:
         size, _ = _BATCH.unpack_from(buffer, start)
     end: int = start + 4 + size
     if size < 4 or end > limit:
-        raise ValueError(f"batch of {size} bytes passes its container")
+        raise ValueError(f"a batch of {size} bytes does not fit its container")
     return end
 
 
@@ -625,7 +625,7 @@ def decode(buffer: bytes, start: int, end: int) -> list[Change]:
     Raises ValueError if the bytes are not exactly one batch; the caller adds file and offset.
     """
     if start < 0 or end > len(buffer):
-        raise ValueError(f"[{start}, {end}) is not all there")
+        raise ValueError(f"the batch at [{start}, {end}) is not within its buffer")
     if batch_end(buffer, start, end) != end:
         raise ValueError("bytes after the batch")
     if _COMPILED:
@@ -634,7 +634,7 @@ def decode(buffer: bytes, start: int, end: int) -> list[Change]:
         _, count = _BATCH.unpack_from(buffer, start)
     at = start + _BATCH_SIZE
     if count > (end - at) // _CHANGE_SIZE:
-        raise ValueError(f"{count} changes cannot fit")
+        raise ValueError(f"{count} changes cannot fit in their batch")
     where = buffer  # a C pointer in the compiled build
     changes: list[Change] = []
     for _ in range(count):
@@ -785,7 +785,7 @@ class Gatherer:
 def _check(kind: int, keyspace: int, type_: int, number: int, flags: int) -> None:
     """Check a change's header. Raises LaterFormat for a newer release's; ValueError for damage."""
     if not kind:
-        raise ValueError("a change of no kind")
+        raise ValueError("a change's kind must not be 0")
     if kind > _EDIT:
         raise LaterFormat(f"a change of kind {kind}")
     if type_ >= _TYPES:
@@ -797,4 +797,4 @@ def _check(kind: int, keyspace: int, type_: int, number: int, flags: int) -> Non
     if flags & ~(_FLAG_NUMBER | _FLAG_UNBOUNDED):
         raise LaterFormat(f"a change with flags {flags:#x}")
     if flags & _FLAG_UNBOUNDED and kind != _DELETE_RANGE:
-        raise ValueError(f"a change of kind {kind} without an end")
+        raise ValueError(f"a change of kind {kind} must not be flagged as unbounded")

@@ -197,9 +197,11 @@ class Hash(Table):
         if kind in (UNTIL, DUE):
             times = items[::2]
             if len(items) != (1 if kind == DUE else 2 * len(times)):
-                raise ValueError("each deadline comes with a field")
+                raise ValueError(
+                    "an op must have deadline and field pairs, or one deadline for DUE"
+                )
             if any(len(at) != NUMBER_BYTES or read_number(at) > _LATEST_MS for at in times):
-                raise ValueError("no deadline")
+                raise ValueError("a field's deadline must be 8 bytes long, and at most 2**53")
             return
         _check_elements(kind)
         if kind == ADD and len(items) % 2:
@@ -431,9 +433,9 @@ class SortedSet(Ranking):
         _check_elements(kind)
         scores = items[::2] if kind == ADD else []
         if 2 * len(scores) > len(items) or any(len(score) != _SCORE_BYTES for score in scores):
-            raise ValueError("a member comes with a score of eight bytes")
+            raise ValueError("each member must have a score of eight bytes")
         if any(number != number for number in map(score_of, scores)):  # noqa: PLR0124 - NaN
-            raise ValueError("no score")
+            raise ValueError("a score must not be NaN")
 
     def take(self, kind: int, items: list[bytes]) -> None:
         """See Collection."""
@@ -465,9 +467,9 @@ class List(Queue):
         if kind >= POP_HEAD:
             numbers = items if kind == DROP else items[:1]
             if (not numbers and kind >= REPLACE) or any(len(n) != NUMBER_BYTES for n in numbers):
-                raise ValueError("a number has eight bytes")
+                raise ValueError("a list op's count or index must be eight bytes long")
             if kind in (REPLACE, INSERT) and len(items) != 2:
-                raise ValueError("an index comes with one element")
+                raise ValueError("this list op must have an index and one element")
 
     def take(self, kind: int, items: list[bytes]) -> None:
         """See Collection."""

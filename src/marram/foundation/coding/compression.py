@@ -111,7 +111,7 @@ def _inflate_zstd(body: memoryview, raw_size: int) -> bytes:
     if raw_size > len(body) * _ZSTD_RATIO:
         raise ValueError(f"{len(body)} bytes cannot inflate to {raw_size}")
     if body[:4] != _ZSTD_MAGIC:  # this also refuses a skippable frame
-        raise ValueError("a block does not inflate: it is no frame of zstd")
+        raise ValueError("a block does not inflate: it is not a zstd frame")
     zstd = load_zstd()
     try:
         # The frame states its own size: check that before inflating anything.

@@ -61,7 +61,7 @@ def check_ops(type_: int, ops: bytes) -> None:
     """Raise ValueError unless the ops are valid for the type. Valid ops never fail to apply."""
     of_type = _CLASSES.get(type_)
     if type_ == TYPE_STRING:
-        raise ValueError("a string has no ops")
+        raise ValueError("ops must apply to a collection, not to a string")
     if of_type is None:
         raise LaterFormat(f"a value of type {type_}")
     for kind, items in read_ops(ops):
@@ -78,7 +78,7 @@ def made_by(type_: int, ops: bytes) -> bytes:
     made = _CLASSES[type_](0)
     made.apply(ops)
     if not made.count() and type_ != Stream.type:
-        raise ValueError("a collection has elements")
+        raise ValueError("a collection must not be empty")
     return bytes(made)
 
 

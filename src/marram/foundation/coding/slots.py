@@ -80,7 +80,7 @@ class Slots:
             first, dash, last = part.partition("-")
             start, stop = int(first), int(last if dash else first)
             if not 0 <= start <= stop < SLOTS:
-                raise ValueError(f"{part!r} is no range of slots")
+                raise ValueError(f"{part!r} is not a valid range of slots")
             runs.append(range(start, stop + 1))
         return cls.of(*runs)
 

@@ -226,20 +226,22 @@ class Stream(Entries):
         """See Hash."""
         if kind == ADD:
             if len(items) % 2 == 0 or len(items[0]) != ID_BYTES:
-                raise ValueError("an entry is an id, fields and values")
+                raise ValueError(
+                    "a stream entry must be an id of 16 bytes, then field and value pairs"
+                )
         elif kind in (REMOVE, ACK):
             ids = items[kind == ACK :]
             if not items or any(len(id_) != ID_BYTES for id_ in ids):
-                raise ValueError("an id has 16 bytes")
+                raise ValueError("a stream entry's id must be 16 bytes long")
         elif kind not in _SIZES:
             raise LaterFormat(f"op {kind} of a stream")
         elif len(items) != _SIZES[kind]:
             raise ValueError(f"a stream has no op {kind} of {len(items)} items")
         else:
             if any(len(items[at]) != 8 for at in _NUMBERS.get(kind, ())):
-                raise ValueError("a number has eight bytes")
+                raise ValueError("a number in a stream op must be eight bytes long")
             if any(len(items[at]) != ID_BYTES for at in _IDS.get(kind, ())):
-                raise ValueError("an id has 16 bytes")
+                raise ValueError("a stream entry's id must be 16 bytes long")
 
     def end(self, *, reverse: bool = False) -> bytes | None:
         """The first id, or the last one if `reverse`; None if the stream is empty."""

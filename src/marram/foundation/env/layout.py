@@ -204,7 +204,9 @@ def read_version(env: Env, directory: str) -> int:
     """The active generation. Raises FileNotFoundError, Corruption."""
     generation = read_number(env, directory, VERSION)
     if generation < 0:
-        raise Corruption(f"the generation is {generation}", f"{directory}/{VERSION}", 0)
+        raise Corruption(
+            f"the generation must be 0 or more, not {generation}", f"{directory}/{VERSION}", 0
+        )
     return generation
 
 
@@ -231,7 +233,9 @@ def read_number(env: Env, directory: str, name: str) -> int:
     text = read_start(env, path)
     digits = text.decode("ascii", "replace").removesuffix("\n").removeprefix("-")
     if _decimal(digits) is None or not text.endswith(b"\n") or text == b"-0\n":
-        raise Corruption(f"the number is {text!r}", path, 0)
+        raise Corruption(
+            f"the file must contain a decimal number and a newline, not {text!r}", path, 0
+        )
     return int(text)
 
 

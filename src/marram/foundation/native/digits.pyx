@@ -48,7 +48,7 @@ cpdef bytes next_id(bytes id_):
     cdef char made[16]
     cdef int at = 15
     if PyBytes_GET_SIZE(id_) != 16:
-        raise ValueError("an id has 16 bytes")
+        raise ValueError("a stream entry's id must be 16 bytes long")
     memcpy(made, PyBytes_AS_STRING(id_), 16)
     while at >= 0 and made[at] == <char>255:
         made[at] = 0
@@ -67,7 +67,7 @@ cpdef bytes id_text(bytes id_):
     cdef word ms = 0, number = 0
     cdef int place
     if PyBytes_GET_SIZE(id_) != 16:
-        raise ValueError("an id has 16 bytes")
+        raise ValueError("a stream entry's id must be 16 bytes long")
     for place in range(8):
         ms, number = ms << 8 | given[place], number << 8 | given[8 + place]
     at = digits_before(end, number) - 1

@@ -117,7 +117,7 @@ def score_bytes(score: float) -> bytes:
 def score_of(item: bytes) -> float:
     """The inverse of score_bytes(). Raises ValueError unless the item has 8 bytes."""
     if len(item) != _SCORE.size:
-        raise ValueError("a score has eight bytes")
+        raise ValueError("a score must be eight bytes long")
     return float(_SCORE.unpack(item)[0])
 
 

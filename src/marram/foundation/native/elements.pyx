@@ -416,7 +416,7 @@ cpdef bytes score_bytes(double score):
 
 cpdef double score_of(bytes item) except? -1:
     if PyBytes_GET_SIZE(item) != 8:
-        raise ValueError("a score has eight bytes")
+        raise ValueError("a score must be eight bytes long")
     return read_score(<byte*>PyBytes_AS_STRING(item))
 
 

@@ -158,7 +158,7 @@ cdef inline uint64_t _word(const byte* at) noexcept nogil:
 
 cdef inline int read_id(bytes id_, Id* to) except -1:
     if PyBytes_GET_SIZE(id_) != 16:
-        raise ValueError("an id has 16 bytes")
+        raise ValueError("a stream entry's id must be 16 bytes long")
     to.ms = _word(<byte*>PyBytes_AS_STRING(id_))
     to.number = _word(<byte*>PyBytes_AS_STRING(id_) + 8)
     return 0

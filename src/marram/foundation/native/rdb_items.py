@@ -51,6 +51,6 @@ def strings_of(ops: bytes, at: int, count: int, is_scored: bool) -> bytes:
     if not is_scored:
         return b"".join(map(string_of, items))
     if count % 2 or any(len(score) != 8 for score in items[::2]):
-        raise ValueError("a member comes with a score of eight bytes")
+        raise ValueError("each member must have a score of eight bytes")
     pairs = zip(items[::2], items[1::2], strict=True)
     return b"".join([string_of(member) + score[::-1] for score, member in pairs])

@@ -58,7 +58,7 @@ def strings_of(bytes ops not None, size_t at, uint32_t count, bint is_scored):
                     to, score = to + 8, NULL
             item += size
         if score is not NULL:
-            raise ValueError("a member comes with a score of eight bytes")
+            raise ValueError("each member must have a score of eight bytes")
         return PyBytes_FromStringAndSize(<char*>made, to - made)
     finally:
         free(made)

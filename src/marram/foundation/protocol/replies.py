@@ -52,7 +52,7 @@ class Simple:
 
     def __post_init__(self) -> None:
         if "\r" in self.text or "\n" in self.text:
-            raise InvalidArgument(f"a status is one line, not {self.text!r}")
+            raise InvalidArgument(f"a status must be one line, not {self.text!r}")
         object.__setattr__(self, "wire", b"+" + text_to_wire(self.text) + b"\r\n")
 
 
@@ -126,7 +126,9 @@ class Verbatim:
 
     def __post_init__(self) -> None:
         if len(self.format) != 3 or not self.format.isascii() or not self.format.isalpha():
-            raise InvalidArgument(f"a verbatim format is three ASCII letters, not {self.format!r}")
+            raise InvalidArgument(
+                f"a verbatim format must be three ASCII letters, not {self.format!r}"
+            )
 
 
 @final

@@ -557,7 +557,7 @@ def _write_int(out: list[bytes], reply: int, protocol: int, depth: int) -> None:
 def _integer(reply: int) -> bytes:
     line = integer_line(reply)
     if line is None:
-        raise InvalidArgument("an integer reply has 64 bits")
+        raise InvalidArgument("an integer reply must fit in 64 bits")
     return line
 
 
@@ -661,7 +661,7 @@ def _write_map(out: list[bytes], reply: dict[Any, Any], protocol: int, depth: in
 def _write_items(out: list[bytes], head: bytes, items: Any, protocol: int, depth: int) -> None:
     """Write an aggregate: the line with its count, then its items."""
     if depth >= MAX_DEPTH:
-        raise InvalidArgument(f"a reply nests at most {MAX_DEPTH} deep")
+        raise InvalidArgument(f"a reply must nest at most {MAX_DEPTH} deep")
     out.append(head)
     found = items if type(items) is list else list(items)
     at, count = 0, len(found)
@@ -679,7 +679,7 @@ def _write_items(out: list[bytes], head: bytes, items: Any, protocol: int, depth
 def _write_nothing(out: list[bytes], reply: NoReply, protocol: int, depth: int) -> None:
     # The client asked not to be answered. An aggregate cannot leave an element out.
     if depth:
-        raise InvalidArgument("NO_REPLY inside a reply")
+        raise InvalidArgument("NO_REPLY must not be inside a reply")
 
 
 _WRITERS: Final[dict[type, Any]] = {

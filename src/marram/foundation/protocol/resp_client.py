@@ -81,13 +81,13 @@ def encode_command(args: Sequence[bytes]) -> bytes:
     Raises InvalidArgument if `args` is empty, InvalidType if one is not bytes.
     """
     if not args:
-        raise InvalidArgument("a command has at least a name")
+        raise InvalidArgument("a command must have at least a name")
     parts = [b"*%d\r\n" % len(args)]
     if len(args) > _MANY_ARGUMENTS and type(args) is list:  # HOT: load()
         args = args[write_bulks(parts, args, 0) :]
     for arg in args:
         if not isinstance(arg, bytes):
-            raise InvalidType(f"a command's arguments are bytes, not {type(arg).__name__}")
+            raise InvalidType(f"a command's arguments must be bytes, not {type(arg).__name__}")
         size = len(arg)
         if size < _TABLE_SIZE:
             parts.append(_BULK_LINES[size] + arg + _CRLF)
@@ -270,7 +270,7 @@ class ReplyParser:
             self._deliver(None, replies)
             return
         if kind == _PUSH and self._open:
-            raise ProtocolError("a push inside a reply")
+            raise ProtocolError("a push must not be inside a reply")
         count = _size(text)
         if kind in (_MAP, _ATTRIBUTE):
             count *= 2
@@ -357,7 +357,7 @@ def _read_double(text: bytes) -> Reply:
 
 def _read_null(text: bytes) -> Reply:
     if text:
-        raise ProtocolError("a null has no text")
+        raise ProtocolError("a null must not have any text")
     return None
 
 

@@ -232,7 +232,7 @@ def test_rows_below_the_threshold_are_passed_as_they_are() -> None:
 
 def test_a_type_that_leaves_no_room_for_the_mark_is_refused() -> None:
     env, _, _ = made([b"x"])
-    with pytest.raises(ValueError, match="type 200"):
+    with pytest.raises(ValueError, match="type must be below 128, not 200"):
         separated([row(b"a", b"v" * 99, 200)], BlobWriter(env, DIR, lambda: 8, STORE_ID, PLAIN), 10)
 
 

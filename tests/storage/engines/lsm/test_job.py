@@ -59,10 +59,10 @@ def test_a_job_ends_in_the_edit_of_its_kind() -> None:
 
 def test_outputs_stay_within_their_job() -> None:
     for outside in (table(9, b"a", b"c"), table(9, b"e", b"g")):
-        with pytest.raises(InvalidArgument, match="beyond"):
+        with pytest.raises(InvalidArgument, match="must lie within"):
             job_of(MERGE).edit([outside])
     for kind in (MOVE, DROP):
-        with pytest.raises(InvalidArgument, match="writes no tables"):
+        with pytest.raises(InvalidArgument, match="must not have output tables"):
             job_of(kind).edit([table(9, b"b", b"c")])
 
 

@@ -635,8 +635,8 @@ EDIT = module._encode(EDITS[0], None)
     [
         ((EDIT, KIND_EDIT, 1, 3, 3, ORIGIN.time_ms), "record 3 follows 1"),
         ((EDIT, KIND_EDIT, 1, 1, 3, ORIGIN.time_ms), "record 1 follows 1"),
-        ((EDIT, KIND_EDIT, 2, 2, 3, ORIGIN.time_ms), "a frame of 2 records"),
-        ((EDIT, KIND_EDIT, 0, 2, 3, ORIGIN.time_ms), "a frame of 0 records"),
+        ((EDIT, KIND_EDIT, 2, 2, 3, ORIGIN.time_ms), "cannot have 2 records"),
+        ((EDIT, KIND_EDIT, 0, 2, 3, ORIGIN.time_ms), "cannot have 0 records"),
         ((EDIT, KIND_EDIT, 1, 2, 4, ORIGIN.time_ms), "epoch 4 in a manifest of 3"),
         ((EDIT, KIND_EDIT, 1, 2, 3, ORIGIN.time_ms + 1), "time 1700000000001"),
         ((EDIT, KIND_LISTING, 1, 2, 3, ORIGIN.time_ms), "record 2 is of kind 3"),
@@ -681,8 +681,8 @@ BAD_RECORDS = [
         EDITS[0]._replace(edit=VersionEdit(((1, table(5, b"\0000", b"\0001")),))),
         "share keys on an ordered level",
     ),
-    (EDITS[0]._replace(next_table=5), "table 5, and the next is 5"),
-    (Record(VersionEdit(), 4, UNKNOWN), "the next table is 4 after 5"),
+    (EDITS[0]._replace(next_table=5), "table 5 must be below the next number, 5"),
+    (Record(VersionEdit(), 4, UNKNOWN), "next table number must be 5 to .*, not 4"),
     (EDITS[0]._replace(counts=counts_of(s3=(1, 2))), "counts .1, 2. of keyspace 3"),
     (EDITS[0]._replace(counts=counts_of(s3=(2**63, 0))), "of keyspace 3"),
 ]
@@ -764,8 +764,8 @@ def test_an_inconsistent_listing_is_corruption() -> None:
     twice = payload[:10] + bytes(16) + payload[26:]
     beyond = payload[:10] + bytes(range(1, 17)) + payload[26:]
     for data, message in (
-        (listing(twice, HEADER), "no permutation"),
-        (listing(beyond, HEADER), "no permutation"),
+        (listing(twice, HEADER), "must be a permutation"),
+        (listing(beyond, HEADER), "must be a permutation"),
         (listing(payload[:20], HEADER), "cut short"),
         (listing(payload, HEADER._replace(time_ms=2**63)), "origin .* out of range"),
         (listing(payload, HEADER._replace(base_sequence=2**63)), "origin .* out of range"),

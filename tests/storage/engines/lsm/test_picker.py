@@ -233,7 +233,7 @@ def test_below_covers_all_deeper_tables_in_a_bounded_number_of_ranges() -> None:
 
 @pytest.mark.parametrize(("start", "stop"), [(b"b", b"b"), (b"c", b"b")])
 def test_a_range_of_no_keys_is_refused(start: bytes, stop: bytes) -> None:
-    with pytest.raises(InvalidArgument, match="no keys"):
+    with pytest.raises(InvalidArgument, match="must not be empty"):
         pick_in_range(Version(), SMALL, start, stop)
 
 

@@ -298,8 +298,8 @@ def test_merged_row_lists_are_bounded_and_of_one_keyspace() -> None:
 
 
 def test_the_ranges_below_have_to_be_in_order() -> None:
-    with pytest.raises(InvalidArgument, match="ranges below"):
+    with pytest.raises(InvalidArgument, match="must be ascending"):
         Retention(below=((b"b", b"c"), (b"a", b"b")))
-    with pytest.raises(InvalidArgument, match="ranges below"):
+    with pytest.raises(InvalidArgument, match="must be ascending"):
         Retention(below=((b"a", b"c"), (b"b", b"d")))
     Retention(below=((b"a", b"b"), (b"b", b"c")))

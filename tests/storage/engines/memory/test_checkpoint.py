@@ -206,7 +206,7 @@ def test_columns_of_different_lengths_are_refused() -> None:
     env = MemoryEnv()
     writer = TableWriter(env.open("/t", write=True, create=True), 1, STORE_ID)
 
-    with pytest.raises(InvalidArgument, match="lengths"):
+    with pytest.raises(InvalidArgument, match="same length"):
         writer.add_columns(0, [b"a", b"b"], [b"1"])
 
 

@@ -31,7 +31,7 @@ def accepted(column: list[int]) -> bool:
     try:
         decode_index(payload, 0)
     except ValueError as error:
-        return "goes back" not in str(error)
+        return "must not decrease" not in str(error)
     return True
 
 

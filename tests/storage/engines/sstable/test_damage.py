@@ -516,7 +516,7 @@ def test_an_intact_block_of_unknown_compression_is_not_called_damaged() -> None:
     ("block", "message"),
     [
         (sealed(INDEX, 0, 2, b"ab"), "kind 2"),
-        (sealed(DATA, 0, 3, b"ab"), "plain"),
+        (sealed(DATA, 0, 3, b"ab"), "uncompressed"),
         (sealed(DATA, 0, 2, b"ab", stored_size=1), "stores 1"),
         (sealed(DATA, 1, 2, zlib.compress(b"ab"), stored_size=9), "stores 9"),
         (sealed(DATA, 0, 2, b"ab")[:13], "too few"),
@@ -557,7 +557,7 @@ def test_offsets_that_go_back_cannot_multiply_a_block() -> None:
     names = b"".join(struct.pack(">H", n) for n in range(rows))
     payload = struct.pack("<IBBH", rows, 0, 0, 0) + keys + ends + names + bytes(size)
 
-    with pytest.raises(ValueError, match="goes back"):
+    with pytest.raises(ValueError, match="must not decrease"):
         DataBlock(memoryview(payload))
 
 

@@ -44,7 +44,7 @@ def check_listed(file: File, meta: TableMeta, store_id: bytes) -> int:
             references.count(rows)
         found = references.refs({ref.number: ref for ref in meta.blobs})
     except (KeyError, ValueError) as error:
-        raise Corruption(f"what the rows point into: {error}", file.path) from error
+        raise Corruption(f"a row has an invalid blob pointer: {error}", file.path) from error
     if found != meta.blobs:
         raise Corruption("the rows do not point into blobs as the manifest says", file.path)
     return table.row_count

@@ -334,7 +334,10 @@ class Weights:
                 map_.tables, map_.tree, physical, account.cursor, None, limit, False, True
             )
         except UNREADABLE as error:
-            _logger.warning("max_bytes limits an estimate of the data's size: %s", error)
+            _logger.warning(
+                "a table is unreadable, so max_bytes limits an estimate of the data's size: %s",
+                error,
+            )
             account.cursor = None
             return 0
         before_bytes, is_shrunk = account.scanned_bytes, self._shrinkage.ratio < 1.0

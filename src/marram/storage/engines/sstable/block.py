@@ -477,7 +477,7 @@ class DataBlock(CacheEntry):
         row = types.find(TOMBSTONE)
         while row >= 0:
             if self.value_ends[row] != (self.value_ends[row - 1] if row else 0):
-                raise ValueError("a tombstone with a value")
+                raise ValueError("a tombstone must not have a value")
             row = types.find(TOMBSTONE, row + 1)
 
 
@@ -586,7 +586,7 @@ class Index:
     def check(self, number: int, block: DataBlock) -> None:
         """Check that a block agrees with the index entry `number`. Raises ValueError."""
         if block.count != self._rows[number]:
-            raise ValueError(f"{block.count} rows, the index says {self._rows[number]}")
+            raise ValueError(f"a block has {block.count} rows, the index says {self._rows[number]}")
         if self._compare(number, block, block.count - 1) != 0:
             raise ValueError("the last key is not the one in the index")
         if number and self._compare(number - 1, block, 0) > 0:
@@ -658,7 +658,7 @@ def encode_map(pairs: Mapping[str, int | bytes]) -> bytes:
     parts = [_COUNT.pack(len(pairs))]
     for name, value in sorted((name.encode(), value) for name, value in pairs.items()):
         if not 1 <= len(name) <= 0xFFFF:
-            raise ValueError(f"a property's name of {len(name)} bytes")
+            raise ValueError(f"a property's name must be 1 to 65535 bytes long, not {len(name)}")
         if isinstance(value, int):
             if not -(2**63) <= value < 2**63:
                 raise ValueError(f"property {name!r} does not fit 64 bits: {value}")
@@ -725,12 +725,12 @@ def _check_ends(ends: array[int], count: int) -> None:
     if cython.compiled:
         for row in range(1, count):
             if ends[row] < ends[row - 1]:
-                raise ValueError("a column of offsets goes back")
+                raise ValueError("the offsets in a column must not decrease")
     elif count > _LANES or not _ascends(ends.tobytes(), count):
         # This slow check handles long columns, offsets of 2^31 and more, and damage.
         listed = ends.tolist()
         if sorted(listed) != listed:
-            raise ValueError("a column of offsets goes back")
+            raise ValueError("the offsets in a column must not decrease")
 
 
 def _ascends(column: bytes, count: int) -> bool:

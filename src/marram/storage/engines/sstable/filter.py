@@ -122,7 +122,9 @@ class Filter:
 
     def __init__(self, payload: bytes | memoryview) -> None:
         if not payload or len(payload) % LINE_BYTES:
-            raise ValueError(f"a filter of {len(payload)} bytes")
+            raise ValueError(
+                f"a filter's size must be a positive multiple of {LINE_BYTES}, not {len(payload)}"
+            )
         data = bytes(payload)
         self._count = len(data) // LINE_BYTES
         if cython.compiled:

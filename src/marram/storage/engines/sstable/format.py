@@ -103,7 +103,7 @@ def pack_handle(handle: Handle) -> bytes:
 def unpack_handle(data: bytes) -> Handle:
     """Decode a handle from the directory block."""
     if len(data) != _HANDLE.size:
-        raise ValueError(f"a handle of {len(data)} bytes")
+        raise ValueError(f"a block handle must be {_HANDLE.size} bytes long, not {len(data)}")
     return Handle(*_HANDLE.unpack(data))
 
 
@@ -252,6 +252,8 @@ def unseal_block(data: memoryview, kind: int | None, seed: int) -> memoryview:
     body = data[_HEAD_SIZE:body_end]
     if compression == NONE:
         if raw_size != stored_size:
-            raise ValueError(f"{stored_size} plain bytes cannot stand for {raw_size}")
+            raise ValueError(
+                f"an uncompressed block of {stored_size} bytes claims to have {raw_size}"
+            )
         return body
     return memoryview(inflate(compression, body, raw_size))

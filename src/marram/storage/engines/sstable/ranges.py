@@ -45,11 +45,13 @@ def encode_ranges(ranges: Iterable[RangeDeletion]) -> bytes:
     ordered = sorted(ranges, key=_order)
     for keyspace, start, stop, sequence in ordered:
         if not (0 <= keyspace < 256 and 0 <= sequence < SEQUENCE_LIMIT):
-            raise ValueError(f"a range deletion in keyspace {keyspace} at sequence {sequence}")
+            raise ValueError(
+                f"a range deletion's keyspace {keyspace} or sequence {sequence} is out of range"
+            )
         if stop is not None and start >= stop:
-            raise ValueError(f"a range deletion from {start[:32]!r} to {stop[:32]!r}")
+            raise ValueError(f"a range deletion must not be empty: {start[:32]!r} to {stop[:32]!r}")
     if not ordered:
-        raise ValueError("no range deletions")
+        raise ValueError("a ranges block must have a range deletion")
     kept = [max(group, key=_stop_order) for _, group in groupby(ordered, _order)]
     parts = [_COUNT.pack(len(kept))]
     for keyspace, start, stop, sequence in kept:
@@ -83,7 +85,7 @@ def decode_ranges(payload: memoryview) -> tuple[RangeDeletion, ...]:
         if flags & ~_UNBOUNDED or sequence >= SEQUENCE_LIMIT or (unbounded and stop):
             raise ValueError(f"unknown fields of a range deletion: flags {flags}, {sequence}")
         if not unbounded and start >= stop:
-            raise ValueError("a range deletion of no keys")
+            raise ValueError("a range deletion must not be empty")
         found = RangeDeletion(keyspace, start, None if unbounded else stop, sequence)
         if ranges and _order(found) <= _order(ranges[-1]):
             raise ValueError("range deletions out of order")

@@ -745,7 +745,7 @@ def _check_properties(properties: Mapping[str, int | bytes], index: Index) -> by
 def _check_same(expected: Mapping[str, int | bytes], found: Mapping[str, int | bytes]) -> None:
     wrong = [name for name, value in expected.items() if found.get(name) != value]
     if wrong:
-        raise ValueError(f"not what the rows add up to: {', '.join(wrong)}")
+        raise ValueError(f"the table's properties do not match its rows: {', '.join(wrong)}")
 
 
 class _Totals:

@@ -255,7 +255,7 @@ class TableWriter:
             column is not None and len(column) != len(keys)
             for column in (values, deadlines, types, sequences)
         ):
-            raise InvalidArgument("columns of different lengths")
+            raise InvalidArgument("all columns must have the same length")
         if keys:
             self._add_columns(keyspace, keys, values, deadlines, types, sequences)
         self._usable = True
@@ -312,7 +312,7 @@ class TableWriter:
         self._begin()
         self._packing = None  # free its buffer
         if any(name.startswith(OWN_PREFIX) for name in properties):
-            raise InvalidArgument(f"property names with {OWN_PREFIX!r} are the table's own")
+            raise InvalidArgument(f"a property's name must not start with {OWN_PREFIX!r}")
         self._write_rest()
         largest = stored_key(*self._last[:2]) if self._last else b""
         pairs = _map_payload({**properties, **self._own_properties(largest)})
@@ -711,7 +711,7 @@ def _check_range(name: str, lowest: int, highest: int, limit: int) -> None:
 def _count_tombstones(types: Sequence[int], values: Sequence[bytes]) -> int:
     found = [value for type_, value in zip(types, values, strict=True) if type_ == TOMBSTONE]
     if any(found):
-        raise InvalidArgument("a tombstone has no value")
+        raise InvalidArgument("a tombstone must not have a value")
     return len(found)
 
 

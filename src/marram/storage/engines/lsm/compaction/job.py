@@ -112,9 +112,9 @@ class Job(NamedTuple):
         """
         written = tuple(outputs)
         if written and self.kind != MERGE:
-            raise InvalidArgument(f"a {self.kind} writes no tables")
+            raise InvalidArgument(f"a {self.kind} job must not have output tables")
         if written and not self._encloses(written):
-            raise InvalidArgument("an output reaches beyond its job")
+            raise InvalidArgument("an output table must lie within its job's key range")
         if self.kind == MOVE:
             written = self.tables
         removed = tuple((level, table.number) for level, tables in self.inputs for table in tables)

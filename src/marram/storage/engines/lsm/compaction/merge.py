@@ -136,7 +136,7 @@ def run(
     OSError; and what the callbacks raise.
     """
     if task.job.kind != MERGE:
-        raise InvalidArgument(f"a {task.job.kind} is not run")
+        raise InvalidArgument(f"the job must be a merge, not a {task.job.kind}")
     pace = _Pacer(env, task.rate_bytes_s, progress, cancelled)
     outputs = _Outputs(env, task, pace)
     try:

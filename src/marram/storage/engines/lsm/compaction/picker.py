@@ -144,7 +144,9 @@ def pick_in_range(
     The other arguments are as for pick(). Raises InvalidArgument if the range is empty.
     """
     if stop is not None and start >= stop:
-        raise InvalidArgument(f"no keys from {start[:32]!r} to {stop[:32]!r}")
+        raise InvalidArgument(
+            f"the range to compact must not be empty: {start[:32]!r} to {stop[:32]!r}"
+        )
     picker = _Picker(version, options, now_ms, kept_after)
     return picker.in_range(start, stop, upto_sequence, blobs_below)
 

@@ -68,7 +68,7 @@ class Retention:
     def __post_init__(self) -> None:
         bounds = [bound for key_range in self.below or () for bound in key_range]
         if bounds != sorted(bounds):
-            raise InvalidArgument("the ranges below are out of order")
+            raise InvalidArgument("the key ranges in `below` must be ascending and disjoint")
 
     def may_be_below(self, start: bytes, stop: bytes | None) -> bool:
         """Whether stored keys in [start, stop) may be on a deeper level; stop None: no bound.

@@ -169,7 +169,7 @@ class MergeRunner:
             try:
                 self._child = self._env.spawn(_MODULE)
             except OSError as error:  # no memory, or no more processes
-                _logger.warning("no helper process, compacting in this one: %s", error)
+                _logger.warning("no helper process, so this process compacts: %s", error)
                 # Leave _inline unset, so that the next merge tries to start a helper again.
                 return None
             self._greeted = False
@@ -230,7 +230,7 @@ class MergeRunner:
         if hello.get("hello") != __version__:
             # Don't retry: another helper would have the same wrong version.
             self._deaths = _DEATHS
-            raise _Died(f"it is {hello.get('hello')}, this is {__version__}")
+            raise _Died(f"its version must be {__version__}, not {hello.get('hello')}")
         self._greeted = True
 
     def _after_death(self, child: Child, task: MergeTask, death: _Died) -> None:
@@ -325,14 +325,14 @@ def _receive(channel: Channel, wait: Callable[[], None] = lambda: None) -> dict[
     try:
         (size,) = _LENGTH.unpack(channel.receive(_LENGTH.size, wait))
         if size > MAX_MESSAGE_BYTES:
-            raise _Died(f"a message of {size} bytes")
+            raise _Died(f"a message of {size} bytes exceeds the size limit")
         message = json.loads(channel.receive(size, wait))
     except (EOFError, OSError) as error:
         raise _Died(str(error) or type(error).__name__) from error
     except ValueError as error:
-        raise _Died(f"no message: {error}") from error
+        raise _Died(f"invalid message: {error}") from error
     if not isinstance(message, dict):
-        raise _Died(f"no message: {message!r:.100}")
+        raise _Died(f"invalid message: {message!r:.100}")
     return message
 
 

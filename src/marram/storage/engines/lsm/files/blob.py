@@ -100,10 +100,12 @@ def is_pointed(entry: Stored) -> bool:
 def pointer_of(data: bytes) -> Pointer:
     """Decode the pointer that a row has in place of its value. Raises Corruption."""
     if len(data) != POINTER_SIZE:
-        raise Corruption(f"a row points to a value with {len(data)} bytes")
+        raise Corruption(f"a blob pointer must be {POINTER_SIZE} bytes long, not {len(data)}")
     pointer = Pointer(*_POINTER.unpack(data))
     if pointer.offset < HEADER_SIZE or pointer.stored_bytes < BLOCK_OVERHEAD:
-        raise Corruption(f"a row points to a value at {pointer.offset} of blob {pointer.blob}")
+        raise Corruption(
+            f"a row has an invalid pointer, to offset {pointer.offset} of blob {pointer.blob}"
+        )
     return pointer
 
 
@@ -256,7 +258,9 @@ class Blob:
         window, start = memoryview(b""), at
         while at < end:
             if end - at < BLOCK_OVERHEAD:
-                raise Corruption("bytes that are no value", self._file.path, at)
+                raise Corruption(
+                    "the blob has stray bytes after its last value", self._file.path, at
+                )
             if len(window) - (at - start) < BLOCK_OVERHEAD:
                 window, start = self._read(at, min(READ_BYTES, end - at)), at
             size = block_size(window[at - start :])
@@ -287,10 +291,12 @@ class Blob:
         """Read and check the footer; return (records, value bytes, stamp)."""
         path, size_bytes, ref = self._file.path, self._file.size(), self._ref
         if size_bytes != ref.size_bytes:
-            raise Corruption(f"{size_bytes} bytes, the manifest says {ref.size_bytes}", path)
+            raise Corruption(
+                f"the blob has {size_bytes} bytes, the manifest says {ref.size_bytes}", path
+            )
         at = size_bytes - FOOTER_SIZE
         if at < HEADER_SIZE:
-            raise Corruption("too short for a blob", path, 0)
+            raise Corruption("the file is too short for a blob", path, 0)
         data = bytes(self._read(at, FOOTER_SIZE))
         records, value_bytes, stamp, end, number, version, kind, zero, store_id, magic, checksum = (
             _FOOTER.unpack(data)

@@ -244,7 +244,7 @@ def separated(rows: list[VersionRow], blob: BlobWriter, least_bytes: int) -> lis
             found.append(row)
             continue
         if type_ >= POINTER:
-            raise ValueError(f"a value of type {type_}")
+            raise ValueError(f"a value's type must be below {POINTER}, not {type_}")
         found.append((keyspace, key, blob.add(value), deadline_ms, type_ | POINTER, sequence))
     return found
 

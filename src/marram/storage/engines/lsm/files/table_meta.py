@@ -134,9 +134,9 @@ def _extent(
         stops.append(stop_after(largest))
     ends = [stop for stop in stops if stop is not None]
     if not starts:
-        raise InvalidArgument("a table with nothing in it")
+        raise InvalidArgument("a table must have a row or a range deletion")
     if len(ends) < len(stops):
-        raise InvalidArgument("a range deletion to the end of keyspace 255")
+        raise InvalidArgument("a range deletion in keyspace 255 must have a stop key")
     return min(starts), max(ends)
 
 

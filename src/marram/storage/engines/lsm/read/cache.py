@@ -91,7 +91,7 @@ class BlockCache(BlockStore):
     def __init__(self, capacity_bytes: int) -> None:
         """capacity_bytes: >= 0; with 0 nothing is cached. Raises InvalidArgument."""
         if capacity_bytes < 0:
-            raise InvalidArgument(f"a cache of {capacity_bytes} bytes")
+            raise InvalidArgument(f"capacity_bytes must be 0 or more, not {capacity_bytes}")
         self.capacity_bytes: int = capacity_bytes
         self._own_bytes = capacity_bytes
         self._lock = freed_lock()
@@ -292,7 +292,9 @@ class TableCache:
         max_tables: how many files may be open, >= 1, not counting evicted ones still in use.
         """
         if capacity_bytes < 0 or max_tables < 1:
-            raise InvalidArgument(f"a cache of {max_tables} tables in {capacity_bytes} bytes")
+            raise InvalidArgument(
+                f"max_tables ({max_tables}) must be >= 1, capacity_bytes ({capacity_bytes}) >= 0"
+            )
         self.capacity_bytes: int = capacity_bytes
         self.max_tables: int = max_tables
         self._env = env

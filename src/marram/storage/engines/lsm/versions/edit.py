@@ -150,7 +150,7 @@ def _decode_addition(source: _ByteReader) -> tuple[int, TableMeta]:
         blobs = [BlobRef(*source.take(_BLOB)) for _ in range(source.take(_BLOBS)[0])]
     announced = [bool(flags & flag) for flag in (_HAS_DEADLINES, _HAS_RANGES, _HAS_BLOBS)]
     if announced != [bool(deadlines[0]), bool(ranges[0]), bool(blobs)]:
-        raise ValueError(f"flags {flags} announce what is not there")
+        raise ValueError(f"a table's flags {flags} announce a group of fields that is empty")
     start = source.take_bytes(start_size)
     stop = source.take_bytes(stop_size)
     number, size_bytes, rows, tombstones, min_sequence, max_sequence, stamp = numbers

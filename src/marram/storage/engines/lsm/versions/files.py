@@ -32,7 +32,7 @@ def check_files(env: Env, directory: str, version: Version) -> None:
         finally:
             file.close()
         if size != size_bytes:
-            raise Corruption(f"{size} bytes, the manifest says {size_bytes}", path)
+            raise Corruption(f"the file has {size} bytes, the manifest says {size_bytes}", path)
 
 
 def remove_orphans(env: Env, directory: str, version: Version, next_table: int) -> list[str]:

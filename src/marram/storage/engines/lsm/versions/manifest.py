@@ -357,7 +357,9 @@ class _Replay:
         if (frame.kind == KIND_LISTING) != (self._records == 0):
             raise ValueError(f"record {frame.first_sequence} is of kind {frame.kind}")
         if frame.batch_count != (0 if frame.kind == KIND_MARK else 1):
-            raise ValueError(f"a frame of {frame.batch_count} records")
+            raise ValueError(
+                f"a manifest's frame of this kind cannot have {frame.batch_count} records"
+            )
         if frame.epoch != self._header.epoch:
             raise ValueError(f"epoch {frame.epoch} in a manifest of {self._header.epoch}")
         if frame.time_ms != self._origin.time_ms:
@@ -419,30 +421,36 @@ def _decode(payload: bytes, *, with_spaces: bool) -> tuple[Record, tuple[int, ..
 def _applied(version: Version, next_table: int, record: Record) -> Version:
     """Return the version after a record. Raises InvalidArgument if the record doesn't apply."""
     if not next_table <= record.next_table < U64_LIMIT:
-        raise InvalidArgument(f"the next table is {record.next_table} after {next_table}")
+        raise InvalidArgument(
+            f"the next table number must be {next_table} to 2**64 - 1, not {record.next_table}"
+        )
     for _, table in record.edit.added:
         if table.number >= record.next_table:
-            raise InvalidArgument(f"table {table.number}, and the next is {record.next_table}")
+            raise InvalidArgument(
+                f"table {table.number} must be below the next number, {record.next_table}"
+            )
         if table.blobs and table.blobs[-1].number >= record.next_table:
             raise InvalidArgument(
-                f"blob {table.blobs[-1].number}, and the next number is {record.next_table}"
+                f"blob {table.blobs[-1].number} must be below the next number, {record.next_table}"
             )
     if len(record.counts) != KEYSPACES:
-        raise InvalidArgument(f"counts of {len(record.counts)} keyspaces")
+        raise InvalidArgument(
+            f"a record must have the counts of {KEYSPACES} keyspaces, not {len(record.counts)}"
+        )
     for space, counts in enumerate(record.counts):
         if counts is not None and not 0 <= counts[1] <= counts[0] < SEQUENCE_LIMIT:
-            raise InvalidArgument(f"counts {counts} of keyspace {space}")
+            raise InvalidArgument(f"the counts {counts} of keyspace {space} are impossible")
     return version.apply(record.edit)
 
 
 def _check_spaces(spaces: Sequence[int]) -> None:
     if sorted(spaces) != list(range(KEYSPACES)):
-        raise InvalidArgument(f"keyspaces {tuple(spaces)} are no permutation")
+        raise InvalidArgument(f"keyspaces {tuple(spaces)} must be a permutation of all keyspaces")
 
 
 def _check_origin(origin: Origin) -> None:
     if len(origin.store_id) != 16:
-        raise InvalidArgument(f"a store id of {len(origin.store_id)} bytes")
+        raise InvalidArgument(f"a store id must be 16 bytes long, not {len(origin.store_id)}")
     if origin.chain > _CHECKSUM_MAX or not all(0 <= n < SEQUENCE_LIMIT for n in origin[1:]):
         raise InvalidArgument(f"the origin {tuple(origin[1:])} is out of range")
 

@@ -80,7 +80,7 @@ class TableMeta:
 
     def __post_init__(self) -> None:
         if not (0 <= self.number < U64_LIMIT and 1 <= self.size_bytes < U64_LIMIT):
-            raise InvalidArgument(f"no table: number {self.number}, {self.size_bytes} bytes")
+            raise InvalidArgument(f"invalid table: number {self.number}, {self.size_bytes} bytes")
         if not b"" < self.start < self.stop:
             self._refuse(f"a range from {self.start[:32]!r} to {self.stop[:32]!r}")
         counts = (self.rows, self.tombstones, self.expirable_rows)

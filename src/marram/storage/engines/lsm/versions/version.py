@@ -355,7 +355,7 @@ class Version:
             levels[level] = Level([*kept, *new.get(level, ())], ordered=level > 0)
         blobs = self._blobs_after(removed, new)
         if not level_of.keys().isdisjoint(blobs):
-            raise InvalidArgument("a table and a blob of one number")
+            raise InvalidArgument("a table and a blob must not have the same number")
         version = Version.__new__(Version)
         version._take(tuple(levels), level_of, blobs)
         return version
