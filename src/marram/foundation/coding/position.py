@@ -70,6 +70,10 @@ class Positions(NamedPosition):
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Positions) and self.text == other.text
 
+    def __ne__(self, other: object) -> bool:
+        """The method of tuple would compare the epoch and the sequence."""
+        return not self == other
+
     def __hash__(self) -> int:
         return hash(self.text)
 
