@@ -22,7 +22,8 @@ def slots_of_command(session: Session, row: Row, args: list[bytes]) -> tuple[set
     if row.name == "exec" and session.queue is not None:
         keys = [key for queued, words in session.queue for key in keys_of(queued, words)]
         writes = any(queued.writes for queued, _ in session.queue)
-        return ({slot_of(key) for key in keys} or None), writes
+        uses_data = keys or writes or any(queued.reveals for queued, _ in session.queue)
+        return ({slot_of(key) for key in keys} if uses_data else None), writes
     if not row.command.routed_by_keys:
         return set(), row.writes
     if row.reveals or row.writes:
