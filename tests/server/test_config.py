@@ -357,6 +357,11 @@ def test_options_that_would_break_a_clusters_guarantees_are_refused() -> None:
             ServerConfig(cluster="new", **options)
 
 
+def test_a_second_shard_cannot_be_started_with_the_cluster_mode_disabled() -> None:
+    with pytest.raises(InvalidArgument, match="needs --cluster-mode compatible"):
+        ServerConfig(cluster="other:7381", group="new", cluster_mode="disabled")
+
+
 @pytest.mark.parametrize("service", ["MARRAM", "MARRAM_HTTP"])
 def test_the_variables_of_a_kubernetes_service_and_of_a_program_are_no_options(
     service: str,

@@ -118,7 +118,11 @@ class Node(Pipeline):
         self.on_shutdown = None
         self._make_parts()
         self.parameters: Parameters = Parameters(
-            settings, store, self._make_password, self._upstream, lambda: self.is_member
+            settings,
+            store,
+            self._make_password,
+            self._upstream,
+            lambda: self.role.shows_cluster(self.session),
         )
         self.parameters.on_change = self._settings_changed
         store.expiry.began_ms = lambda: self.now_ms

@@ -248,6 +248,7 @@ class ServerConfig:
     max_replicas: int = _DECLARED_ELSEWHERE
     election_timeout_ms: int = _DECLARED_ELSEWHERE
     read_lease_ms: int = _DECLARED_ELSEWHERE
+    cluster_mode: str = _DECLARED_ELSEWHERE
 
     def __post_init__(self) -> None:
         for each in OPTIONS:
@@ -304,6 +305,11 @@ class ServerConfig:
             raise InvalidArgument("read_lease_ms is more than half of election_timeout_ms")
         if self.group and self.cluster in ("", "new"):
             raise InvalidArgument("--shard new needs --cluster HOST:PORT, a node of another shard")
+        if self.group and self.cluster_mode == "disabled":
+            raise InvalidArgument(
+                "--shard new needs --cluster-mode compatible on all nodes of the cluster, because "
+                "only Redis Cluster's clients reach several shards"
+            )
         if not self.cluster:
             return
         if self.cluster != "new":

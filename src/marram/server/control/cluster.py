@@ -2,6 +2,7 @@
 
 The replies have the formats of Redis Cluster and Redis Sentinel, so that the clients of both find
 and follow the leader. A server that is not in a cluster refuses them, as a standalone Redis does.
+With `--cluster-mode disabled`, so does a node for those by which a client detects Redis Cluster.
 
 Not here: the state that they report and change (server/shard/membership.py).
 Threading: control handlers, which run on the node's thread.
@@ -31,6 +32,7 @@ if TYPE_CHECKING:  # a server outside a cluster has these commands too, and does
     from marram.server.shard.membership import Membership
 
 _SLICE: Final = knob("commands.cluster.slice", 1000)
+_DISABLED: Final = "ERR This instance has cluster support disabled"
 MASTER_NAME: Final = b"mymaster"
 """The name that Sentinel clients ask for by default. Any other is answered, but has no events."""
 
@@ -38,7 +40,7 @@ MASTER_NAME: Final = b"mymaster"
 def _member(context: Context) -> MemberReplication:
     member = context.node.member
     if member is None:
-        raise CommandError("ERR This instance has cluster support disabled")
+        raise CommandError(_DISABLED)
     return member
 
 
@@ -48,6 +50,13 @@ def _cluster(context: Context) -> Membership:
 
 def _figures(context: Context) -> Figures:
     return _member(context).figures
+
+
+def _shown_shards(context: Context) -> list[ShardMembers]:
+    """All shards. Raises CommandError unless this client is to see a Redis Cluster."""
+    if not context.node.role.shows_cluster(context.session):
+        raise CommandError(_DISABLED)
+    return _figures(context).shards()
 
 
 def _digits(node: str) -> bytes:
@@ -61,7 +70,7 @@ def _id(member: GroupMember) -> bytes:
 
 def _info(context: Context, args: Args) -> Reply:
     cluster = _cluster(context)
-    shards = _figures(context).shards()
+    shards = _shown_shards(context)
     assigned = sum(len(shard.slots) for shard in shards)
     served = sum(len(shard.slots) for shard in shards if _is_led(shard))
     fields = {
@@ -100,7 +109,7 @@ def _led_shards(context: Context) -> list[ShardMembers]:
 
     Some clients never refresh a map that lacks slots, but after an error they ask another node.
     """
-    shards = _figures(context).shards()
+    shards = _shown_shards(context)
     led = [shard for shard in shards if _is_led(shard)]
     is_known = _is_led(shards[0]) and any(shard.slots for shard in led)
     if not is_known and context.session.lib_name != OWN_CLIENT:
@@ -147,14 +156,14 @@ def _nodes(context: Context, args: Args) -> Reply:
     cluster = _cluster(context)
     return b"".join(
         _line(each, shard, cluster.epoch) + b"\n"
-        for shard in _figures(context).shards()
+        for shard in _shown_shards(context)
         for each in shard.members
     )
 
 
 def _replicas(context: Context, args: Args) -> Reply:
     cluster = _cluster(context)
-    for shard in _figures(context).shards():
+    for shard in _shown_shards(context):
         for each in shard.members:
             if _id(each) == args[2]:
                 if each.role != "leader":
@@ -365,6 +374,8 @@ def _state(name: bytes, member: GroupMember, kind: str, others: int) -> dict[byt
         "role-reported": kind,
         "role-reported-time": 0,
     }
+    if not member.is_heard:
+        fields["s-down-time"] = 0
     if kind == "master":
         fields |= {
             "config-epoch": 0,
@@ -375,7 +386,18 @@ def _state(name: bytes, member: GroupMember, kind: str, others: int) -> dict[byt
             "parallel-syncs": others,
         }
     elif kind == "slave":
-        fields |= {"master-link-status": "ok" if member.is_heard else "err", "slave-priority": 100}
+        fields |= {
+            "master-link-down-time": 0,
+            "master-link-status": "ok" if member.is_heard else "err",
+            # A follower is listed at its leader's address: see _slaves().
+            "master-host": member.host,
+            "master-port": member.port,
+            "slave-priority": 100,
+            "slave-repl-offset": member.position,
+            "replica-announced": 1,
+        }
+    else:
+        fields |= {"last-hello-message": 0, "voted-leader": "?", "voted-leader-epoch": 0}
     found = {b"name": name}
     return found | {key.encode(): str(value).encode() for key, value in fields.items()}
 

@@ -352,13 +352,13 @@ class Parameters:
         store: Store,
         keep: Callable[[bytes], Password],
         upstream: Callable[[], str],
-        is_member: Callable[[], bool],
+        shows_cluster: Callable[[], bool],
     ) -> None:
         """Build the table.
 
         keep: turns a password into the digests that are kept of it.
         upstream: returns the server that the node follows, in the form that `replicaof` has.
-        is_member: returns whether the node belongs to a cluster.
+        shows_cluster: returns whether the client that asks sees a node of Redis Cluster.
         """
         self.on_change = None
         self._table: dict[bytes, _Parameter] = {
@@ -370,7 +370,7 @@ class Parameters:
             **_fixed(settings),
             **_from_start(settings),
             **_compat(),
-            b"cluster-enabled": _FixedLookup(is_member, _SWITCH),
+            b"cluster-enabled": _FixedLookup(shows_cluster, _SWITCH),
             b"dir": _FixedLookup(lambda: store.directory, _TEXT, "can't set protected config"),
             b"replicaof": _FixedLookup(upstream, _TEXT),
         }

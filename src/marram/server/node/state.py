@@ -73,6 +73,9 @@ class NodeRole(Protocol):
     def redirects_clients(self) -> bool:
         """Whether this node is in a cluster and does not lead, or is a replica of one shard."""
 
+    def shows_cluster(self, session: Session) -> bool:
+        """Whether a client sees a node of Redis Cluster, with its slot map and its redirects."""
+
     def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
         """The error that sends a command to another node of the cluster; "" if it may run here."""
 

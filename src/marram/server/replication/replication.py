@@ -129,6 +129,10 @@ class Replication(ServerRole):
         """Whether this node is in a cluster, is a replica, or has one."""
         return self.is_member or self.is_replica or self.has_replicas
 
+    def shows_cluster(self, session: Session) -> bool:
+        """Whether a client sees a node of Redis Cluster, with its slot map and its redirects."""
+        return False
+
     def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
         """The error that sends a command to another server; "" if it may run here."""
         part = self._part

@@ -16,7 +16,7 @@ A shard that elects its leader (docs/internals/raft.md):
     reconfiguration.py      how a leader adds and removes members
     health.py               which members could accept writes
     routing.py              redirecting clients: MOVED, CLUSTERDOWN
-    sentinel.py             making Sentinel's clients leave a former leader
+    sentinel.py             making clients leave a former leader without a redirect
     outbox.py               messages that wait until a position is committed
     broadcast.py            PUBLISH across nodes
     figures.py              what CLUSTER and `marram cluster status` report

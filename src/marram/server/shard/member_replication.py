@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 
 from marram.cluster.replication.acks import AckRules
 from marram.errors import InvalidArgument
+from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.pipeline import Pipeline
 from marram.server.node.reports.problems import Problem
 from marram.server.node.rows import Row
@@ -43,7 +44,7 @@ class MemberReplication(Replication):
         super().__init__(node, count_rejected)
         self.membership: Membership = Membership(self, self.problems, ballot, contact, other_shard)
         self.figures: Figures = Figures(self.membership)
-        self._sentinel = Sentinel(node)
+        self.sentinel: Sentinel = Sentinel(self.membership)
         self.node_id = self.membership.node_id
         node.is_member = True
 
@@ -67,7 +68,7 @@ class MemberReplication(Replication):
         if has_checked:
             self.membership.health.report()
         self.membership.tick(now_ns)
-        self._sentinel.announce(self.primary.get("resp", ""))
+        self.sentinel.announce(self.primary.get("resp", ""))
 
     def _find_problems(self) -> Iterator[Problem]:
         return find_problems(self.membership, self.problems.own())
@@ -79,11 +80,15 @@ class MemberReplication(Replication):
         """Whether this node does not lead."""
         return not self.membership.leads
 
+    def shows_cluster(self, session: Session) -> bool:
+        """Whether a client sees a node of Redis Cluster. marram's own clients always do."""
+        return session.lib_name == OWN_CLIENT or not self.membership.shard.hides_cluster
+
     def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
         """The error that sends a command to another node of the cluster; "" if it may run here."""
         refusal = routing.refusal(self.membership, session, row, args)
         if refusal and self.redirects_clients and not self.membership.shard.is_divided:
-            self._sentinel.refused(session)
+            self.sentinel.refused(session)
         return refusal
 
     def uses_foreign_key(self, row: Row, args: list[bytes]) -> bool:

@@ -1,29 +1,58 @@
-"""Makes the clients of Redis Sentinel leave a former leader.
+"""Makes clients that do not follow MOVED leave a node that cannot serve them.
 
-They do not follow MOVED. Some ask for the leader whenever they connect, so a former leader
-disconnects its clients (membership.py). The others connect to the same address again:
+Those are the clients of Redis Sentinel, and plain clients behind a proxy. Some ask for the leader
+whenever they connect, so a former leader disconnects its clients (membership.py). The others
+connect to the same address again:
 
-* Jedis, node-redis and ioredis's failover detector wait for an event from a sentinel. So each node
-  publishes one to its own subscribers when it knows a new leader.
+* Jedis, Lettuce, node-redis and ioredis's failover detector wait for an event from a sentinel. So
+  each node publishes one to its own subscribers when it knows a new leader.
 * redis-py 8 retries a command at the same address, and then keeps that connection. So a node that
   does not lead closes it after the refusal, and the client's next command asks for the leader.
 
-Not here: the command SENTINEL (control/cluster.py).
+Rule close-instead-of-redirect: with `--cluster-mode disabled`, a client of Redis gets no error that
+means "ask another node". Its connection ends in place of that error, after the earlier replies, and
+no later request of it runs. Programs reconnect after a close, but many end at any error reply, even
+at READONLY. The RESP listener asks withholds() about each error, however its command has run.
+OUTCOMEUNKNOWN is still sent, because a client would repeat a write that may have happened.
+
+Not here: the command SENTINEL (control/cluster.py); which commands are refused (routing.py).
 Threading: the thread that owns the node.
 """
 
 from __future__ import annotations
 
-from marram.server.node.pipeline import Pipeline
+import logging
+from typing import Final
+
+from marram.foundation.protocol.replies import ErrorReply
+from marram.server.node.clients import NOT_RUN
+from marram.server.node.features.logins import CATCHING_UP
 from marram.server.node.session import Session
+from marram.server.node.state import CLOSED
+from marram.server.node.units.scripts import STOPPING
+from marram.server.node.units.transactions import exec_abort
+from marram.server.shard.membership import Membership
+
+_logger = logging.getLogger("marram.server.node")
+
+_NOT_LEADING: Final = ("MOVED ", "CLUSTERDOWN ", "READONLY ", "MASTERDOWN ", "MISCONF ")
+"""The refusals of a node that does not lead, or whose store has failed. At a working leader these
+codes have other causes, such as a full disk or a script's own reply, which no reconnect cures."""
+_INTERRUPTED: Final = (NOT_RUN, CATCHING_UP, CLOSED, f"ERR {STOPPING}")
+"""The refusals that a new connection cures, whichever role this node has by now."""
+_SET_NAME: Final = [b"CLIENT", b"SETINFO", b"LIB-NAME", b"redis-py"]
+_LOG_EVERY_NS: Final = 10 * 10**9
 
 
 class Sentinel:
-    """What a node does unasked for the clients of Sentinel."""
+    """What a node does unasked for the clients of Sentinel, and for those behind a proxy."""
 
-    def __init__(self, node: Pipeline) -> None:
-        self._node = node
+    def __init__(self, membership: Membership) -> None:
+        self._membership = membership
+        self._node = membership.replication.node
         self._announced = ""
+        self._withheld = 0
+        self._next_log_ns = 0
 
     def announce(self, leader: str) -> None:
         """Publish Sentinel's events if the leader is a new one. leader: "host:port", or ""."""
@@ -31,17 +60,51 @@ class Sentinel:
             return
         former, self._announced = self._announced or leader, leader
         old, new = _as_words(former), _as_words(leader)
+        # Lettuce subscribes to `*` for the events, but an application that subscribes to `*`
+        # expects only its own messages. So the mode decides.
+        wildcards = self._membership.shard.hides_cluster
         for channel, text in (
             (b"+switch-master", f"mymaster {old} {new}"),
             (b"+slave", f"slave {former} {old} @ mymaster {new}"),  # for node-redis
         ):
-            # An application that subscribes to `*` expects only its own messages.
-            self._node.channels.deliver(channel, text.encode(), 0, wildcards=False)
+            self._node.channels.deliver(channel, text.encode(), 0, wildcards=wildcards)
 
     def refused(self, session: Session) -> None:
         """This node has refused a command because it does not lead."""
-        if session.lib_name.startswith(b"redis-py") and not session.is_readonly:
+        if self._may_be_redis_py(session) and not session.is_readonly:
             self._node.loop.call_later(0, session.close)  # first answer the rest of a pipeline
+
+    def withholds(self, session: Session, error: ErrorReply) -> bool:
+        """Whether rule close-instead-of-redirect applies to an error. If so, the log says why."""
+        if self._node.role.shows_cluster(session):
+            return False
+        cause = error.text.removeprefix(exec_abort(""))
+        serves = self._membership.leads and self._node.store.failure is None
+        if not cause.startswith(_INTERRUPTED if serves else _INTERRUPTED + _NOT_LEADING):
+            return False
+        self._log_withheld(session, cause)
+        return True
+
+    def _may_be_redis_py(self, session: Session) -> bool:
+        """Whether a client has that name, or its user has no permission to send a name."""
+        if session.lib_name:
+            return session.lib_name.startswith(b"redis-py")
+        row = self._node.find(_SET_NAME)
+        return row is not None and session.user.denies(row.command, _SET_NAME) is not None
+
+    def _log_withheld(self, session: Session, cause: str) -> None:
+        self._withheld += 1
+        now_ns = self._node.env.monotonic_ns()
+        if now_ns >= self._next_log_ns:
+            self._next_log_ns = now_ns + _LOG_EVERY_NS
+            _logger.warning(
+                "disconnected the client at %s (%d so far), because --cluster-mode is disabled and "
+                "this node cannot serve it: %.200s. Clients must find the leader by Sentinel or by "
+                "a proxy",
+                session.address,
+                self._withheld,
+                cause,
+            )
 
 
 def _as_words(address: str) -> str:

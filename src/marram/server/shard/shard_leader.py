@@ -47,6 +47,9 @@ from marram.server.shard.vetting import GOSSIP_NS, Vetting, remarks_in
 _logger = logging.getLogger("marram.server.node")
 
 _EMPTY_MAP: Final = SlotMap().encode()
+_ONE_SHARD: Final = "one_shard"
+"""The objection to an unknown shard under `--cluster-mode disabled`. Only a new shard heeds it: one
+that returns with slots must still be vetted."""
 
 
 class ShardLeader:
@@ -58,6 +61,8 @@ class ShardLeader:
         )
         self.catch_up: CatchUp = CatchUp(shard, shard.connections, self.importer, self._gossip)
         self.vetting: Vetting = Vetting(state, shard, shard.exemption)
+        self.is_unwanted: bool = False
+        """Whether this shard is new, and the cluster's mode keeps it from joining."""
         self._state = state
         self._leadership = leadership
         self._shard = shard
@@ -160,21 +165,22 @@ class ShardLeader:
     def _merge_gossip(self, sender: bytes, text: bytes, *, is_reply: bool) -> tuple[bool, str]:
         """Merge a shard's map, if that shard belongs here.
 
-        Returns whether it was merged, and the objection to it if it is tentative.
+        Returns whether it was merged, and the objection to it, if any.
         Raises ValueError for a malformed text or another cluster's request, and like write().
         """
         shard = self._shard
         if text == _EMPTY_MAP:
-            return False, ""
+            return False, _ONE_SHARD if shard.hides_cluster else ""
         if text == self._gossip_text() and not shard.moves.leaving:  # both know the same
             self.vetting.heard(sender)
             return True, ""
         ours, theirs = shard.whole_map(), slot_map.decode(text)
-        is_tentative, _, candidates = remarks_in(text)
+        is_tentative, their_objection, candidates = remarks_in(text)
+        self.is_unwanted = ours.is_blank and their_objection == _ONE_SHARD
         belongs = self._belongs_here(
             sender, ours, theirs, is_reply=is_reply, is_tentative=is_tentative
         )
-        if not belongs or shard.moves.ended_by:
+        if not belongs or self.is_unwanted or shard.moves.ended_by:
             return False, ""
         if shard.moves.is_tentative:
             for candidate, address in candidates:
@@ -279,7 +285,7 @@ class ShardLeader:
         if shard_id not in shard.slot_map.present:
             raise CommandError("ERR that shard is not known here yet, or was removed")
         if slots & shard.own:
-            shard.check_keyspaces_empty()  # rule keyspaces-need-all-slots
+            shard.check_may_give()  # rule keyspaces-need-all-slots
             leaving = shard.moves.leaving.get(shard_id, NO_SLOTS) | (slots & shard.own)
             shard.given_ns, self._leadership.untouched_at = shard.now_ns(), -1
             shard.write(

@@ -59,7 +59,7 @@ from marram.foundation.coding.slots import NO_SLOTS, Slots, slot_of, slot_of_ran
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.shard.own_slots import OwnSlots
-from marram.server.shard.shard import KEYSPACES_IN_USE
+from marram.server.shard.shard import KEYSPACES_IN_USE, ONE_SHARD_ONLY
 from marram.server.shard.shard_connections import ShardConnections
 from marram.storage.store.clock import APART_MS
 from marram.storage.store.read.feed import ANSWER_BYTES
@@ -303,7 +303,7 @@ class SlotImporter:
     def _was_given(self, arrival: Arrival, unasked: int, reply: Reply) -> None:
         if arrival is not self._arrival:
             return
-        if isinstance(reply, ErrorReply) and reply.text == KEYSPACES_IN_USE:
+        if isinstance(reply, ErrorReply) and reply.text in (KEYSPACES_IN_USE, ONE_SHARD_ONLY):
             self._unasked = unasked  # this request gave nothing away, so it prevents no cancelling
         try:
             position, text = _list_of(reply)

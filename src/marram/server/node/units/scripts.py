@@ -43,6 +43,7 @@ _LOOK_EVERY_NS: Final = 10_000_000  # how often other clients are answered while
 
 _NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
 _BUSY: Final = "BUSY Redis is busy running a script. You can only call {} KILL or SHUTDOWN NOSAVE."
+STOPPING: Final = "the server is stopping"
 _KILLED: Final = "Script killed by user with SCRIPT KILL..."
 _UNKILLABLE: Final = (
     "UNKILLABLE Sorry the script already executed write commands against the dataset. You can "
@@ -209,7 +210,7 @@ class Scripts(Host):
                 raise CommandError(node.role.write_refusal)
             if reads_only:
                 raise CommandError(_NO_WRITE_FLAG)
-        if "no-cluster" in flags and node.is_member:
+        if "no-cluster" in flags and node.role.shows_cluster(node.session):
             raise CommandError(_NO_CLUSTER)
 
     def run_function(
@@ -281,7 +282,7 @@ class Scripts(Host):
         """
         if self.running is not None and self._has_written:
             return False
-        self._stop_reason = "the server is stopping"
+        self._stop_reason = STOPPING
         return True
 
     # -- private -----------------------------------------------------------------------------------
