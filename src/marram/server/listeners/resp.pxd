@@ -12,6 +12,7 @@ from marram.storage.store.commit.positions cimport LogPositions
 
 cdef bytes _OWN_CLIENT
 cdef object Deferred
+cdef object ErrorReply
 cdef int _READ
 cdef int _WRITE
 cdef int _BROKEN

@@ -86,6 +86,7 @@ HAVE_EPOLL: Final = hasattr(select, "epoll")
 """Whether EpollListener works on this system."""
 TOO_MANY: Final = encode(ErrorReply("ERR max number of clients reached"), 2)
 
+_SET_OWN_NAME: Final = [b"CLIENT", b"SETINFO", b"LIB-NAME", OWN_CLIENT]
 _READ: Final = 1  # EPOLLIN
 _WRITE: Final = 4  # EPOLLOUT
 _BROKEN: Final = 8 | 16  # EPOLLERR, EPOLLHUP
@@ -187,6 +188,8 @@ class RespConnection(Connection):
                 if reply is _OK:  # HOT
                     out.append(_OK_WIRE)
                     self._out_bytes += 5
+                elif type(reply) is ErrorReply and self._closes_instead(reply):
+                    break
                 else:
                     self._out_bytes += encode_into(out, reply, session.protocol)
                 self._out_replies += 1
@@ -206,6 +209,16 @@ class RespConnection(Connection):
         self.answer()
         if positions.last != positions.committed:
             self._committer.wake()
+
+    def _closes_instead(self, error: ErrorReply) -> bool:
+        """Close in place of an error, if rule close-instead-of-redirect says so; return whether."""
+        member = self._node.member
+        # A handle sends its name right behind its login, so a refused login has no name yet.
+        is_handle = self._todo[:1] == [_SET_OWN_NAME]
+        if member is None or is_handle or not member.sentinel.withholds(self.session, error):
+            return False
+        self.close_when_sent()
+        return True
 
     def _is_abandoned(self) -> bool:
         if self._has_ended is None:
@@ -271,6 +284,8 @@ class RespConnection(Connection):
 
     def _reply(self, reply: Reply, position: int) -> None:
         """Send or hold one reply outside of _run()."""
+        if type(reply) is ErrorReply and self._closes_instead(reply):
+            return
         if reply is not NO_REPLY:
             pieces: list[bytes] = []  # not joined: one may be long
             encode_into(pieces, reply, self.session.protocol)
