@@ -46,6 +46,7 @@ _LIMITS: Final = (
     b"max-key-bytes",
     b"max-value-bytes",
     b"max-request-bytes",
+    b"cluster-mode",
 )
 _CORRECT_CERTIFICATE: Final = (
     "Correct its certificate, or this command's `ca`: a failover needs new connections"
@@ -139,6 +140,8 @@ def _limits_of(server: Target) -> dict[str, str]:
     values = reply_of(server, b"CONFIG", b"GET", *_LIMITS)
     if not isinstance(values, dict):
         raise ProtocolError(f"{server.address} does not list its limits")
+    # Releases up to 0.8 have only this mode, and do not name it.
+    values = {b"cluster-mode": b"compatible"} | values
     return {wire_to_text(name): wire_to_text(value) for name, value in values.items()}
 
 
@@ -166,7 +169,7 @@ def _of_users(first: Answers, *others: Answers) -> Iterator[Json]:
 
 
 def _of_limits(*servers: Answers) -> Iterator[Json]:
-    """A failover would change which writes are refused, or which keys are evicted."""
+    """A failover would change which writes are refused and how, or which keys are evicted."""
     for name in sorted({n for each in servers for n in differing(servers[0].limits, each.limits)}):
         values = ", ".join(f"{each.limits.get(name)} on {each.name}" for each in servers)
         advice = "Give all the same options: `CONFIG SET` changes only one server, until it stops"

@@ -24,6 +24,7 @@ from marram.server.replication.problems import CHECK_LINKS, of_replica, of_serve
 from marram.server.replication.record import HOW_TO_REJOIN, removal
 from marram.server.shard.health import NO_MAJORITY
 from marram.server.shard.membership import Membership
+from marram.server.shard.shard import HOW_TO_ALLOW_SHARDS
 
 _FIX_VOTERS: Final = "Fix the other voters: `marram cluster status` says what is wrong with each"
 _AFTER_CLONING: Final = "To add a cloned machine to the shard, start it with an empty directory"
@@ -62,6 +63,7 @@ def find_problems(membership: Membership, own: Iterable[Problem]) -> Iterator[Pr
         yield from _of_shard(membership)
         yield from _of_strangers(membership)
         yield from _of_contact(membership)
+        yield from _of_mode(membership)
 
 
 def _not_joined(membership: Membership) -> Problem:
@@ -116,6 +118,17 @@ def _of_contact(membership: Membership) -> Iterator[Problem]:
             "`marram dump`, and start the node with an empty directory",
             membership.node_id,
         )
+
+
+def _of_mode(membership: Membership) -> Iterator[Problem]:
+    """A --cluster-mode that has no effect."""
+    me, settings = membership.node_id, membership.replication.node.settings
+    if settings.replication.hides_cluster and not membership.shard.hides_cluster:
+        text = (
+            f"{membership.name_of(me)} ignores its --cluster-mode disabled, because the cluster "
+            "has several shards"
+        )
+        yield Note("mode_ignored", text, HOW_TO_ALLOW_SHARDS, me)
 
 
 def _of_nodes(membership: Membership) -> Iterator[Problem]:
@@ -264,6 +277,12 @@ def _of_shard(membership: Membership) -> Iterator[Problem]:
             f"`marram cluster recover --replaces {heir.hex()}` on this one's directory"
         )
         yield Problem("shard_ended", text, advice)
+    elif leader and leader.is_unwanted:
+        text = (
+            f"{name} cannot join the cluster at {shard.connections.contact}, whose --cluster-mode "
+            "is disabled"
+        )
+        yield Problem("not_joined", text, HOW_TO_ALLOW_SHARDS)
     elif shard.joins_others and shard.slot_map.is_blank:
         failure = membership.mesh.failures.get(shard.connections.contact)
         why = "no other shard has answered" if failure is None else failure.why
