@@ -16,7 +16,12 @@ x-node: &node
     dockerfile: deploy/docker/Dockerfile
   restart: unless-stopped
   stop_grace_period: 60s
-  environment: [MARRAM_PASSWORD, MARRAM_ALLOWED_HOSTS=proxy]
+  environment:
+    - MARRAM_PASSWORD
+    - MARRAM_ALLOWED_HOSTS=proxy
+    # Recommended for a new cluster. Clients for Redis Cluster cannot connect then. Before you change
+    # the mode of an existing cluster, read docs/cluster-clients.md.
+    # - MARRAM_CLUSTER_MODE=disabled
   cap_drop: [ALL]
   read_only: true
   security_opt: ["no-new-privileges:true"]

@@ -1,4 +1,4 @@
-"""An application of Celery and of rq, with the settings that docs/cluster.md names.
+"""An application of Celery and of rq, with the settings that docs/cluster-clients.md names.
 
     python -m tests.deploy.jobs celery|rq work|send
 

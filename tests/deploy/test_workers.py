@@ -107,6 +107,7 @@ def test_workers_carry_on_and_no_accepted_job_is_missing(net, library, way, caps
 
 
 def test_the_application_has_the_settings_of_the_manual():
-    section = (ROOT / "docs/cluster.md").read_text().split("# Celery and rq\n")[1].split("\n#")[0]
+    page = (ROOT / "docs/cluster-clients.md").read_text()
+    section = page.split("# Celery and rq\n")[1].split("\n#")[0]
     settings = {line[4:] for line in section.splitlines() if line.startswith("    ")}
     assert settings and settings <= {*(ROOT / "tests/deploy/jobs.py").read_text().splitlines()}
