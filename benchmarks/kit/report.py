@@ -122,28 +122,34 @@ def section(part: Part, result: Result | None) -> str:
 
 
 def headline_table(headlines: Sequence[Headline], results: Mapping[str, Result]) -> str:
-    """The README's rows, and a sentence with their commits and machines."""
-    lines = []
+    """The README's rows, and a sentence with their commits and machines.
+
+    The rows that are also measured interpreted get a second table, so that no cell is empty.
+    """
+    lines, interpreted = [], []
     commits: dict[str, list[str]] = {}  # by machine
     for headline in headlines:
         title, part, name = headline
         if (result := results.get(part.name)) is None or name not in result.figures:
-            lines.append([title, "", NOT_MEASURED, ""])
+            lines.append([title, NOT_MEASURED, NOT_MEASURED])
             continue
         table, row = next((t, row) for t in part.tables for row in t.rows if row.name == name)
         figures = result.figures[name]
         best = _best(row, table.peers, figures)
-        slowdown = _slowdown(row, table.variant, figures) if table.variant else ""
+        if table.variant == "interpreted":
+            interpreted.append([title, _slowdown(row, table.variant, figures)])
         if table.unit.startswith("seconds"):  # a reader wants to know how long it takes
             title += f", in {_amount(figures[row.ours])} s"
-        lines.append([title, _BINDINGS.get(best, best), _ratio(row, best, figures), slowdown])
+        lines.append([title, _BINDINGS.get(best, best), _ratio(row, best, figures)])
         if result.commit not in commits.setdefault(result.machine, []):
             commits[result.machine].append(result.commit)
     sources = [
         f"at commit{'s' if len(found) > 1 else ''} {', '.join(found)} on {machine}"
         for machine, found in commits.items()
     ]
-    text = _markdown(["workload", "the best peer", _RATIO, "interpreted, marram takes"], lines)
+    text = _markdown(["workload, on the compiled build", "the best peer", _RATIO], lines)
+    if interpreted:
+        text += "\n\n" + _markdown(["workload", "the interpreted build takes"], interpreted)
     return f"{text}\n\nMeasured {', and '.join(sources)}." if sources else text
 
 

@@ -49,9 +49,12 @@ PARTS = (
 
 HEADLINES = (
     Headline("server: synced `SET`, 50 clients", server.PART, "set-50"),
+    Headline("server: synced put over gRPC, 50 clients", protocols.PART, "grpc-put"),
     Headline("cluster: `SET` over RESP, 3 nodes, 50 clients", cluster.PART, "writes-50"),
     Headline("cluster: failover from a silent leader", network.PART, "silent"),
     Headline("the same for an open Python handle", network.PART, "handle"),
     Headline("`db.get()`, 1 process", embedded.PART, "get"),
+    Headline("`db.put()`, synced, 1 thread", embedded.PART, "synced-1"),
+    Headline("`db.put()`, unsynced, 1 process", embedded.PART, "put"),
     Headline("`db.put()`, unsynced, 4 processes", processes.PART, "unsynced-4-writes"),
 )
