@@ -61,6 +61,9 @@ def test_the_file_is_named_by_flag_then_environment_then_found_here(
     [
         ({"resp_prt": "1"}, {}, "unknown option --resp-prt; did you mean --resp-port?"),
         ({}, {"MARRAM_RESP_PRT": "1"}, "MARRAM_RESP_PRT; did you mean MARRAM_RESP_PORT?"),
+        ({"lua_time_limit": "1"}, {}, "did you mean --busy-script-ms?"),
+        ({}, {"MARRAM_REQUIREPASS": "x"}, "did you mean MARRAM_PASSWORD?"),
+        ({"shards": "new"}, {}, "did you mean --shard?"),
         ({"zzz": "1"}, {}, "unknown option --zzz"),
     ],
 )

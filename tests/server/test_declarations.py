@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import re
 from dataclasses import fields
+from pathlib import Path
 
 import pytest
 
-from marram.cli.serve import serve
+from marram.cli.serve import flags_of, serve
 from marram.commands.spec import CommandError
-from marram.foundation.options import Options, declarations
-from marram.server.config import OPTIONS, ServerConfig, load
+from marram.errors import InvalidArgument
+from marram.foundation.options import Options, as_variable, declarations
+from marram.foundation.thresholds import Thresholds
+from marram.server.config import OPTIONS, ServerConfig, load, values_of
 from marram.server.node.settings import ReplicationSettings, Settings
 from tests.server.node.harness import World
+from tests.server.serving import serving
 
 DECLARING = (Options, Settings, ReplicationSettings, ServerConfig)
 DECLARED = [each for cls in DECLARING for each in declarations(cls).values()]
@@ -46,6 +50,47 @@ def test_config_knows_every_redis_name_and_none_is_declared_twice() -> None:
     assert len(names) == len(set(names))
     assert set(names) <= set(World().node.parameters.get([b"*"]))
     assert all(each.redis for each in DECLARED if each.changeable)
+
+
+def test_each_name_of_a_flag_also_works_in_the_file_and_as_a_variable() -> None:
+    samples = {"group": ("new", {"cluster": "127.0.0.1:1"}), "replica_of": ("none", {})}
+    for option in OPTIONS:
+        for alias in flags_of(option)[1:]:
+            name = alias.removeprefix("--").replace("-", "_")
+            value, flags = samples[option.name]
+            assert values_of(f'{name} = "{value}"'.encode(), "file") == {option.name: value}
+            assert getattr(load(flags, {as_variable(name): value}), option.name) == value
+
+
+def test_a_name_of_redis_is_refused_with_the_way_to_set_it() -> None:
+    for each in (*DECLARED, *declarations(Thresholds).values()):
+        for name in set(each.redis.split()) - NAMES:
+            with pytest.raises(InvalidArgument) as in_file:
+                values_of(f"{name} = 1".encode(), "file")
+            with pytest.raises(InvalidArgument) as as_flag:
+                load({name: "1"}, {})
+            if each.has_flag:
+                assert f"did you mean {each.name}?" in str(in_file.value)
+                assert f"did you mean {each.flag}?" in str(as_flag.value)
+            else:
+                assert f"CONFIG SET {name} " in str(in_file.value)
+                assert f"CONFIG SET {name} " in str(as_flag.value)
+
+
+def test_each_number_that_config_set_changes_on_a_node_can_be_given_at_the_start(
+    tmp_path: Path,
+) -> None:
+    """max_bulk_bytes follows from the limits of keys and values."""
+    numbers = [
+        each
+        for each in declarations(Settings).values()
+        if each.changeable and each.is_number and each.name != "max_bulk_bytes"
+    ]
+    options = {each.name: int(each.minimum) + 77 for each in numbers}
+    with serving(tmp_path, **options) as server, server.connect() as client:
+        for each in numbers:
+            name = each.redis.split()[0].encode()
+            assert client.ask(b"CONFIG", b"GET", name) == [name, b"%d" % options[each.name]]
 
 
 def test_the_node_has_the_same_defaults_with_and_without_a_server() -> None:

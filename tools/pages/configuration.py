@@ -10,8 +10,8 @@ INTRODUCTION = """# Configuration
 
 These are the options of `marram serve`. The option `resp_port` is the flag `--resp-port`, the
 variable `MARRAM_RESP_PORT`, or a line in `marram.toml`: see [the server](server.md#options).
-`--processes N` and `--probe ROUTE` can only be flags. [Tuning](tuning.md) says which options
-matter most.
+If an option has two flags, both names also work as a variable and in the file. `--processes N` and
+`--probe ROUTE` can only be flags. [Tuning](tuning.md) says which options matter most.
 
 Options in **bold** are also keyword arguments of `marram.open()`. Its other arguments are in
 the [Python reference](api.md#open)."""

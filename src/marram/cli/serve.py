@@ -23,13 +23,12 @@ from marram.errors import InvalidArgument
 from marram.foundation.env import posix_env
 from marram.foundation.env.current import system
 from marram.foundation.env.paths import without_password
-from marram.foundation.options import SIZE, SWITCH, Declaration
-from marram.server.config import OFF, OPTIONS, PORT, ServerConfig, load
+from marram.foundation.options import SIZE, SWITCH, Declaration, as_flag
+from marram.server.config import ALIASES, OFF, OPTIONS, PORT, ServerConfig, load
 
 if TYPE_CHECKING:
     from marram.api.client.tls import Tls
 
-_ALIASES: Final = {"replica_of": ("--backup-of",), "group": ("--shard",)}
 _WITH_ONE_DASH: Final = {
     "-dir": "--dir",
     "-data": "--dir",
@@ -54,7 +53,7 @@ _GROUPS: Final = {
     "Memory and eviction": ("max_bytes", "memory_", "evict", "lfu_"),
     "The lsm engine": ("memtable_", "filter_", "blob_", "compaction_", "max_open_tables"),
     "Network": ("host", "resp_port", "http_port", "frame_port", "grpc_port", "tcp_", "announce"),
-    "Security": ("password", "allow", "tls_", "users_", "debug_"),
+    "Security": ("password", "allow", "tls_", "users_", "acl_", "debug_"),
     "Clients": (
         "maxclients",
         "max_request_",
@@ -64,11 +63,13 @@ _GROUPS: Final = {
         "pubsub_",
         "http_",
         "notify_",
+        "busy_script_",
+        "max_tracked_",
     ),
     "Backups": ("backup_", "restore_"),
     "Cluster": ("cluster", "group", "election_", "read_lease_"),
     "Replication": ("replica_", "primary_", "min_acks", "ack_", "max_replicas", "sync_rate"),
-    "Logging": ("log_", "slowlog_"),
+    "Logging": ("log_", "slowlog_", "latency_"),
     "Process": ("",),
 }
 """The headings of the help. An option is under the first one that has a prefix of its name."""
@@ -304,7 +305,8 @@ def _parser(*, shows_all: bool = True) -> ArgumentParser:
 
 def flags_of(option: Declaration) -> tuple[str, ...]:
     """Return an option's flag, and then its aliases."""
-    return (option.flag, *_ALIASES.get(option.name, ()))
+    aliases = [as_flag(alias) for alias, name in ALIASES.items() if name == option.name]
+    return (option.flag, *aliases)
 
 
 def _other_flags() -> str:

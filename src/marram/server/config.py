@@ -43,6 +43,7 @@ from marram.foundation.options import (
     declarations,
     option,
 )
+from marram.foundation.thresholds import Thresholds
 from marram.server.node.settings import PUBSUB_LIMIT, OutputLimit, ReplicationSettings, Settings
 from marram.server.replication.address import split_address
 
@@ -388,6 +389,26 @@ OPTIONS: Final[tuple[Declaration, ...]] = tuple(
 
 _BY_NAME: Final = {each.name: each for each in OPTIONS}
 
+ALIASES: Final = {"backup_of": "replica_of", "shard": "group"}
+"""Second names of options. Each works as a flag, as a variable and in the file."""
+
+_REDIS_NAMES: Final = {
+    "aclfile": "users_file",
+    "bind": "host",
+    "client-output-buffer-limit": "output_limit_bytes",
+    "masterauth": "primary_password",
+    "port": "resp_port",
+    "requirepass": "password",
+    **{
+        redis_name: each.name
+        for cls in (Options, Settings, ReplicationSettings, Thresholds)
+        for each in declarations(cls).values()
+        for redis_name in each.redis.split()
+    },
+}
+"""marram's name for each of Redis's, for error messages. Redis's names are not accepted, because
+their values can mean something else: "1k" is 1000 bytes there, and 1024 here."""
+
 
 # -- sources -------------------------------------------------------------------------------------
 
@@ -418,7 +439,7 @@ def load(
     for name, value in flags.items():
         if value is not None:
             found = _find(name, "", as_flag)
-            given[name] = convert(found, value, found.flag)
+            given[found.name] = convert(found, value, found.flag)
     values: dict[str, Any] = dict(defaults or {})
     from_file = _from_file(file or environ.get("MARRAM_CONFIG"))
     for source in (from_file, _from_environment(environ, frozenset(other_variables)), given):
@@ -514,7 +535,7 @@ def values_of(text: bytes, name: str) -> dict[str, Any]:
     values = {}
     for key, value in table.items():
         found = _find(key, f"{name}: ", str)
-        values[key] = convert(found, value, f"{name}: {key}")
+        values[found.name] = convert(found, value, f"{name}: {key}")
     return values
 
 
@@ -539,13 +560,21 @@ def _find(name: str, where: str, written: Callable[[str], str]) -> Declaration:
 
     where: the start of the error message. written: spells a name as that source does.
     """
-    found = _BY_NAME.get(name)
+    found = _BY_NAME.get(ALIASES.get(name, name))
     if found is None:
         shown = name[:_SHOWN_MAX]
-        close = closest(shown, _BY_NAME)
-        hint = f"; did you mean {written(close)}?" if close else ""
-        raise InvalidArgument(f"{where}unknown option {written(shown)!s}{hint}")
+        raise InvalidArgument(f"{where}unknown option {written(shown)}{_hint(shown, written)}")
     return found
+
+
+def _hint(name: str, written: Callable[[str], str]) -> str:
+    """Return the end of the error for an unknown name, which says what to write instead."""
+    redis_name = name.replace("_", "-")
+    own_name = _REDIS_NAMES.get(redis_name)
+    if own_name and own_name not in _BY_NAME:
+        return f"; to set it, send CONFIG SET {redis_name} after each start"
+    close = own_name or closest(name, [*_BY_NAME, *ALIASES])
+    return f"; did you mean {written(close)}?" if close else ""
 
 
 def _shown(value: object) -> str:

@@ -125,7 +125,7 @@ class Settings:
     )
     latency_ms: int = option(
         0, "LATENCY records events that take at least this long; 0 for none",
-        unit="ms", maximum=INT64_MAX, has_flag=False,
+        name="latency_threshold_ms", unit="ms", maximum=INT64_MAX,
         redis="latency-monitor-threshold", changeable=True,
     )
     max_bulk_bytes: int = option(
@@ -146,17 +146,17 @@ class Settings:
     )
     busy_script_ms: int = option(
         5000, "how long a script may run before other clients get a BUSY error",
-        unit="ms", maximum=INT32_MAX, has_flag=False,
+        unit="ms", maximum=INT32_MAX,
         redis="busy-reply-threshold lua-time-limit", changeable=True,
     )
     acl_log_entries: int = option(
         128, "how many refusals ACL LOG keeps",
-        maximum=INT64_MAX, has_flag=False, redis="acllog-max-len", changeable=True,
+        maximum=INT64_MAX, redis="acllog-max-len", changeable=True,
     )
     max_tracked_keys: int = option(
         1_000_000, "how many keys CLIENT TRACKING remembers before it invalidates the oldest; 0 "
         "for no limit",
-        maximum=INT64_MAX, has_flag=False, redis="tracking-table-max-keys", changeable=True,
+        maximum=INT64_MAX, redis="tracking-table-max-keys", changeable=True,
     )
     debug_commands: bool = option(False, "allow the DEBUG command", redis="enable-debug-command")
     users_file: str = option(
