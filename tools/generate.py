@@ -34,6 +34,7 @@ TWINS = (
 RULE = (
     (r"\b(async|await) ", ""),
     (r"\b(async|aio)_|Async(?=[A-Z])", ""),
+    (r"\bopen_async\b", "open"),
     (r"(?<=__)a(enter|exit|iter|next)(?=__)|\ba(next)\b", r"\1\2"),
     (r"\b(?:Awaitable|Opening)\[(\w+)\](?: \| \1)?", r"\1"),
     (r"\bOpening\((\w+)\)", r"\1()"),

@@ -41,6 +41,9 @@ raises `KeyError` or `ValueError`, these raise the subclasses `NotFound` and `In
 FORMER_TIMEOUT = re.compile(r"\n\* `timeout_s`: .+")
 """An item about the argument that the introduction explains."""
 
+PARAGRAPH = re.compile(r" {4}.+(?:\n+ {4}.+)*|.+(?:\n.+)*")
+"""An indented example, which may have empty lines; or a paragraph of text."""
+
 NOT_CALLED = ("Batch", "Outcome")
 """Classes that programs get from a method, although the docstring of __init__ does not say so."""
 
@@ -284,7 +287,7 @@ def without_former_timeout(arguments: list[str]) -> list[str]:
 def documented(node: ast.ClassDef | Function) -> str:
     """Return a docstring as Markdown: "name: meaning" becomes an item of a list."""
     parts = []
-    for part in (ast.get_docstring(node) or "").split("\n\n"):
+    for part in PARAGRAPH.findall(ast.get_docstring(node) or ""):
         if part.startswith("    "):
             parts.append(f"```\n{dedent(part)}\n```")
             continue

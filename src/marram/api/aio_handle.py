@@ -92,7 +92,11 @@ class AsyncHandle(AsyncRetrying):
     def lock(
         self, name: str, ttl: Duration = 30.0, *, wait: bool = True, timeout: Duration | None = None
     ) -> AsyncLock:
-        """`async with db.lock("nightly") as lock`: a lock with one holder, also across machines.
+        """Return the lock with this name. It has one holder at a time, also across machines.
+
+            async with marram.open_async("example") as db:
+                async with db.lock("nightly"):
+                    print(await db.lock("nightly").acquire(timeout=0))  # False
 
         ttl: how long the lock stays taken after its holder has died, in seconds.
         wait, timeout: entering the block raises Locked if the lock is not free at once
@@ -159,7 +163,17 @@ class AsyncHandle(AsyncRetrying):
         time_limit: Duration | None = None,
         backoff: Duration = 1.0,
     ) -> AsyncQueue[Any]:
-        """`async for job in db.queue("mails", Mail)`: a work queue; each job goes to one worker.
+        """Return the job queue with this name. Each job goes to one worker at a time.
+
+            async with marram.open_async("example") as db:
+                mails = db.queue("mails", str)
+                await mails.put("ada@example.com")
+                while job := await mails.take(timeout=0):
+                    async with job:
+                        print(job.value)  # ada@example.com
+
+        `async with job:` completes the job, or retries it after an exception. A job that is not
+        completed is delivered again. To keep waiting for jobs, loop with `async for job in mails`.
 
         value: the type of the jobs, as for typed().
         lease: the seconds after which the job of a worker that died goes to another worker.
@@ -198,7 +212,15 @@ class AsyncHandle(AsyncRetrying):
         track_code: bool = False,
         allow_pickle: bool = False,
     ) -> Memoize:
-        """`@db.memoize(ttl=60)`: cache a function's results in the store.
+        """Return a decorator that caches a function's results in the store.
+
+            async with marram.open_async("example") as db:
+                @db.memoize(ttl=60)
+                async def square(n: int) -> int:
+                    print("computing", n)  # computing 12
+                    return n * n
+
+                print(await square(12), await square(12))  # 144 144
 
         If several callers need the same result, one computes it and the others wait. The arguments
         count by their content, and so does what is bound into the function, such as its closure.
@@ -232,9 +254,14 @@ class AsyncHandle(AsyncRetrying):
     @overload
     def dict(self, name: str, value: Any = "auto") -> AsyncTypedDB[str, Any]: ...
     def dict(self, name: str, value: Any = "auto") -> AsyncTypedDB[str, Any]:
-        """`users = db.dict("users")`: a durable dict of Python's data, whose keys are strings.
+        """Return the durable dict with this name, which maps `str` keys to Python's data.
 
-        This is short for typed(str, value, prefix="users/").
+            async with marram.open_async("example") as db:
+                users = db.dict("users")
+                await users.put("ada", {"born": 1815})
+                print(await users.get("ada"))  # {'born': 1815}
+
+        dict("users", value) is short for typed(str, value, prefix="users/").
 
         value: the type or format of the values, as for typed(). By default they may be numbers,
         strings, tuples, sets, dates and other plain data, and come back exactly.
@@ -266,12 +293,17 @@ class AsyncHandle(AsyncRetrying):
     def typed(self, key: Any, value: Any, prefix: bytes | str = b"") -> AsyncTypedDB[Any, Any]:
         """Return a view of this store with typed keys and values, as an ordered mapping.
 
+            async with marram.open_async("example") as db:
+                prices = db.typed(tuple[str, int], float, prefix="prices/")
+                await prices.put(("tea", 2026), 3.5)
+                print([row async for row in prices.scan()])  # [(('tea', 2026), 3.5)]
+
         key: the type of the keys, such as str, int or tuple[str, date].
         value: a format, such as "auto" or "json", or a type, such as list[str] or a dataclass.
         The manual's page "Types" has all that work as keys and as values.
         prefix: what all keys of the view start with; it sees no other keys. End it with a "/",
-        because the view "user" also has the keys of the view "users". Those of locks, queues and
-        memoized results belong to no view, unless its prefix begins like them.
+        because the view "user" also has the keys of the view "users". The keys of locks, queues
+        and memoized results belong to no view, unless its prefix begins like them.
 
         `key` and `value` may also be a marram.Codec, which is a pair of functions. Raises
         InvalidType if there is no codec for a type, and Unsupported if a package is missing.

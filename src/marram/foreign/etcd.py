@@ -55,7 +55,7 @@ LACKS: Final = {
     "backup": "`etcdctl snapshot save` makes one",
     "call": "it is for marram's own servers",
     "checkpoint": "etcd makes its own",
-    "collections": "its values are strings; so no hash(), list(), set(), sorted_set()",
+    "collections": "its values are plain bytes; so no hash(), list(), set(), sorted_set()",
     "compact": "it would end other programs' snapshots; see etcd's --auto-compaction-retention",
     "follow": "etcd's members follow their leader by themselves",
     "keyspace": "connect with another prefix instead",

@@ -63,7 +63,7 @@ LACKS: Final = {
     "backup": "use pg_dump or `marram dump`",
     "call": "it is for marram's own servers",
     "checkpoint": "the server makes its own",
-    "collections": "its values are strings; so no hash(), list(), set(), sorted_set()",
+    "collections": "its values are plain bytes; so no hash(), list(), set(), sorted_set()",
     "compact": "autovacuum does that",
     "follow": "use the server's own replication",
     "keyspace": "connect with another schema instead",

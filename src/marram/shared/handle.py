@@ -245,7 +245,7 @@ def _wait(store: Store, sequence: int) -> None:
 def _add_change(batch: Batch, change: Change, keyspace: int) -> None:
     kind, number, key, value, deadline_ms, type_ = change
     if number != keyspace or type_ or kind not in (PUT, DELETE, DELETE_RANGE):
-        raise Unsupported("with other processes, commit() takes only puts and deletions of strings")
+        raise Unsupported("with other processes, commit() takes only deletions and puts of bytes")
     if kind == PUT:
         left_ms = max(1, deadline_ms - posix_env().wall_ms())
         batch.put(key, value or b"", left_ms / 1000 if deadline_ms else None)

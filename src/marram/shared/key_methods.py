@@ -87,9 +87,15 @@ class SharedKeyMethods:
     def get(self, key: bytes, default: Any = None, *, at_least: Position | None = None) -> Any:
         """Return the value of `key`, or `default` if the key is missing.
 
+            with marram.open("example") as db:
+                db.put(b"color", b"red")
+                print(db.get(b"color"))  # b'red'
+                print(db.get(b"size", b"unknown"))  # b'unknown'
+
         at_least: raise Behind unless the store has reached this position.
 
-        Raises InvalidType if the key is not bytes, and WrongType if the value is not a string.
+        Raises InvalidType if the key is not bytes, and WrongType if the key holds a collection,
+        such as a hash or a list.
         """
         local = self._local
         if local is not None and at_least is None:
@@ -132,6 +138,10 @@ class SharedKeyMethods:
         acks: int | Acks = 0,
     ) -> None:
         """Set `key` to `value`, and return once that is as durable as the options require.
+
+            with marram.open("example") as db:
+                db.put(b"session/7", b"ada", ttl=3600)
+                print(db.get(b"session/7"))  # b'ada'
 
         ttl: the time to live in seconds; None for no expiry.
         keep_ttl: keep the time to live that the key has; a missing key gets none.

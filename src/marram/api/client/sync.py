@@ -31,7 +31,11 @@ def connect(
     max_connections: int = 16,
     timeout_s: Duration | None = NOT_GIVEN,
 ) -> RemoteDB:
-    """Connect to a server: marram://[:password@]host[:port][/keyspace].
+    """Connect to the server at `url`: marram://[:password@]host[:port][/keyspace].
+
+        with marram.connect("marram://localhost:7379") as db:
+            db.put(b"greeting", b"hello")
+            print(db.get(b"greeting"))  # b'hello'
 
     For a cluster, list several nodes with commas between them; the client finds the leader.
     etcd://host[:port][/prefix] gives the same methods over etcd, except those that docs/etcd.md

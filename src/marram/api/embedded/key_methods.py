@@ -102,10 +102,16 @@ class KeyMethods:
     def get(self, key: bytes, default: Any = None, *, at_least: Position | None = None) -> Any:
         """Return the value of `key`, or `default` if the key is missing.
 
+            with marram.open("example") as db:
+                db.put(b"color", b"red")
+                print(db.get(b"color"))  # b'red'
+                print(db.get(b"size", b"unknown"))  # b'unknown'
+
         at_least: raise Behind unless the store has reached this position. It is meant for replicas
         (see connect()), which wait for it; an embedded store does not wait.
 
-        Raises InvalidType if the key is not bytes, and WrongType if the value is not a string.
+        Raises InvalidType if the key is not bytes, and WrongType if the key holds a collection,
+        such as a hash or a list.
         """
         if at_least is not None:
             self._check_reached(at_least)
@@ -137,6 +143,10 @@ class KeyMethods:
         acks: int | Acks = 0,
     ) -> None:
         """Set `key` to `value`, and return once that is as durable as the options require.
+
+            with marram.open("example") as db:
+                db.put(b"session/7", b"ada", ttl=3600)
+                print(db.get(b"session/7"))  # b'ada'
 
         ttl: the time to live in seconds; None for no expiry.
         keep_ttl: keep the time to live that the key has; a missing key gets none.
@@ -188,7 +198,17 @@ class KeyMethods:
             self._wait(sequence)
 
     def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
-        """Delete `key`; return whether it existed."""
+        """Delete `key`; return whether it existed.
+
+            with marram.open("example") as db:
+                db.put(b"color", b"red")
+                print(db.delete(b"color"))  # True
+                print(db.delete(b"color"))  # False
+
+        acks: as for put().
+        Raises InvalidType if the key is not bytes, and OutcomeUnknown if the key may have been
+        deleted.
+        """
         if _open_blocks:
             note_write(self)
         if acks:

@@ -103,9 +103,15 @@ class AsyncOperations(AsyncHandleOperators):
     ) -> Any:
         """Return the value of `key`, or `default` if the key is missing.
 
+            async with marram.open_async("example") as db:
+                await db.put(b"color", b"red")
+                print(await db.get(b"color"))  # b'red'
+                print(await db.get(b"size", b"unknown"))  # b'unknown'
+
         at_least: read only once the store has reached this position. A replica waits for it, and
         raises Behind if it does not get there in time; other stores raise that at once.
-        Raises InvalidType if the key is not bytes, and WrongType if the value is not a string.
+        Raises InvalidType if the key is not bytes, and WrongType if the key holds a collection,
+        such as a hash or a list.
         """
 
     @abstractmethod
@@ -120,6 +126,10 @@ class AsyncOperations(AsyncHandleOperators):
     ) -> None:
         """Set `key` to `value`, and return once that is as durable as the store's options require.
 
+            async with marram.open_async("example") as db:
+                await db.put(b"session/7", b"ada", ttl=3600)
+                print(await db.get(b"session/7"))  # b'ada'
+
         ttl: the time to live in seconds; None for no expiry.
         keep_ttl: keep the time to live that the key has; a missing key gets none.
         acks: how many of a server's replicas must have the write on disk before this returns; 0 for
@@ -130,7 +140,17 @@ class AsyncOperations(AsyncHandleOperators):
 
     @abstractmethod
     async def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
-        """Delete `key`; return whether it existed."""
+        """Delete `key`; return whether it existed.
+
+            async with marram.open_async("example") as db:
+                await db.put(b"color", b"red")
+                print(await db.delete(b"color"))  # True
+                print(await db.delete(b"color"))  # False
+
+        acks: as for put().
+        Raises InvalidType if the key is not bytes, and OutcomeUnknown if the key may have been
+        deleted.
+        """
 
     async def compare_and_set(
         self,
@@ -143,6 +163,11 @@ class AsyncOperations(AsyncHandleOperators):
         acks: int | Acks = 0,
     ) -> bool:
         """Set `key` to `new` if its value is `expected`, atomically; return whether it was.
+
+            async with marram.open_async("example") as db:
+                print(await db.compare_and_set(b"owner", None, b"ada"))  # True
+                print(await db.compare_and_set(b"owner", None, b"bob"))  # False
+                print(await db.compare_and_set(b"owner", b"ada", b"bob"))  # True
 
         expected: None means that the key must be missing.
         new: None deletes the key.
@@ -158,6 +183,11 @@ class AsyncOperations(AsyncHandleOperators):
         self, key: bytes, by: int = 1, *, ttl: Duration | None = None, create: bool = True
     ) -> int:
         """Add `by` to the integer that `key` stores as text, atomically; return the sum.
+
+            async with marram.open_async("example") as db:
+                print(await db.increment(b"visits"))  # 1
+                print(await db.increment(b"visits", 10))  # 11
+                print(await db.get(b"visits"))  # b'11'
 
         ttl: the time to live of a key that this call creates. An existing key keeps its own.
         A missing key counts as 0, or raises NotFound with create=False.
@@ -219,6 +249,11 @@ class AsyncOperations(AsyncHandleOperators):
     ) -> bool:
         """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
 
+            async with marram.open_async("example") as db:
+                await db.put(b"session/7", b"ada")
+                print(await db.expire(b"session/7", ttl=60))  # True
+                print(await db.expire(b"session/8", ttl=60))  # False
+
         seconds: another name of `ttl`.
         """
         note_write(self)
@@ -246,7 +281,7 @@ class AsyncOperations(AsyncHandleOperators):
     async def get_many(
         self, keys: Iterable[bytes], *, at_least: Position | None = None
     ) -> list[bytes | None]:
-        """Return the values of `keys` in order; None for a key that is missing or not a string.
+        """Return the values of `keys` in order; None for a missing key or a collection.
 
         The values need not be from one point in time; use snapshot() for that.
         """
@@ -256,9 +291,16 @@ class AsyncOperations(AsyncHandleOperators):
     async def put_many(
         self, items: Items, ttl: Duration | None = None, *, acks: int | Acks = 0
     ) -> None:
-        """Set many keys in one atomic batch. ttl: the time to live of each, in seconds.
+        """Set many keys in one atomic batch.
 
-        With several shards there is one batch for each. So if this raises there, the keys of some
+            async with marram.open_async("example") as db:
+                await db.put_many({b"a": b"1", b"b": b"2"})
+                print(await db.get_many([b"a", b"b"]))  # [b'1', b'2']
+
+        items: a mapping, or an iterable of (key, value) pairs.
+        ttl: the time to live of each key, in seconds. acks: as for put().
+
+        With several shards, each shard gets its own batch. So after an exception, the keys of some
         shards may have been set.
         """
         ttl_ms, level = ttl_ms_of(ttl), self._ack_level(acks)
@@ -304,6 +346,8 @@ class AsyncOperations(AsyncHandleOperators):
         """Return the number of keys with start <= key < stop and the prefix; by default, of all.
 
         type: count only keys of this type: "string", "hash", "list", "set", "zset" or "stream".
+        "string" is Redis's name for the bytes that put() stores.
+
         The keys are counted where the data is, at one point in time. Writers are not blocked.
         """
         low, high = scan_bounds(prefix, start, stop)
@@ -320,8 +364,8 @@ class AsyncOperations(AsyncHandleOperators):
     ) -> list[bytes]:
         """Return the keys of a type with start <= key < stop and the prefix, in order.
 
-        type: "string", "hash", "list", "set", "zset" or "stream"; None for all but strings, which
-        are the keys that scan() leaves out.
+        type: "string", "hash", "list", "set", "zset" or "stream"; None for all collections, which
+        scan() skips. "string" is Redis's name for the bytes that put() stores.
         limit: the most keys to return. Finding them may take a scan of the whole range.
         """
         low, high = scan_bounds(prefix, start, stop)
@@ -340,8 +384,13 @@ class AsyncOperations(AsyncHandleOperators):
     ) -> AsyncRows:
         """Iterate over the pairs with start <= key < stop and the prefix, in key order.
 
-        The scan is point-in-time consistent, as of its first row. Of several shards each is read at
-        its own point in time, and each key appears once. Keys that are not strings are skipped.
+            async with marram.open_async("example") as db:
+                await db.put_many({b"user/1": b"Ada", b"user/2": b"Bob", b"team/1": b"red"})
+                print([value async for key, value in db.scan(b"user/")])  # [b'Ada', b'Bob']
+
+        The scan is point-in-time consistent, as of its first row. With several shards, each shard
+        is read at its own point in time, and each key appears once. Keys that hold a hash, list,
+        set, sorted set or stream are skipped.
         reverse: descending order. limit: the most pairs to return. at_least: as for get().
         """
         wanted = checked_scan(prefix, start, stop, reverse, limit, self._chunk_rows)
@@ -376,6 +425,12 @@ class AsyncOperations(AsyncHandleOperators):
     ) -> AsyncWatch:
         """Iterate over the changes of keys with the prefix: in commit order, each exactly once.
 
+            async with marram.open_async("example") as db:
+                async with db.watch(b"user/", timeout=0.5) as changes:
+                    await db.put(b"user/1", b"Ada")
+                    async for event in changes:
+                        print(event.kind, event.key, event.value)  # put b'user/1' b'Ada'
+
         The feed resumes by itself after a broken connection or a change of leader. With asyncio it
         starts when the watch is awaited, entered, or asked for its first event.
         after: resume after this position, which is an event's or db.position. None starts now.
@@ -384,8 +439,8 @@ class AsyncOperations(AsyncHandleOperators):
         timeout: end the iteration if no event arrives for so many seconds; None waits for ever.
         timeout_s: its former name.
         Raises LogGone if the changes after `after` are no longer kept; the option replica_log_bytes
-        sets how much is. Iterating raises it, too, if the reader falls that far behind, and
-        ConnectionLost if no server answers within the handle's timeout.
+        sets how much log is kept. Iterating raises LogGone, too, if the reader falls that far
+        behind, and ConnectionLost if no server answers within the handle's timeout.
         """
         from marram.api.handles.aio_watch import AsyncWatch
         from marram.api.handles.watch import checked_timeout
@@ -397,14 +452,30 @@ class AsyncOperations(AsyncHandleOperators):
     # -- batches, snapshots and transactions -------------------------------------------------------
 
     def batch(self, *, acks: int | Acks = 0) -> AsyncBatch:
-        """`async with db.batch() as b`: collect puts and deletes, and commit them atomically.
+        """Begin a batch, which commits its puts and deletes atomically when its block ends.
+
+            async with marram.open_async("example") as db:
+                async with db.batch() as b:
+                    b.delete(b"draft/1")
+                    b.put(b"post/1", b"Hello")
+                print(await db.get(b"post/1"))  # b'Hello'
 
         Nothing is written if the block ends with an exception.
+        acks: as for put().
         """
         return AsyncBatch(self, self._ack_level(acks))
 
     def snapshot(self, *, at_least: Position | None = None) -> Opening[AsyncSnapshot]:
-        """`async with db.snapshot() as s`: a read-only view of the current state."""
+        """Return a read-only view of the current state, which later writes do not change.
+
+            async with marram.open_async("example") as db:
+                await db.put(b"color", b"red")
+                async with db.snapshot() as before:
+                    await db.put(b"color", b"blue")
+                    print(await before.get(b"color"))  # b'red'
+
+        at_least: as for get().
+        """
 
         async def opened() -> AsyncSnapshot:
             return AsyncSnapshot(await self._open_reader(at_least))
@@ -418,14 +489,24 @@ class AsyncOperations(AsyncHandleOperators):
         exclusive: bool = False,
         timeout: Duration | None = LOCK_WAIT_S,
     ) -> Opening[AsyncTransaction]:
-        """`async with db.transaction() as t`: read from a snapshot, and commit at the end.
+        """Begin a transaction, which reads from a snapshot and commits at the end of its block.
 
-        The commit raises Conflict if something that the transaction read has changed since, or if a
-        shared store has moved. Run it again then, or use run(), which retries.
-        exclusive: keep all other writers out until it ends, so that it does not conflict. They
-        wait for 5 seconds, and then raise Locked. Readers go on. It moves with a shared store. If
-        its connection to a server breaks, the lock ends, and it can no longer commit.
-        timeout: how long it waits for another exclusive one before raising Locked; None for ever.
+            async with marram.open_async("example") as db:
+                async with db.transaction() as t:
+                    balance = int(await t.get(b"balance", b"0"))
+                    t.put(b"balance", b"%d" % (balance + 30))
+                print(await db.get(b"balance"))  # b'30'
+
+        Only calls through `t` are part of the transaction. The commit raises Conflict if data that
+        the transaction read has changed since, or if a shared store has moved to another process.
+        Repeat the transaction then, or use run(), which retries.
+
+        acks: as for put().
+        exclusive: hold the store's write lock, so that the transaction does not conflict. Other
+        writers wait for 5 seconds, and then raise Locked; readers do not wait. The transaction
+        survives a move of a shared store. If its connection to a server breaks, it loses the lock
+        and can no longer commit.
+        timeout: the seconds to wait for the write lock before raising Locked; None for no limit.
         """
         level, lock_s = self._ack_level(acks), lock_wait_ms(timeout) / 1000 if exclusive else None
 

@@ -99,9 +99,15 @@ class Operations(HandleOperators):
     def get(self, key: bytes, default: Any = None, *, at_least: Position | None = None) -> Any:
         """Return the value of `key`, or `default` if the key is missing.
 
+            with marram.open("example") as db:
+                db.put(b"color", b"red")
+                print(db.get(b"color"))  # b'red'
+                print(db.get(b"size", b"unknown"))  # b'unknown'
+
         at_least: read only once the store has reached this position. A replica waits for it, and
         raises Behind if it does not get there in time; other stores raise that at once.
-        Raises InvalidType if the key is not bytes, and WrongType if the value is not a string.
+        Raises InvalidType if the key is not bytes, and WrongType if the key holds a collection,
+        such as a hash or a list.
         """
 
     @abstractmethod
@@ -116,6 +122,10 @@ class Operations(HandleOperators):
     ) -> None:
         """Set `key` to `value`, and return once that is as durable as the store's options require.
 
+            with marram.open("example") as db:
+                db.put(b"session/7", b"ada", ttl=3600)
+                print(db.get(b"session/7"))  # b'ada'
+
         ttl: the time to live in seconds; None for no expiry.
         keep_ttl: keep the time to live that the key has; a missing key gets none.
         acks: how many of a server's replicas must have the write on disk before this returns; 0 for
@@ -126,7 +136,17 @@ class Operations(HandleOperators):
 
     @abstractmethod
     def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
-        """Delete `key`; return whether it existed."""
+        """Delete `key`; return whether it existed.
+
+            with marram.open("example") as db:
+                db.put(b"color", b"red")
+                print(db.delete(b"color"))  # True
+                print(db.delete(b"color"))  # False
+
+        acks: as for put().
+        Raises InvalidType if the key is not bytes, and OutcomeUnknown if the key may have been
+        deleted.
+        """
 
     def compare_and_set(
         self,
@@ -139,6 +159,11 @@ class Operations(HandleOperators):
         acks: int | Acks = 0,
     ) -> bool:
         """Set `key` to `new` if its value is `expected`, atomically; return whether it was.
+
+            with marram.open("example") as db:
+                print(db.compare_and_set(b"owner", None, b"ada"))  # True
+                print(db.compare_and_set(b"owner", None, b"bob"))  # False
+                print(db.compare_and_set(b"owner", b"ada", b"bob"))  # True
 
         expected: None means that the key must be missing.
         new: None deletes the key.
@@ -154,6 +179,11 @@ class Operations(HandleOperators):
         self, key: bytes, by: int = 1, *, ttl: Duration | None = None, create: bool = True
     ) -> int:
         """Add `by` to the integer that `key` stores as text, atomically; return the sum.
+
+            with marram.open("example") as db:
+                print(db.increment(b"visits"))  # 1
+                print(db.increment(b"visits", 10))  # 11
+                print(db.get(b"visits"))  # b'11'
 
         ttl: the time to live of a key that this call creates. An existing key keeps its own.
         A missing key counts as 0, or raises NotFound with create=False.
@@ -215,6 +245,11 @@ class Operations(HandleOperators):
     ) -> bool:
         """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
 
+            with marram.open("example") as db:
+                db.put(b"session/7", b"ada")
+                print(db.expire(b"session/7", ttl=60))  # True
+                print(db.expire(b"session/8", ttl=60))  # False
+
         seconds: another name of `ttl`.
         """
         note_write(self)
@@ -242,7 +277,7 @@ class Operations(HandleOperators):
     def get_many(
         self, keys: Iterable[bytes], *, at_least: Position | None = None
     ) -> list[bytes | None]:
-        """Return the values of `keys` in order; None for a key that is missing or not a string.
+        """Return the values of `keys` in order; None for a missing key or a collection.
 
         The values need not be from one point in time; use snapshot() for that.
         """
@@ -250,9 +285,16 @@ class Operations(HandleOperators):
         return self._get_many(wanted, at_least)
 
     def put_many(self, items: Items, ttl: Duration | None = None, *, acks: int | Acks = 0) -> None:
-        """Set many keys in one atomic batch. ttl: the time to live of each, in seconds.
+        """Set many keys in one atomic batch.
 
-        With several shards there is one batch for each. So if this raises there, the keys of some
+            with marram.open("example") as db:
+                db.put_many({b"a": b"1", b"b": b"2"})
+                print(db.get_many([b"a", b"b"]))  # [b'1', b'2']
+
+        items: a mapping, or an iterable of (key, value) pairs.
+        ttl: the time to live of each key, in seconds. acks: as for put().
+
+        With several shards, each shard gets its own batch. So after an exception, the keys of some
         shards may have been set.
         """
         ttl_ms, level = ttl_ms_of(ttl), self._ack_level(acks)
@@ -298,6 +340,8 @@ class Operations(HandleOperators):
         """Return the number of keys with start <= key < stop and the prefix; by default, of all.
 
         type: count only keys of this type: "string", "hash", "list", "set", "zset" or "stream".
+        "string" is Redis's name for the bytes that put() stores.
+
         The keys are counted where the data is, at one point in time. Writers are not blocked.
         """
         low, high = scan_bounds(prefix, start, stop)
@@ -314,8 +358,8 @@ class Operations(HandleOperators):
     ) -> list[bytes]:
         """Return the keys of a type with start <= key < stop and the prefix, in order.
 
-        type: "string", "hash", "list", "set", "zset" or "stream"; None for all but strings, which
-        are the keys that scan() leaves out.
+        type: "string", "hash", "list", "set", "zset" or "stream"; None for all collections, which
+        scan() skips. "string" is Redis's name for the bytes that put() stores.
         limit: the most keys to return. Finding them may take a scan of the whole range.
         """
         low, high = scan_bounds(prefix, start, stop)
@@ -334,8 +378,13 @@ class Operations(HandleOperators):
     ) -> Rows:
         """Iterate over the pairs with start <= key < stop and the prefix, in key order.
 
-        The scan is point-in-time consistent, as of its first row. Of several shards each is read at
-        its own point in time, and each key appears once. Keys that are not strings are skipped.
+            with marram.open("example") as db:
+                db.put_many({b"user/1": b"Ada", b"user/2": b"Bob", b"team/1": b"red"})
+                print([value for key, value in db.scan(b"user/")])  # [b'Ada', b'Bob']
+
+        The scan is point-in-time consistent, as of its first row. With several shards, each shard
+        is read at its own point in time, and each key appears once. Keys that hold a hash, list,
+        set, sorted set or stream are skipped.
         reverse: descending order. limit: the most pairs to return. at_least: as for get().
         """
         wanted = checked_scan(prefix, start, stop, reverse, limit, self._chunk_rows)
@@ -370,6 +419,12 @@ class Operations(HandleOperators):
     ) -> Watch:
         """Iterate over the changes of keys with the prefix: in commit order, each exactly once.
 
+            with marram.open("example") as db:
+                with db.watch(b"user/", timeout=0.5) as changes:
+                    db.put(b"user/1", b"Ada")
+                    for event in changes:
+                        print(event.kind, event.key, event.value)  # put b'user/1' b'Ada'
+
         The feed resumes by itself after a broken connection or a change of leader. With asyncio it
         starts when the watch is awaited, entered, or asked for its first event.
         after: resume after this position, which is an event's or db.position. None starts now.
@@ -378,8 +433,8 @@ class Operations(HandleOperators):
         timeout: end the iteration if no event arrives for so many seconds; None waits for ever.
         timeout_s: its former name.
         Raises LogGone if the changes after `after` are no longer kept; the option replica_log_bytes
-        sets how much is. Iterating raises it, too, if the reader falls that far behind, and
-        ConnectionLost if no server answers within the handle's timeout.
+        sets how much log is kept. Iterating raises LogGone, too, if the reader falls that far
+        behind, and ConnectionLost if no server answers within the handle's timeout.
         """
         from marram.api.handles.watch import Watch, checked_timeout
 
@@ -390,14 +445,30 @@ class Operations(HandleOperators):
     # -- batches, snapshots and transactions -------------------------------------------------------
 
     def batch(self, *, acks: int | Acks = 0) -> Batch:
-        """`with db.batch() as b`: collect puts and deletes, and commit them atomically.
+        """Begin a batch, which commits its puts and deletes atomically when its block ends.
+
+            with marram.open("example") as db:
+                with db.batch() as b:
+                    b.delete(b"draft/1")
+                    b.put(b"post/1", b"Hello")
+                print(db.get(b"post/1"))  # b'Hello'
 
         Nothing is written if the block ends with an exception.
+        acks: as for put().
         """
         return Batch(self, self._ack_level(acks))
 
     def snapshot(self, *, at_least: Position | None = None) -> Snapshot:
-        """`with db.snapshot() as s`: a read-only view of the current state."""
+        """Return a read-only view of the current state, which later writes do not change.
+
+            with marram.open("example") as db:
+                db.put(b"color", b"red")
+                with db.snapshot() as before:
+                    db.put(b"color", b"blue")
+                    print(before.get(b"color"))  # b'red'
+
+        at_least: as for get().
+        """
 
         def opened() -> Snapshot:
             return Snapshot(self._open_reader(at_least))
@@ -411,14 +482,24 @@ class Operations(HandleOperators):
         exclusive: bool = False,
         timeout: Duration | None = LOCK_WAIT_S,
     ) -> Transaction:
-        """`with db.transaction() as t`: read from a snapshot, and commit at the end.
+        """Begin a transaction, which reads from a snapshot and commits at the end of its block.
 
-        The commit raises Conflict if something that the transaction read has changed since, or if a
-        shared store has moved. Run it again then, or use run(), which retries.
-        exclusive: keep all other writers out until it ends, so that it does not conflict. They
-        wait for 5 seconds, and then raise Locked. Readers go on. It moves with a shared store. If
-        its connection to a server breaks, the lock ends, and it can no longer commit.
-        timeout: how long it waits for another exclusive one before raising Locked; None for ever.
+            with marram.open("example") as db:
+                with db.transaction() as t:
+                    balance = int(t.get(b"balance", b"0"))
+                    t.put(b"balance", b"%d" % (balance + 30))
+                print(db.get(b"balance"))  # b'30'
+
+        Only calls through `t` are part of the transaction. The commit raises Conflict if data that
+        the transaction read has changed since, or if a shared store has moved to another process.
+        Repeat the transaction then, or use run(), which retries.
+
+        acks: as for put().
+        exclusive: hold the store's write lock, so that the transaction does not conflict. Other
+        writers wait for 5 seconds, and then raise Locked; readers do not wait. The transaction
+        survives a move of a shared store. If its connection to a server breaks, it loses the lock
+        and can no longer commit.
+        timeout: the seconds to wait for the write lock before raising Locked; None for no limit.
         """
         level, lock_s = self._ack_level(acks), lock_wait_ms(timeout) / 1000 if exclusive else None
 

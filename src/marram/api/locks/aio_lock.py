@@ -155,6 +155,14 @@ class AsyncLock:
     ) -> bool:
         """Wait for the lock; return True once it is held, or False after `timeout` seconds.
 
+            async with marram.open_async("example") as db:
+                lock = db.lock("nightly")
+                if await lock.acquire(timeout=5):
+                    try:
+                        print("working alone")  # working alone
+                    finally:
+                        await lock.release()
+
         timeout: 0 or False does not wait; None, True or -1 waits without a limit, as in threading.
         The default is what lock() was given. timeout_s: its former name.
         blocking: False does not wait, and takes no timeout.

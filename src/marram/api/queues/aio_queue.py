@@ -79,6 +79,8 @@ KEEP_S: Final = 86400.0
 class AsyncQueue(Generic[V]):
     """A durable queue of jobs of one type; `async for job in queue` takes them one by one.
 
+    Run each job in `async with job:`, which completes it. Otherwise the job is delivered again.
+
     The iteration logs a job that is not of the queue's type, and retries it after a minute or more.
     """
 
@@ -129,6 +131,13 @@ class AsyncQueue(Generic[V]):
         ahead: Duration = 0,
     ) -> str:
         """Add a job, and return its id.
+
+            async with marram.open_async("example") as db:
+                mails = db.queue("mails", str)
+                await mails.put("reminder", delay=3600)
+                await mails.put("welcome")
+                async with await mails.take() as job:
+                    print(job.value)  # welcome
 
         delay: the seconds until the job can be taken.
         on: a transaction or batch; the job is added if and only if that commits.
@@ -226,6 +235,15 @@ class AsyncQueue(Generic[V]):
         self, timeout_s: Duration | None = NOT_GIVEN, *, timeout: Duration | None = None
     ) -> AsyncJob[V] | None:
         """Wait for the next job and return it, or return None after `timeout` seconds.
+
+            async with marram.open_async("example") as db:
+                mails = db.queue("mails", str)
+                await mails.put("welcome")
+                async with await mails.take() as job:
+                    print(job.value)  # welcome
+                print(await mails.take(timeout=0))  # None
+
+        The `with` block completes the job. A job that is not completed is delivered again.
 
         timeout: 0 does not wait, and None waits without a limit. timeout_s: its former name.
 

@@ -39,6 +39,8 @@ R = TypeVar("R")
 class Queue(Generic[V]):
     """A durable queue of jobs of one type; `for job in queue` takes them one by one.
 
+    Run each job in `with job:`, which completes it. Otherwise the job is delivered again.
+
     The iteration logs a job that is not of the queue's type, and retries it after a minute or more.
     """
 
@@ -73,6 +75,13 @@ class Queue(Generic[V]):
         ahead: Duration = 0,
     ) -> str:
         """Add a job, and return its id.
+
+            with marram.open("example") as db:
+                mails = db.queue("mails", str)
+                mails.put("reminder", delay=3600)
+                mails.put("welcome")
+                with mails.take() as job:
+                    print(job.value)  # welcome
 
         delay: the seconds until the job can be taken.
         on: a transaction or batch; the job is added if and only if that commits.
@@ -137,7 +146,18 @@ class Queue(Generic[V]):
         takes_job: bool = False,
         keep: Duration = KEEP_S,
     ) -> object:
-        """`@queue.task`: make a function a task, which a Worker that is given this queue can run.
+        """Make a function a task, which a Worker that is given this queue can run.
+
+            with marram.open("example") as db:
+                jobs = db.queue("jobs")
+
+                @jobs.task
+                def add(a: int, b: int) -> int:
+                    return a + b
+
+                result = add.enqueue(2, 3)
+                marram.Worker(jobs).run(until_empty=True)
+                print(result.get())  # 5
 
         name: what its jobs call it, in place of its __qualname__.
         takes_job: pass the Job as the first argument, for `should_stop` and `attempt`.
@@ -168,6 +188,15 @@ class Queue(Generic[V]):
         self, timeout_s: Duration | None = NOT_GIVEN, *, timeout: Duration | None = None
     ) -> Job[V] | None:
         """Wait for the next job and return it, or return None after `timeout` seconds.
+
+            with marram.open("example") as db:
+                mails = db.queue("mails", str)
+                mails.put("welcome")
+                with mails.take() as job:
+                    print(job.value)  # welcome
+                print(mails.take(timeout=0))  # None
+
+        The `with` block completes the job. A job that is not completed is delivered again.
 
         timeout: 0 does not wait, and None waits without a limit. timeout_s: its former name.
 

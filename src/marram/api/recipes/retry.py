@@ -37,6 +37,14 @@ class Retrying(Operations):
     def run(self, function: Callable[[Transaction], T], attempts: int = 50) -> T:
         """Call `function` with a transaction, commit it, and return the function's result.
 
+            def deposit(t):
+                balance = int(t.get(b"balance", b"0")) + 30
+                t.put(b"balance", b"%d" % balance)
+                return balance
+
+            with marram.open("example") as db:
+                print(db.run(deposit))  # 30
+
         After a conflict the function is called again, with a growing pause between attempts, so its
         other side effects must be safe to repeat.
         Raises Conflict if all `attempts` conflict. If the function raises, nothing is written and

@@ -48,7 +48,12 @@ class AsyncTypedMethods(TypedBase[K, V]):
     ) -> None:
         """Set `key` to `value`.
 
-        ttl: the seconds until the key expires. Without one it never expires, even if it had one.
+            async with marram.open_async("example") as db:
+                sessions = db.dict("sessions")
+                await sessions.put("7", {"user": "ada"}, ttl=3600)
+                print(await sessions.get("7"))  # {'user': 'ada'}
+
+        ttl: the seconds until the key expires. None removes the key's time to live.
         keep_ttl: keep the time to live that the key has. A key that has expired meanwhile is
         created without one; update() raises NotFound instead.
         """
@@ -88,12 +93,18 @@ class AsyncTypedMethods(TypedBase[K, V]):
         ttl: Duration | None = None,
         keep_ttl: bool = True,
     ) -> V:
-        """Change a value in place, atomically; keep its time to live, and return it.
+        """Change the value of `key` in place, atomically, and return the changed value.
+
+            async with marram.open_async("example") as db:
+                carts = db.dict("carts")
+                await carts.put("ada", ["tea"])
+                await carts.edit("ada", lambda cart: cart.append("milk"))
+                print(await carts.get("ada"))  # ['tea', 'milk']
 
         function: gets the value, and changes it. Its result is ignored, with a warning if it is a
         changed copy. If another writer changes the key meanwhile, it is called again with that
         writer's value.
-        default, ttl, keep_ttl: as for update().
+        default, ttl, keep_ttl: as for update(). By default the key keeps its time to live.
 
         Raises Conflict, and has stored nothing, after both 50 attempts and 30 seconds.
         """

@@ -101,7 +101,15 @@ class _AsyncReads(TypedBase[K, V], WithoutSubscripts):
     @overload
     async def get(self, key: K, default: D) -> V | D: ...
     async def get(self, key: K, default: Any = None) -> Any:
-        """Return the value of `key`, or `default` if the key does not exist."""
+        """Return the value of `key`, or `default` if the key does not exist.
+
+            async with marram.open_async("example") as db:
+                ages = db.dict("ages")
+                await ages.put("ada", 36)
+                print(await ages.get("ada"), await ages.get("bob", 0))  # 36 0
+
+        Raises WrongType if the stored value is not of the view's type.
+        """
         return self._value(key, await self._db.get(self._key_to_read(key)), default)
 
     async def contains(self, key: K) -> bool:

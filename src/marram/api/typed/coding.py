@@ -1,6 +1,6 @@
 """What all typed views share: encoding the arguments of a call, and decoding its result.
 
-* A view has the keys below its prefix whose values are strings. Hashes, lists and other collections
+* A view has the keys below its prefix that hold plain bytes. Hashes, lists and other collections
   are not part of it: it does not list, count, report or clear them.
 * The keys of locks, memoized results and queues belong to no view, unless its prefix begins with
   one of OWN_PREFIXES. For other views they are missing, and writing to them is refused.

@@ -47,7 +47,12 @@ class TypedMethods(TypedBase[K, V]):
     def put(self, key: K, value: V, ttl: Duration | None = None, *, keep_ttl: bool = False) -> None:
         """Set `key` to `value`.
 
-        ttl: the seconds until the key expires. Without one it never expires, even if it had one.
+            with marram.open("example") as db:
+                sessions = db.dict("sessions")
+                sessions.put("7", {"user": "ada"}, ttl=3600)
+                print(sessions.get("7"))  # {'user': 'ada'}
+
+        ttl: the seconds until the key expires. None removes the key's time to live.
         keep_ttl: keep the time to live that the key has. A key that has expired meanwhile is
         created without one; update() raises NotFound instead.
         """
@@ -87,12 +92,18 @@ class TypedMethods(TypedBase[K, V]):
         ttl: Duration | None = None,
         keep_ttl: bool = True,
     ) -> V:
-        """Change a value in place, atomically; keep its time to live, and return it.
+        """Change the value of `key` in place, atomically, and return the changed value.
+
+            with marram.open("example") as db:
+                carts = db.dict("carts")
+                carts.put("ada", ["tea"])
+                carts.edit("ada", lambda cart: cart.append("milk"))
+                print(carts.get("ada"))  # ['tea', 'milk']
 
         function: gets the value, and changes it. Its result is ignored, with a warning if it is a
         changed copy. If another writer changes the key meanwhile, it is called again with that
         writer's value.
-        default, ttl, keep_ttl: as for update().
+        default, ttl, keep_ttl: as for update(). By default the key keeps its time to live.
 
         Raises Conflict, and has stored nothing, after both 50 attempts and 30 seconds.
         """

@@ -75,7 +75,15 @@ class TypedPart(TypedBase[K, V]):
     @overload
     def get(self, key: K, default: D) -> V | D: ...
     def get(self, key: K, default: Any = None) -> Any:
-        """Return the value of `key`, or `default` if the key does not exist."""
+        """Return the value of `key`, or `default` if the key does not exist.
+
+            with marram.open("example") as db:
+                ages = db.dict("ages")
+                ages.put("ada", 36)
+                print(ages.get("ada"), ages.get("bob", 0))  # 36 0
+
+        Raises WrongType if the stored value is not of the view's type.
+        """
         return self._value(key, self._db.get(self._key_to_read(key)), default)
 
     def put(self, key: K, value: V, ttl: Duration | None = None, *, keep_ttl: bool = False) -> None:

@@ -158,7 +158,7 @@ def string_of(entry: Stored) -> bytes:
     if isinstance(entry, bytes):
         return entry
     if entry.type != TYPE_STRING:
-        raise WrongType("the key holds no string")
+        raise WrongType("the key holds a collection, not plain bytes")
     return entry.value
 
 

@@ -75,8 +75,8 @@ class Event(NamedTuple):
     kind: "put": the key now holds `value`, until `deadline_ms`;
           "delete": the key was deleted; number is 1 if it expired;
           "expire": the key has a new time to live;
-          "patch": `value` overwrote part of the string, from byte `number` on, as APPEND and SETBIT
-          do; a gap before it is zeros, and a missing key counts as an empty string;
+          "patch": `value` overwrote part of the bytes, from byte `number` on, as APPEND and SETBIT
+          do; a gap before it is zeros, and a missing key counts as b"";
           "edit": the ops in `value` changed a collection's elements; number is 1 if they only
           remove;
           "delete_range": the keys in [key, value) were deleted; value None means to the last key;
@@ -85,9 +85,10 @@ class Event(NamedTuple):
     number: depends on the kind. deadline_ms: ms since 1970 by the wall clock, 0 for none.
     position: "epoch-sequence". Pass it to watch(after=...) to resume after this event. It is ""
     within the initial copy of the keys, which is usable only once it is complete.
-    type: for "put" and "edit", the value's type: "string", "hash", "list", "set", "zset" or
-    "stream". The value of a collection is the ops that build it (docs/formats/batch.md). For
-    "delete_range", the slots whose keys were deleted, such as "0-5460,7000"; "" means all.
+    type: for "put" and "edit", the value's type: "string" (Redis's name for plain bytes), "hash",
+    "list", "set", "zset" or "stream". The value of a collection is the ops that build it
+    (docs/formats/batch.md). For "delete_range", the slots whose keys were deleted, such as
+    "0-5460,7000"; "" means all.
     """
 
     kind: str

@@ -29,7 +29,15 @@ T = TypeVar("T")
 
 
 class Worker:
-    """Takes the jobs of queues, and calls its task, or `handler(job)`, for each on a thread.
+    """Takes jobs from queues, and runs each job's task, or `handler(job)`, on a thread.
+
+        def send(job):
+            print("to", job.value)  # to ada@example.com
+
+        with marram.open("example") as db:
+            mails = db.queue("mails", str)
+            mails.put("ada@example.com")
+            marram.Worker({mails: send}).run(until_empty=True)
 
     If the handler returns, the job is completed, unless the handler has ended it. If it raises, the
     exception is logged, and the job is retried. The queues are served in turn.
