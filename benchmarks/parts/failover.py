@@ -31,7 +31,8 @@ from tests.network.proxy import WITH_HTTP, Proxy
 from tests.network.servers import RESP_PORT, Shard
 
 _TEXT = """\
-Three nodes of each run on [test hosts](tested.md#on-a-network). Redis has `appendfsync always`,
+Three nodes of each run on [test hosts](internals/test-rigs.md#on-a-network).
+Redis has `appendfsync always`,
 and a Sentinel on each host, which waits one second, like marram's election timeout. Ten clients
 each write ten keys a second. After an error, or a second without a reply, a client asks the next
 Sentinel, or connects to [HAProxy](cluster.md#one-address) again. With `WAIT`, a write counts once

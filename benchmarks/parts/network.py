@@ -24,7 +24,8 @@ from tests.network.outages import Stories, Writers
 from tests.network.servers import Shard
 
 _TEXT = """\
-Three nodes of each run on [test hosts](tested.md#on-a-network), with their default settings, etcd
+Three nodes of each run on [test hosts](internals/test-rigs.md#on-a-network),
+with their default settings, etcd
 with pre-vote. A client at each node tries a write ten times a second, on a new connection, and
 waits two seconds for it. The time counts from the fault, or from its repair if it leaves no
 majority connected. The row of `marram.connect()` has one handle with its defaults instead, beside
