@@ -20,6 +20,8 @@ from mkdocs.structure.files import File, Files
 DOCS = Path(__file__).parents[1]
 ROOT = DOCS.parent
 OVERVIEW = "overview.md"
+HISTORY = ("ADVISORIES.md", "CHANGELOG.md")
+"""The search leaves these pages out, so that it finds the guide to a topic and not its past."""
 LINK = re.compile(r"\[([^]]+)\]\(([^)#\s]+)(#[^)]*)?\)")
 BOOK = re.compile(r"^## \[([^]]+)\]\(([^)]+)\)$", re.MULTILINE)
 LISTED = re.compile(r"^\* \[([^]]+)\]\(([^)#]+)\)", re.MULTILINE)
@@ -61,6 +63,8 @@ def name_in_site(path: Path) -> str:
 def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     """Links as the site has them; marks that only the tests read are removed."""
     here = Path(page.file.abs_src_path)
+    if here.name in HISTORY:
+        page.meta["search"] = {"exclude": True}
     up = "../" * page.file.src_uri.count("/")
 
     def link(match: re.Match[str]) -> str:
