@@ -35,7 +35,7 @@ from marram.foundation.env.alarms import is_alarm
 from marram.foundation.native.stack import check_stack
 
 CHOSEN: Final = "key="
-"""The name of what key= returns. No parameter can have it."""
+"""The argument name under which the result of key= is hashed. No parameter can be called so."""
 
 
 class ArgumentForms(BoundForms):
@@ -44,12 +44,13 @@ class ArgumentForms(BoundForms):
     def __init__(
         self, function: str, ignored: Set[str], warned: set[str], allow_pickle: bool
     ) -> None:
-        """function: its name. warned: the paths that have had their warning."""
+        """function: the memoized function's name. warned: the paths already warned about."""
         super().__init__(ignored)
         self._memoized = function
         self._warned = warned
         self._allow_pickle = allow_pickle
-        self._classes: dict[int, int] = {}  # a number for each id: classes may refer to each other
+        # Each class that was visited gets a number, by its id(), because classes can form cycles.
+        self._classes: dict[int, int] = {}
 
     def json_of(self, value: Any, name: str) -> bytes:
         """Return the bytes of an argument's form. Raises InvalidType."""
@@ -57,15 +58,19 @@ class ArgumentForms(BoundForms):
         try:
             return json_of(self.of(value, name))
         except RecursionError:
-            check_stack()  # the caller's recursion may be to blame
-            del self.orders[known:]  # how many it has added depends on the depth of the stack
+            # Raise RecursionError if the caller's own recursion has used up the stack.
+            check_stack()
+            # Drop the orders that the failed attempt has added: their number depends on the depth
+            # of the stack, so they would make the key vary.
+            del self.orders[known:]
         return json_of(self._by_pickle(value, name, "contains itself, or is nested too deeply"))
 
     def _other(self, value: Any, path: str) -> Form:
         kind = type(value)
         is_sentinel = kind is object and self._keyless is not Keyless.BY_CLASS
         if is_sentinel or kind.__name__ == "_NoValueType":
-            return NOTHING  # a default that stands for "not given"; the second is numpy's
+            # A sentinel, such as object() or numpy's _NoValue, stands for "not given".
+            return NOTHING
         is_ours = any(package_of(base) == "marram" for base in kind.__mro__)
         form = NOTHING if is_ours else super()._other(value, path)
         return self._unknown(value, path) if form is NOTHING else form
@@ -105,7 +110,8 @@ class ArgumentForms(BoundForms):
             )
 
     def _attribute(self, value: Any, path: str) -> Form:
-        # It is often a client or a lock, which release 0.4 accepted. So it is not refused.
+        # An attribute without a form is often a client or a lock, which release 0.4 accepted. So
+        # treat attributes like bound values, which get a warning and are not refused.
         forms = BoundForms(self._ignored)
         ((*_, form),) = forms.of_own([Bound(path, CellType(value))])
         self.orders += forms.orders
@@ -113,7 +119,10 @@ class ArgumentForms(BoundForms):
         return form
 
     def _by_pickle(self, value: object, path: str, fault: str) -> Form:
-        """Return the form of a value that has no other. Raises InvalidType, which says `fault`."""
+        """Return the hash of a value's pickle as its form, if allow_pickle permits that.
+
+        Otherwise raises InvalidType. fault: why the value has no other form, for that message.
+        """
         more = ". With allow_pickle=True, most objects count by their pickle"
         if type(value) is object:
             more = ". allow_pickle=True does not help, because all sentinels have the same pickle"

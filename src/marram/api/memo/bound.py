@@ -105,24 +105,29 @@ _BY_ITEMS: Final[dict[type, type]] = {
 }
 _SETTINGS: Final[dict[type, str]] = {defaultdict: "default_factory", deque: "maxlen"}
 _CONTEXTS: Final = (AsyncContextDecorator, ContextDecorator)
-_PATHS_MAX: Final = 3  # a warning about more parts of a value names the whole value
+# If more parts of one value need a warning than this, the warning names the whole value.
+_PATHS_MAX: Final = 3
 
 
 class Keyless(enum.IntEnum):
     """What becomes of a bound value, or a part of it, that has no form."""
 
-    BY_CLASS = 0  # its class counts, with a warning
-    LEFT_OUT = 1  # with a warning; its class would change the keys of release 0.5
-    IN_LIBRARY = 2  # it is left out, with a warning only if its class is the program's
-    QUIET = 3  # it is left out without a warning
+    # The value's class becomes part of the cache key, with a warning.
+    BY_CLASS = 0
+    # The value is left out, with a warning. Adding its class would change the keys of release 0.5.
+    LEFT_OUT = 1
+    # The value is left out. There is a warning only if the program has defined its class.
+    IN_LIBRARY = 2
+    # The value is left out without a warning.
+    QUIET = 3
 
 
 class Bound(NamedTuple):
     """A bound value, in a cell that is empty until the variable is assigned.
 
-    is_self: it is the object of a method, or a callable object.
-    code: for a variable of a closure, that of the function.
-    holder: for a function's attribute, the variable that has this function.
+    is_self: whether the value is a method's `self`, or a callable object.
+    code: for a closure variable, the code of the function that has the closure.
+    holder: for an attribute of a function, the name of the variable that refers to the function.
     """
 
     name: str
@@ -139,10 +144,11 @@ class Bound(NamedTuple):
 
 
 class Memo(NamedTuple):
-    """What a memoized function tells others that have it in their closure; its attribute `_memo`.
+    """The attribute `_memo` of a memoized function, which identifies it in another's closure.
 
-    prefix: that of its keys, which has its name and version. ignored: the paths that don't count.
-    key: its key=, which may stand for those.
+    prefix: the prefix of the function's keys, which has its name and version.
+    ignored: the paths that are not part of its keys.
+    key: its key= function, which may identify the ignored values instead.
     """
 
     function: object
@@ -152,9 +158,10 @@ class Memo(NamedTuple):
 
 
 def bound_into(layers: Iterable[Any], defaults: Mapping[str, Any]) -> list[Bound]:
-    """Return what is bound into these layers, from the outside in.
+    """Return the values that are bound into these layers, outermost layer first.
 
-    defaults: those of the signature, which count anyway. A partial's keywords are often among them.
+    defaults: the signature's defaults. They are left out, because they are already hashed as
+    arguments. A partial's keywords are often among them.
     """
     found: dict[int, Bound] = {}  # two layers may share a cell
     for layer in layers:
@@ -165,7 +172,7 @@ def bound_into(layers: Iterable[Any], defaults: Mapping[str, Any]) -> list[Bound
 
 
 def bound_into_key(key: object) -> list[Bound]:
-    """Return what is bound into a key= beside the arguments that it gets."""
+    """Return the closure values and the defaults of a key= function."""
     return [
         each._replace(name=f"key.{each.name}")
         for layer in layers_of(key)
@@ -191,8 +198,11 @@ def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
     if kind is FunctionType:
         for name, cell in zip(layer.__code__.co_freevars, layer.__closure__ or (), strict=True):
             if _is_only_added_to(layer.__code__, name, cell):
-                yield Bound(name, CellType(object()), Keyless.QUIET)  # ignore= accepts its name
-            elif name != "__class__":  # super() needs it, and the function's name has it
+                # Yield a placeholder, so that ignore= still accepts the variable's name.
+                yield Bound(name, CellType(object()), Keyless.QUIET)
+            elif name != "__class__":
+                # The cell __class__ is skipped: only super() uses it, and the function's qualified
+                # name already has the class.
                 yield Bound(name, cell, _keyless_in(layer), code=layer.__code__)
             if cell != CellType() and type(cell.cell_contents) is FunctionType:
                 for each in _attributes_read(layer, cell.cell_contents):
@@ -215,9 +225,9 @@ def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
 
 
 def _bound_into_object(layer: Any) -> Iterator[Bound]:
-    """Yield the settings of a layer that is an object: its own, and those of the code that it runs.
+    """Yield the attributes of a layer that is an object, and the values bound into its methods.
 
-    The attributes that update_wrapper() has copied are not its own.
+    Attributes that update_wrapper() has copied from the wrapped function are left out.
     """
     kind, functions = type(layer), []
     if call_method_of(layer) is not None:
@@ -229,7 +239,8 @@ def _bound_into_object(layer: Any) -> Iterator[Bound]:
         for name, value in attributes:
             if not (name.startswith("__") or (name in copied and copied[name] is value)):
                 yield Bound(name, CellType(value), _keyless_in_decorator(layer))
-    elif inspect.getattr_static(layer, "_self_wrapper", None) is not None:  # the package wrapt
+    elif inspect.getattr_static(layer, "_self_wrapper", None) is not None:
+        # This is a decorator made with the package wrapt.
         functions = layers_of(layer._self_wrapper)
     for function in functions:
         for each in chain(_bound_into(function, {}), _defaults_of(function, {})):
@@ -239,9 +250,10 @@ def _bound_into_object(layer: Any) -> Iterator[Bound]:
 
 
 def _attributes_read(reader: FunctionType, function: FunctionType) -> Iterator[Bound]:
-    """Yield the attributes of a function that another one, or itself, reads and never assigns."""
+    """Yield the attributes of `function` that the code of `reader` reads and never assigns."""
     for name, value in sorted(vars(function).items()):
-        is_api = callable(value) and is_from_library(value)  # such as forget() or cache_clear()
+        # Skip the methods that libraries attach to a function, such as forget() or cache_clear().
+        is_api = callable(value) and is_from_library(value)
         if not (name.startswith("__") or is_api) and _uses_of(reader.__code__, name) == {"LOAD"}:
             yield Bound(name, CellType(value), _keyless_in(reader))
 
@@ -275,11 +287,13 @@ def _is_only_added_to(code: CodeType, name: str, cell: CellType) -> bool:
 
 
 def _hides_its_content(value: Any, class_name: str) -> bool:
-    """Return whether a value shares its attributes in _BY_ATTRIBUTES with different values."""
+    """Return whether the attributes in _BY_ATTRIBUTES fail to identify this value."""
     return (
-        (class_name == "ufunc" and value.__name__.endswith("(vectorized)"))  # of frompyfunc()
+        # All ufuncs that numpy.frompyfunc() makes from lambdas have the same name.
+        (class_name == "ufunc" and value.__name__.endswith("(vectorized)"))
         or (class_name == "dtype" and value.subdtype is not None)
-        or (class_name == "ZoneInfo" and value.key is None)  # of from_file()
+        # ZoneInfo.from_file() makes a zone without a key.
+        or (class_name == "ZoneInfo" and value.key is None)
     )
 
 
@@ -314,15 +328,17 @@ class BoundForms(Forms):
     """
 
     def __init__(self, ignored: Set[str], own_layers: Sequence[Any] = ()) -> None:
-        """own_layers: those of the function, which does not count as a value of itself."""
+        """own_layers: the memoized function's layers, which are skipped as bound values."""
         super().__init__(ignored)
         self.late: list[_Late] = []
         self._own_layers = own_layers
         self._own_cells: list[CellType] = []
         self._found: list[tuple[Bound, object]] = []  # each variable that was read, and its value
-        self._functions: list[Any] = []  # those that were met: they may refer to each other
+        # These functions have been visited. Their closures can form cycles.
+        self._functions: list[Any] = []
         self._keyless = Keyless.BY_CLASS
-        self._doubts: dict[str, str] = {}  # for each path that its form does not identify, why
+        # This maps each path whose form does not identify its value to the reason, for warn().
+        self._doubts: dict[str, str] = {}
 
     def of_own(self, bound: list[Bound]) -> list[list[Form]]:
         """Return ["", name, form] for each of the function's own bound values."""
@@ -330,7 +346,7 @@ class BoundForms(Forms):
         return [self._variable(each, each.name) for each in bound]
 
     def is_outdated(self) -> bool:
-        """Return whether a variable was assigned again since it was read, by other code."""
+        """Return whether code outside the function has reassigned a variable since it was read."""
         return any(
             each.cell.cell_contents is not value and not _assigns(each.code, each.name)
             for each, value in self._found
@@ -351,7 +367,7 @@ class BoundForms(Forms):
         return is_changed
 
     def warn(self, function_name: str, silenced: set[str]) -> None:
-        """Warn once for each variable with doubtful parts, and add these to `silenced`."""
+        """Warn once for each variable with unidentified parts; add their paths to `silenced`."""
         found = {path: cause for path, cause in self._doubts.items() if path not in silenced}
         silenced.update(found)
         variables: dict[str, list[str]] = defaultdict(list)
@@ -380,10 +396,13 @@ class BoundForms(Forms):
         self._keyless = bound.keyless
         try:
             form = self.of(value, path)
-            json_of(form)  # raises for an int that has too many digits for str()
-        except InvalidType:  # the refusal of an argument
+            # Encode the form now, because that raises for an int with too many digits for str().
+            json_of(form)
+        except InvalidType:
+            # ArgumentForms has refused the value, and the caller must see that error.
             raise
-        except Exception as error:  # it contains itself, or is a proxy that is not bound yet
+        except Exception as error:
+            # The value contains itself, or is a proxy that is not bound yet.
             if is_alarm(error):
                 raise
             form = self._unknown(value, path)
@@ -433,7 +452,8 @@ class BoundForms(Forms):
         return _hash_of_fields(kind)
 
     def _if_it_has_a_key(self, value: object, path: str) -> list[Form]:
-        if type(value) is int or type(value) is str:  # HOT: the values of most enums
+        # HOT: most enums have int or str values, which are their own forms.
+        if type(value) is int or type(value) is str:
             return [value]
         forms = _SettingForms(self._ignored)
         forms._functions = self._functions
@@ -457,30 +477,39 @@ class BoundForms(Forms):
             return ["again", number]
         self._functions.append(function)
         layers, ignored = layers_of(function), self._ignored
-        names, bound = self._parts(layers, path)  # it adds what a memoized function ignores
+        # If the function is memoized itself, _parts() adds its ignored paths to self._ignored.
+        names, bound = self._parts(layers, path)
         keyless = self._keyless
-        if keyless is Keyless.IN_LIBRARY and not is_foreign(layers[-1]):  # such as a callback
+        if keyless is Keyless.IN_LIBRARY and not is_foreign(layers[-1]):
+            # The program has given its own function, such as a callback, to a library's decorator.
+            # Its unidentified values need a warning.
             keyless = Keyless.LEFT_OUT
         variables = [
             self._variable(each._replace(keyless=max(each.keyless, keyless)), f"{path}.{each.name}")
             for each in bound
             if _index(each.cell, self._own_cells) is None
         ]
-        self._ignored = ignored  # the other items of a list have the same path
+        # Restore the ignored paths, or they would apply to the other functions in the same list,
+        # which have the same path.
+        self._ignored = ignored
         if self._is_own_code(layers[-1]) and all(each[-1] is NOTHING for each in variables):
-            return NOTHING  # a recursive function has itself in its closure, with its decorators
+            # This is the memoized function itself: a recursive function has itself in its closure,
+            # wrapped in its decorators.
+            return NOTHING
         return ["function", names, [*variables]]
 
     def _parts(self, layers: list[Any], path: str) -> tuple[list[Form], list[Bound]]:
         """Return the names of another function's layers, and what is bound into them."""
         names: list[Form] = []
         bound: list[Bound] = []
-        is_memoized = False  # then it has had its own warnings
+        # A memoized function has already warned of its bound values, so they stay quiet here.
+        is_memoized = False
         for layer in layers:
             if _index(layer, self._own_layers) is not None:
                 continue
             memo = getattr(layer, "_memo", None) if type(layer) is FunctionType else None
-            if isinstance(memo, Memo) and memo.function is layer.__wrapped__:  # wraps() copies it
+            # functools.wraps() copies _memo to outer decorators, so check that it is this layer's.
+            if isinstance(memo, Memo) and memo.function is layer.__wrapped__:
                 is_memoized = True
                 names.append(memo.prefix.decode())
                 bound += bound_into_key(memo.key)
@@ -526,7 +555,10 @@ def _hash_of_fields(kind: type) -> tuple[Form, ...]:
 
 
 def _defaults_of(layer: Any, counted: Mapping[str, Any]) -> Iterator[Bound]:
-    """Yield a function's defaults, less those in `counted`. `lambda x, n=n: ...` binds by one."""
+    """Yield a function's defaults, except those in `counted`.
+
+    A default can bind a value, as in `lambda x, n=n: ...`.
+    """
     if type(layer) is FunctionType:
         code, given = layer.__code__, layer.__defaults__ or ()
         names = reversed(code.co_varnames[: code.co_argcount])

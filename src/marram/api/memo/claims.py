@@ -62,12 +62,17 @@ _logger = logging.getLogger("marram.memo")
 
 CLAIM: Final = b"/claim"
 FOR_EVER: Final = 2**62
-_OWNERS_MAX: Final = 2  # how many other callers one waits for
-_POLL_S: Final = 0.05  # the polling interval of a task without a change feed, unless many wait
+# A caller waits for at most this many successive owners of a claim.
+_OWNERS_MAX: Final = 2
+# A task without a change feed polls at this interval, or less often if many tasks wait.
+_POLL_S: Final = 0.05
 _FEEDS_MAX: Final = 32  # a change feed takes a connection, so further waiting tasks poll
-_SILENT_S: Final = 2.0  # how long a caller waits before it logs that, and looks for a deadlock
-_WAIT_S: Final = 1.0  # the longest wait for a change, so that the log is on time
-_THREADS_S: Final = 1.0  # how long the threads of a loop last at least, unless it is closed
+# After waiting this long, a caller logs its wait and looks for a deadlock.
+_SILENT_S: Final = 2.0
+# One wait for a change lasts no longer than this, so that _SILENT_S is noticed in time.
+_WAIT_S: Final = 1.0
+# An event loop's executor lives at least this long, unless the loop is closed.
+_THREADS_S: Final = 1.0
 
 _computing: ContextVar[frozenset[Any]] = ContextVar("marram_computing", default=frozenset())
 """The results that this thread or task is computing. Waiting for one of them would deadlock."""
@@ -76,8 +81,9 @@ _waiting: Final[list[bytes]] = []
 """The key of each caller in this process that is waiting for a result."""
 
 _executors: Final[WeakValueDictionary[int, Executor]] = WeakValueDictionary()
-"""The threads of each loop, by its id. They end when nothing refers to their executor."""
-in_child(_executors.clear)  # a child may go on with its parent's loop, but has none of its threads
+"""The executor of each event loop, by the loop's id. An unreferenced executor ends its threads."""
+# A forked child may keep using its parent's event loop, but has none of the executor's threads.
+in_child(_executors.clear)
 
 
 class _ClaimOutcome(NamedTuple):
@@ -103,8 +109,8 @@ class Claims:
     ) -> tuple[bytes | B, bool]:
         """Return a result that was missing, and whether this call has computed it.
 
-        compute: returns what to store under `key`. If it keeps the result elsewhere, it returns
-        None. Then it is called for each waiter, too, and must first look there.
+        compute: returns the bytes to store under `key`, or None if it stores the result elsewhere.
+        In that case each waiter calls `compute` too, so it must first look for the stored result.
         """
         result = None
         others: set[bytes] = set()
@@ -121,7 +127,8 @@ class Claims:
                     )
                 if found.owner == owner:
                     return await self._compute(key, owner, compute, ttl_s), True
-            except BaseException:  # also if _claim() was interrupted: it may have committed
+            except BaseException:
+                # Release the claim even if _claim() was interrupted, because it may have committed.
                 release = partial(self._do, _release_claim, key, owner)
                 with suppress(Error):
                     await repeated_if_cancelled(release, self._db._is_async)
@@ -143,7 +150,10 @@ class Claims:
         return result, False
 
     async def _is_stuck(self, awaited: bytes, *, is_long: bool) -> bool:
-        """Return whether a claim cannot end while this caller waits. is_long: ask the store."""
+        """Return whether the claim of the owner `awaited` cannot end while this caller waits.
+
+        is_long: the wait has been long, so also search the store for a cycle of waiters.
+        """
         if is_blocked(awaited, is_task=self._for_tasks):
             return True
         if not is_long:
@@ -159,7 +169,8 @@ class Claims:
             result = await compute()
             if result is not None:
                 computing.log_if_lost()
-                with suppress(StoreFull, InvalidArgument):  # there is no room, or it is too long
+                # If the store is full or the result is too long, return the result uncached.
+                with suppress(StoreFull, InvalidArgument):
                     await self._do(_store_result, key, owner, result, ttl_s)
                     return result
             await self._do(_release_claim, key, owner)
@@ -193,13 +204,16 @@ async def on_thread(work: Callable[..., R], *args: object) -> R:
     loop = asyncio.get_running_loop()
     if (executor := _executors.get(id(loop))) is None:
         executor = _executors[id(loop)] = ThreadPoolExecutor(thread_name_prefix="marram-memo")
-        loop.call_later(_THREADS_S, id, executor)  # the timer keeps it for the next calls
+        # This timer does nothing, but its reference keeps the executor alive for the next calls.
+        loop.call_later(_THREADS_S, id, executor)
     call = partial(copy_context().run, work, *args)
     in_thread = loop.run_in_executor(executor, call)
     try:
         return await asyncio.shield(in_thread)
-    except asyncio.CancelledError:  # the thread runs on; wait, so that cleanup comes after it
-        while not in_thread.done():  # anyio cancels each further await, too
+    except asyncio.CancelledError:
+        # The thread cannot be cancelled. Wait for it, so that the caller cleans up after the call.
+        # This needs a loop, because anyio cancels each further await too.
+        while not in_thread.done():
             with suppress(Exception, asyncio.CancelledError):
                 await asyncio.shield(in_thread)
         raise
@@ -231,7 +245,7 @@ class Computing:
         _computing.reset(self._before)
 
     def log_if_lost(self) -> None:
-        """Explain why a result will not be stored. Call it before that deletes the claim."""
+        """Log a warning if the claim was lost. Call this before storing deletes the claim."""
         if self._lease.is_lost:
             _logger.warning(
                 "memoize() has lost the claim %s, and may not store its result. Unless that was "
@@ -271,7 +285,8 @@ def stored_at(db: AnyHandle, key: bytes) -> Awaitable[bytes | None]:
 
 async def _claim(db: AnyHandle, key: bytes, owner: bytes, hold_s: float) -> _ClaimOutcome:
     """Return the result, or else the claim's owner. If there is no claim, claim it for `owner`."""
-    with suppress(ServerError):  # a server of release 0.2 lacks the command
+    # A server of release 0.2 has no conditional commit, so fall back to a transaction there.
+    with suppress(ServerError):
         if await done(
             commit_with_ttl(db, {key: None, key + CLAIM: None}, {key + CLAIM: owner}, hold_s)
         ):
@@ -315,7 +330,8 @@ async def _store_result(
 
     try:
         await done(commit_with_ttl(db, {key + CLAIM: owner}, {key: result, key + CLAIM: None}, ttl))
-    except ServerError:  # as in _claim()
+    except ServerError:
+        # A server of release 0.2 has no conditional commit.
         await run(db, work, FOR_EVER)
 
 

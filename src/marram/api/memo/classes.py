@@ -40,17 +40,23 @@ def annotation_form(annotation: object) -> Form:
         return annotation
     if isinstance(annotation, type | FunctionType):
         return name_of(annotation)
-    if isinstance(annotation, enum.Enum):  # in a Literal
+    if isinstance(annotation, enum.Enum):
+        # An enum's member appears as an argument of Literal.
         return [name_of(type(annotation)), annotation.name]
-    if not callable(annotation):  # a constraint or a description in Annotated, for example
+    if not callable(annotation):
+        # This is metadata of Annotated, such as a constraint or a description.
         description = getattr(annotation, "description", None)
-        text = re.sub(r" at 0x\w+", "", repr(annotation))  # an address differs by process
+        # Remove memory addresses, which differ between processes.
+        text = re.sub(r" at 0x\w+", "", repr(annotation))
         return [text, description if isinstance(description, str) else None]
     return str(getattr(annotation, "__qualname__", name_of(type(annotation))))
 
 
 def fields_form(outer: type, form_of: Callable[[object], Form]) -> list[Form]:
-    """Return the fields of a class, and of the classes in them. form_of: for their settings."""
+    """Return the forms of a class's fields, and of the fields of the classes in their types.
+
+    form_of: returns the form of a field's setting, such as its default.
+    """
     return [
         [
             name_of(kind),
@@ -72,7 +78,7 @@ def attributes_of(kind: type) -> dict[str, Any]:
 
 
 def _settings(kind: Any) -> dict[str, list[object]]:
-    """Return what a class says of each field beside its type; of an enum, the members' values."""
+    """Return each field's settings, such as its default. For an enum, return its values."""
     if issubclass(kind, enum.Enum):
         return {name: [member.value] for name, member in kind.__members__.items()}
     if is_model(kind) or hasattr(kind, "__pydantic_fields__"):  # also pydantic's dataclasses
@@ -96,7 +102,11 @@ def _settings(kind: Any) -> dict[str, list[object]]:
 
 
 def _settings_of_pydantic(field: Any) -> list[object]:
-    """Return the arguments of a Field(). Some, such as pattern=, are in objects without a form."""
+    """Return the arguments of a Field().
+
+    pydantic keeps some, such as pattern=, in metadata objects that have no form, so the attributes
+    of those objects are listed too.
+    """
     given = [
         (name, value)
         for holder in (field, *field.metadata)

@@ -30,7 +30,7 @@ from marram.api.memo.layers import layers_of
 PYTHON: Final = "{}-{}.{}.{}{}".format(
     sys.implementation.name, *sys.version_info[:3], "-O" * sys.flags.optimize
 )
-"""What has compiled the code, such as "cpython-3.12.1". -O leaves out assertions."""
+"""The interpreter, such as "cpython-3.12.1". It includes -O, which removes assertions."""
 
 _PADDING: Final = ("NOP", "EXTENDED_ARG")  # a NOP marks a line that has no other instruction
 _ABOUT_A_CLASS: Final = ("__doc__", "__firstlineno__")
@@ -38,13 +38,13 @@ _FUSED: Final = re.compile(r"(?:LOAD|STORE)_FAST")
 
 
 def hash_of(function: object, values: Codec[Any], key: object = None) -> str:
-    """Return the hash, in hex. key: the function's key=, which says what its keys mean."""
+    """Return the hash, in hex, of a function's code, its key= function and its result's format."""
     codes = [_code_form(each) for each in (function, key) if each is not None]
     return digest_of(json_of([PYTHON, *codes, _format_form(values)]))
 
 
 def _code_form(function: object) -> Form:
-    """A function that is not written in Python counts by its name."""
+    """Return the hash of a function's code, or its name if it is not written in Python."""
     inner = layers_of(function)[-1]
     return code_hash(inner.__code__) if type(inner) is FunctionType else annotation_form(inner)
 
@@ -52,7 +52,8 @@ def _code_form(function: object) -> Form:
 def _format_form(values: Codec[Any]) -> Form:
     if isinstance(values, KindCodec):
         return annotation_form(values.kind.__name__ if values.kind in (str, bytes) else values.kind)
-    if isinstance(values, PlainCodec):  # it may name more classes later
+    # Leave out a PlainCodec's classes, so that adding a class keeps the stored results.
+    if isinstance(values, PlainCodec):
         return "plain"
     return [annotation_form(values.encode), annotation_form(values.decode)]
 
@@ -70,7 +71,7 @@ def code_hash(code: CodeType) -> str:
     }
     parts = [part for step in steps if step.offset not in skipped for part in _parts(step, code)]
     offsets = [offset for offset, _, _ in parts]
-    # An offset depends on the padding before it. The number of instructions before it does not.
+    # Replace each jump's offset by the index of its target, because offsets depend on padding.
     instructions: list[Form] = [
         [name, bisect_left(offsets, argument) if isinstance(argument, int) else argument]
         for _, name, argument in parts
@@ -84,12 +85,16 @@ def code_hash(code: CodeType) -> str:
 
 def _parts(step: dis.Instruction, code: CodeType) -> Iterator[tuple[int, str, int | str]]:
     """Yield the offset, name and argument of an instruction. Only a jump's argument is an int."""
-    name = step.opname.replace("_BORROW", "")  # whether a load borrows depends on its fusing
+    # Ignore _BORROW, which depends on whether Python has fused the load with its neighbour.
+    name = step.opname.replace("_BORROW", "")
     if step.opcode in dis.hasjrel:
         yield step.offset, name, step.argval
-    elif step.opcode in dis.hasconst:  # by value, because a docstring shifts the indexes
+    elif step.opcode in dis.hasconst:
+        # Use the constant's value and not its index, which a docstring would shift.
         yield step.offset, name, _constant(code.co_consts[step.arg or 0])
-    elif len(names := _FUSED.findall(name)) > 1:  # Python fuses two only within a line
+    elif len(names := _FUSED.findall(name)) > 1:
+        # Split a fused instruction. Python fuses only within a line, so line breaks would otherwise
+        # change the hash.
         yield from ((step.offset, *each) for each in zip(names, step.argval, strict=True))
     else:
         yield step.offset, name, step.argrepr or str(step.arg)
@@ -98,6 +103,7 @@ def _parts(step: dis.Instruction, code: CodeType) -> Iterator[tuple[int, str, in
 def _constant(value: object) -> str:
     if isinstance(value, CodeType):
         return code_hash(value)
-    if isinstance(value, frozenset):  # its order differs by process
+    if isinstance(value, frozenset):
+        # Sort the items, because a set's order differs between processes.
         return repr(sorted(map(repr, value)))
     return repr(value)

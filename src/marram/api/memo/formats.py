@@ -43,7 +43,10 @@ def annotated_codec(function: Callable[..., object]) -> Codec[Any]:
 
 
 def for_results(values: Codec[Any], name: str, *, is_chosen: bool) -> Codec[Any]:
-    """Return a codec with the rules above. name: the function's. is_chosen: by value=."""
+    """Wrap a codec so that it follows the rules in this module's header.
+
+    name: the function's name, for warnings. is_chosen: whether value= has given the codec.
+    """
     if not isinstance(values, KindCodec) or (is_chosen and values.kind != "auto"):
         return values
     decode = partial(_decode, values) if _is_open(values.kind) else values.decode
@@ -91,7 +94,7 @@ def _is_open(kind: object) -> bool:
 
 
 def _has_outer_class(result: object, kind: Any) -> bool:
-    """Return whether a result is of the container's class that an open annotation names."""
+    """Return whether a result has the annotation's outer class, as dict for dict[str, Any]."""
     outer = get_origin(kind) or kind
     if outer in (Union, UnionType):
         return any(_has_outer_class(result, each) for each in get_args(kind) if _is_open(each))

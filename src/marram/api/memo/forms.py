@@ -52,18 +52,18 @@ NOTHING: Final[Form] = ["nothing"]
 _BY_REPR: Final = frozenset(
     ("datetime", "decimal", "fractions", "freezegun", "pathlib", "uuid", "ipaddress")
 )
-"""Modules whose public classes have a repr() that describes them fully, but for a foreign zone."""
+"""The modules whose public classes have a complete repr(), except for third-party time zones."""
 
 _EXTENDED: Final = frozenset(
     (dict, list, set, frozenset, deque, tuple, str, bytes, bytearray, int, float, complex)
 )
-"""Bases that give a dataclass a content beside its attributes, and that can copy it."""
+"""Base classes that hold content outside a dataclass's attributes. Calling one copies it."""
 
 _LIBRARIES: Final = frozenset(("abc", "builtins", "msgspec", "pydantic", "typing"))
 _GENERATED: Final = frozenset(
     ("_abc_impl", "_asdict", "_field_defaults", "_fields", "_make", "_replace", "model_config")
 )
-"""What libraries add to a class that has only fields."""
+"""The attributes that libraries generate for a class that declares only fields."""
 _HEAP_TYPE: Final = 1 << 9  # Py_TPFLAGS_HEAPTYPE: the class was made at run time
 
 _dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
@@ -81,7 +81,8 @@ def digest_of(data: bytes) -> str:
 
 def package_of(kind: type) -> str:
     """Return the top-level package of a class."""
-    return str(kind.__module__).partition(".")[0]  # a proxy's class has a property there
+    # str() is needed for a proxy's class, whose __module__ is a property.
+    return str(kind.__module__).partition(".")[0]
 
 
 def is_from_factory(kind: type) -> bool:
@@ -148,7 +149,7 @@ class Forms(ABC):
 
     @abstractmethod
     def _if_it_has_a_key(self, value: object, path: str) -> list[Form]:
-        """Return what identifies a value; nothing, and no complaint, if a part has no form."""
+        """Return a list that identifies a value; an empty list, silently, if a part has no form."""
 
     def _attribute(self, value: Any, path: str) -> Form:
         """Return the form of an object's attribute that is not a field."""
@@ -164,7 +165,8 @@ class Forms(ABC):
             return [sorted((self.of(item, path) for item in value), key=json_of)]
         if kind is dict:
             return [self._items(value, path)]
-        if issubclass(kind, type):  # a metaclass may have the attributes that are looked for below
+        # Classes are not in the table. Return early, because a metaclass may pass the tests below.
+        if issubclass(kind, type):
             return None
         if issubclass(kind, enum.Enum):
             if not (name := value.name):  # a Flag with only unnamed bits
@@ -187,13 +189,16 @@ class Forms(ABC):
         return self._of_pydantic(value, kind, path)
 
     def _by_repr(self, value: Any, path: str) -> list[Form] | None:
-        if type(value).__name__.startswith("_"):  # such as that of path.parents
+        # A private class, such as that of path.parents, may have an incomplete repr().
+        if type(value).__name__.startswith("_"):
             return None
         text, zone = repr(value), getattr(value, "tzinfo", None)
         if zone is None or not (" at 0x" in text or "..." in text):
-            hides_offset = repr(zone).endswith("()") and value.utcoffset()  # as tzlocal() does
+            # The repr() of a zone such as tzlocal() does not show its offset.
+            hides_offset = repr(zone).endswith("()") and value.utcoffset()
             return [text, value.isoformat()] if hides_offset else [text]
-        # The zone's repr() is abridged, or has only an address, which the next zone may get.
+        # The zone's repr() is abridged, or has only a memory address, which another zone may reuse.
+        # So identify the zone by its attributes.
         if not hasattr(zone, "__dict__"):
             return None
         attributes = self._fields(state_of(zone), f"{path}.tzinfo")
@@ -230,7 +235,8 @@ class Forms(ABC):
         found: list[Form] = []
         for name, item in state_of(value, fields):
             is_cached = isinstance(getattr(type(value), name, None), cached_property)
-            is_hidden = name.startswith("__") and name != "__orig_class__"  # as in Parser[Page]()
+            # __orig_class__ is kept, because it holds the type argument of Parser[Page]().
+            is_hidden = name.startswith("__") and name != "__orig_class__"
             if not (is_hidden or is_cached):
                 form = self._attribute(item, f"{path}.{name}")
                 found += [] if form is NOTHING else [[name, form]]
@@ -260,7 +266,8 @@ class Forms(ABC):
 
 def state_of(value: object, but: Container[str] = ()) -> list[tuple[str, object]]:
     """Return the names and values in an object's __dict__ and slots, sorted."""
-    state = object.__getstate__(value)  # None, the __dict__, or a pair of that and the slots
+    # The state is None, the __dict__, or a pair of the __dict__ and the slots.
+    state = object.__getstate__(value)
     parts = state if isinstance(state, tuple) else (state,)
     return sorted([item for part in parts if part for item in part.items() if item[0] not in but])
 

@@ -46,7 +46,7 @@ from marram.errors import InvalidArgument
 
 
 class _Reading(NamedTuple):
-    """The forms of a function's bound values, and what fills in those that are assigned later."""
+    """The forms of the bound values, with the BoundForms that fills in late variables."""
 
     forms: BoundForms
     variables: list[list[Form]]
@@ -87,12 +87,15 @@ class Identity:
             raise InvalidArgument(
                 f"key= replaces all arguments of {name}: take {', '.join(replaced)} out of ignore="
             )
-        # With key=, a call's key has no defaults. The keywords of a partial are among them.
+        # With key=, the defaults are not hashed as arguments, so hash them as bound values. They
+        # include a partial's keywords.
         counted: list[Bound] = []
         if key is not None or tracks_code:
-            keyless = Keyless.QUIET if key is None else Keyless.LEFT_OUT  # or else a call checks it
+            # Without key=, each call checks the defaults that it uses, so don't warn here.
+            keyless = Keyless.QUIET if key is None else Keyless.LEFT_OUT
             counted = [bound_default(n, defaults[n], keyless) for n in defaults if n not in ignore]
-        self.ignored = ignore - parameters.keys()  # a decorator's variable may have such a name
+        # Ignoring a parameter must not also hide a decorator's variable of the same name.
+        self.ignored = ignore - parameters.keys()
         self._name = name
         self._silenced = set(ignore)
         self._lock = threading.RLock()
@@ -110,7 +113,8 @@ class Identity:
             present = bound_into(layers, defaults)
             if _attributes(present) != _attributes(bound) or forms.is_outdated():
                 with self._lock:
-                    if self._at_first_call is not None:  # or else another thread was first
+                    # Another thread may have read the values while this one waited for the lock.
+                    if self._at_first_call is not None:
                         read(present)
                         self._at_first_call = None
 
@@ -177,8 +181,10 @@ class Identity:
             items.append(["", forms.orders])
         self._items = b",".join(map(json_of, items))
         self._begin()
-        self._unfinished = reading if forms.late else None  # it takes more memory than the values
-        self._late = [each.bound for each in forms.late]  # last: digest() reads it without the lock
+        # A reading takes much memory, so keep it only while variables are still unassigned.
+        self._unfinished = reading if forms.late else None
+        # Assign _late last, because digest() reads it without the lock.
+        self._late = [each.bound for each in forms.late]
         forms.warn(self._name, self._silenced)
 
     def _begin(self) -> None:
@@ -192,7 +198,7 @@ def _attributes(bound: list[Bound]) -> list[tuple[str, int]]:
 
 
 def _beside_key(bound: list[Bound], key: object) -> list[Bound]:
-    """Leave out a `self` that is also bound into key=, which then says what identifies it."""
+    """Leave out a `self` that is also bound into key=, because key= then identifies it."""
     seen = {id(each.cell.cell_contents) for each in bound_into_key(key) if each.is_assigned}
     return [
         each._replace(keyless=Keyless.LEFT_OUT) if each.is_self else each
@@ -203,10 +209,11 @@ def _beside_key(bound: list[Bound], key: object) -> list[Bound]:
 
 @lru_cache(maxsize=1024)
 def _seen(prefix: bytes, digest: bytes, source: object) -> dict[object, str]:
-    """Return the record of what has had these keys, and a warning's text for each.
+    """Return this process's mutable record of the definitions that share these keys.
 
-    source: a function's code, for its stacks of decorators; or a file and parameters, for the lines
-    that define such a function.
+    If `source` is a function's code, the record has an entry for each stack of decorators. If it is
+    a file name with parameters, the record has an entry for each line that defines such a function.
+    The values describe the entries in a warning.
     """
     return {}
 

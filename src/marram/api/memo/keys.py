@@ -51,15 +51,16 @@ MEMO: Final = "marram-memo/"
 
 _POSITIONAL: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 
-_AS_GIVEN: Final = ("*args", "**kwargs")  # in the place of parameters' names, like CHOSEN
+# If a call does not fit the signature, its arguments are hashed under these names.
+_AS_GIVEN: Final = ("*args", "**kwargs")
 
 
 class Keys:
-    """The keys of one function.
+    """Builds the cache keys of one function.
 
-    name: what identifies it in the keys.
-    all_prefix: what the keys of all its versions and closures begin with.
-    prefix: the same for this version.
+    name: the function's name in the keys.
+    all_prefix: the prefix of the keys of all its versions and closures.
+    prefix: the prefix of the keys of this version.
     """
 
     def __init__(
@@ -76,7 +77,8 @@ class Keys:
 
         Raises InvalidType, InvalidArgument.
         """
-        is_named = bool(name)  # then functions may share their results on purpose
+        # Functions with an explicit name= may share their results on purpose.
+        is_named = bool(name)
         self.name = name = name or function_name(function)
         self._function = function
         self._choose = key
@@ -107,12 +109,15 @@ class Keys:
 
     def key(self, /, *args: Any, **kwargs: Any) -> bytes:
         """Return the key of the result for these arguments. Raises InvalidType."""
-        parts, forms = [], None  # the items of a JSON array: [name, form] for each argument
+        # `parts` collects the items of a JSON array: [name, form] for each argument.
+        parts, forms = [], None
         for name, value in self._arguments(args, kwargs):
             if name in self._ignored:
                 continue
             kind = type(value)
-            if kind is int:  # HOT: the encoder takes microseconds to start
+            # HOT: format int and str directly, because the JSON encoder takes microseconds to
+            # start.
+            if kind is int:
                 text = b"%d" % value
             elif kind is str:
                 text = encode_basestring(value).encode(errors="surrogatepass")
@@ -189,7 +194,8 @@ class Keys:
         Warns if the decorator may have moved another argument to the place of an ignored one.
         """
         if not self._fits(args, kwargs):
-            return False  # its digest has the arguments as they are given
+            # The digest of such a call already has the arguments exactly as they were given.
+            return False
         parameters = self._signature.parameters
         names = [name for name, each in parameters.items() if each.kind in _POSITIONAL]
         ignored = self._ignored.intersection(names[: len(args)]) - {"self", "cls"}

@@ -30,7 +30,7 @@ _ASSEMBLING: Final = frozenset(
 _SIGNS: Final = {"BUILD_LIST": "[", "CALL_FUNCTION_EX": "()"}
 
 _callers: Final[set[str]] = set()
-"""The packages that have called memoize(). They are the program, wherever they are installed."""
+"""The packages that have called memoize(). They count as the program, even if installed."""
 
 
 class Handling(enum.IntEnum):
@@ -42,7 +42,7 @@ class Handling(enum.IntEnum):
 
 
 def layers_of(function: Any) -> list[Any]:
-    """Return a callable, what that calls, and so on. The last one does the work."""
+    """Return a callable and the callables that it wraps, outermost first."""
     layers: list[Any] = []
     while function is not None and not any(function is layer for layer in layers):
         layers.append(function)
@@ -52,7 +52,7 @@ def layers_of(function: Any) -> list[Any]:
 
 def is_wrapper(layer: Any) -> bool:
     """Return whether a layer is a decorator's, as made by functools.wraps()."""
-    # Not getattr(): a proxy or a mock may answer to every name.
+    # getattr() would not do, because a proxy or a mock may have every attribute.
     has_wrapped = inspect.getattr_static(layer, "__wrapped__", None) is not None
     return has_wrapped and not issubclass(type(layer), type | MethodType)
 
@@ -90,7 +90,8 @@ def is_from_library(value: object) -> bool:
         module, file = str(value.__globals__.get("__name__")), value.__code__.co_filename
     else:
         module = type(value).__module__
-        if type(module) is not str:  # a proxy's class has a property there
+        # In a proxy's class, __module__ is a property.
+        if type(module) is not str:
             return True
         file = str(getattr(sys.modules.get(module), "__file__", ""))
     package = module.partition(".")[0]
@@ -107,7 +108,8 @@ def note_caller(module: str) -> None:
 def is_foreign(value: object) -> bool:
     """Like is_from_library(), but False for a package that calls memoize().
 
-    Only warnings may depend on this. A key would depend on what was imported before.
+    Use this only for warnings. The result depends on the order of imports, so it must not affect a
+    cache key.
     """
     module = (
         value.__globals__.get("__name__") if type(value) is FunctionType else type(value).__module__
@@ -177,7 +179,10 @@ def return_type(function: Any) -> Any:
 
 
 def without_loop(function: object, made: Any) -> Any:
-    """Return what a function has returned to a thread. Run an awaitable, unless it has to wait."""
+    """Return the function's result `made`; if that is awaitable, run it without an event loop.
+
+    Raises InvalidArgument if the awaitable needs a loop.
+    """
     if not (hasattr(made, "__await__") and inspect.isawaitable(made)):  # HOT: hasattr() is faster
         return made
     running = made.__await__()
@@ -186,7 +191,8 @@ def without_loop(function: object, made: Any) -> Any:
     except StopIteration as end:
         return end.value
     except RuntimeError as error:
-        if "event loop" not in str(error):  # as asyncio says when it finds none
+        # Catch only asyncio's error that no event loop is running.
+        if "event loop" not in str(error):
             raise
     running.close()
     decorator = decorator_name(function)

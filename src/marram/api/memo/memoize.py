@@ -169,7 +169,8 @@ class _Calls(NamedTuple):
 
 def _for_threads(db: Operations, keys: Keys, results: Results) -> _Calls:
     def wrapper(*args: Any, **kwargs: Any) -> Any:
-        # HOT: it needs no coroutine unless callers meet. A recursion takes three frames a level.
+        # HOT: this creates no coroutine unless another caller computes the same result. A recursive
+        # function then uses three stack frames for each level.
         key = keys.key(*args, **kwargs)
         stored = db.get(key)
         if stored is None:

@@ -34,7 +34,8 @@ _RANDOM: Final = {
 
 def exact_codec(function: Callable[..., object]) -> Codec[Any]:
     """Return a codec that converts nothing, and knows the classes of the return annotation."""
-    with suppress(InvalidType, InvalidArgument):  # it may exist for type checkers only
+    # The annotation may have names that exist only for type checkers.
+    with suppress(InvalidType, InvalidArgument):
         return PlainCodec(classes_in([return_type(function)]))
     return PlainCodec()
 
@@ -55,7 +56,8 @@ def _encode(values: Codec[Any], result: object) -> bytes:
         return b"v" + encoded(values, result, "result")
     try:
         return b"p" + pickle.dumps(result, _PROTOCOL)
-    except (pickle.PicklingError, AttributeError) as error:  # the second, for a local class
+    except (pickle.PicklingError, AttributeError) as error:
+        # pickle raises AttributeError for an object of a local class.
         raise TypeError(str(error)) from error
 
 
@@ -65,11 +67,12 @@ def _decode(values: Codec[Any], data: bytes) -> object:
     try:
         return pickle.loads(memoryview(data)[1:])
     except (pickle.UnpicklingError, AttributeError, EOFError, ImportError) as error:
-        raise ValueError(str(error)) from error  # its class may be gone: compute it again
+        # The result's class may no longer exist. ValueError makes the caller compute it again.
+        raise ValueError(str(error)) from error
 
 
 class _ArgumentPickler(pickle.Pickler):
-    """Refuses the parts whose pickle would give wrong results, and not only misses."""
+    """Refuses parts whose pickle could select a wrong result, rather than cause a cache miss."""
 
     def reducer_override(self, part: object) -> Any:
         is_iterator = isinstance(part, Iterator) and not isinstance(part, io.IOBase)

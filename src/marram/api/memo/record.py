@@ -1,4 +1,4 @@
-"""The record of which code has claimed a function's name and version, and the warning of others.
+"""Records which code first used a function's name and version, and warns if other code does.
 
     marram-memo/NAME/VERSION/PYTHON/claim    the hash of the code (code.py), a space, its file
 
@@ -34,9 +34,9 @@ class Record:
     """
 
     def __init__(self, function: object, name: str, prefix: bytes, code_hash: str) -> None:
-        """prefix: that of the keys of this name and version."""
+        """prefix: the prefix of the function's keys, which has its name and version."""
         inner = layers_of(function)[-1]
-        # Not co_filename, which is another one for each run of a notebook's cell.
+        # co_filename would not do, because it changes with each run of a notebook's cell.
         file = inner.__globals__.get("__file__") if type(inner) is FunctionType else None
         self._file = str(file or _NO_FILE).encode(errors="replace").decode()
         self._name = name
@@ -57,7 +57,8 @@ class Record:
     def check(self, first: bytes | None) -> None:
         """Warn if what first() has returned is the record of other code."""
         code_hash, _, file = (first or b"").decode(errors="replace").partition(" ")
-        # Two scripts may have the same code, and other globals. A script may also have been moved.
+        # Two scripts may have the same code but different globals. Compare only their file names,
+        # because a script may have been moved.
         is_other_script = self._name.startswith("__main__.") and (
             PurePath(file).name != PurePath(self._file).name
         )

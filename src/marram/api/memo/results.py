@@ -66,7 +66,7 @@ class Results(Claims):
         self._ttl = ttl_s
 
     def read(self, key: bytes, stored: bytes, args: Any, kwargs: Any) -> Any:
-        """answer() for a thread that has found a result."""
+        """Like answer(), for a thread that has already read the stored result."""
         try:
             return decoded(self._values, stored, key)
         except WrongType:
@@ -74,7 +74,7 @@ class Results(Claims):
         return finished(self._answer(key, stored, args, kwargs))
 
     def compute(self, db: Operations, key: bytes, args: Any, kwargs: Any) -> Any:
-        """answer() for a thread that has found none. It takes two commits unless callers meet."""
+        """Like answer(), for a thread after a cache miss. Without contention it commits twice."""
         check_stack(2)
         claim, owner = key + CLAIM, owner_ids.new()
         try:
@@ -85,10 +85,12 @@ class Results(Claims):
                     computing.log_if_lost()
                     try:
                         commit_with_ttl(db, {claim: owner}, {key: result, claim: None}, self._ttl)
-                    except (StoreFull, InvalidArgument):  # there is no room, or it is too long
+                    except (StoreFull, InvalidArgument):
+                        # The store is full or the result is too long, so only release the claim.
                         db.compare_and_set(claim, owner, None)
                 return decoded(self._values, result, key)
-        except BaseException:  # also if the claim was interrupted: it may have committed
+        except BaseException:
+            # Release the claim even if taking it was interrupted, because that may have committed.
             with suppress(Error):
                 db.compare_and_set(claim, owner, None)
             raise
@@ -111,7 +113,8 @@ class Results(Claims):
 
     async def forget_below(self, prefix: bytes) -> int:
         """Delete the results and claims with a prefix, in pages; return the number of results."""
-        limit = min(_PAGE_KEYS, self._db._portion.rows // 2)  # a key may take two deletions
+        # Each key of a page may need two deletions: the claim and its result.
+        limit = min(_PAGE_KEYS, self._db._portion.rows // 2)
         forgotten, start = 0, prefix
         while True:
             page = await self._do(_delete_page, prefix, start, limit)
@@ -130,7 +133,8 @@ class Results(Claims):
             except WrongType:
                 if is_ours:
                     raise
-                await self.forget(key)  # other code wrote it: compute it again
+                # Other code has stored this result in another format, so compute it again.
+                await self.forget(key)
                 stored = None
 
     async def _encoded_result(self, args: Any, kwargs: Any) -> bytes:
@@ -162,7 +166,8 @@ async def _delete_page(db: AnyHandle, prefix: bytes, start: bytes, limit: int) -
     """Delete the first results and claims with a prefix from `start` on, and return their keys."""
     chunks = await rows(db._key_chunks(prefix, start, limit=limit))
     page = [key for chunk in chunks for key, _ in chunk]
-    # A claim may have become a result since the scan. That cannot happen once it is deleted.
+    # A claim's owner may have stored its result since the scan. So delete each claim first, and
+    # then its result: an owner without a claim stores nothing.
     claims = [key for key in page if key.endswith(CLAIM)]
     keys = [*claims, *{key.removesuffix(CLAIM) for key in page}]
 

@@ -32,11 +32,11 @@ WAITS: Final = b"marram-memo//{waits}/"
 _TTL_S: Final = 10.0
 
 pulses: Final[dict[bytes, Pulse]] = {}
-"""For each claim of a task in this process, by its owner."""
+"""The Pulse for each claim that a task of this process holds, by the claim's owner id."""
 
 
 class Pulse:
-    """Shows whether the running event loop gets its turns."""
+    """Detects whether the running event loop is blocked."""
 
     def __init__(self, hold_s: float) -> None:
         from asyncio import get_running_loop
@@ -47,7 +47,7 @@ class Pulse:
         self._beat()
 
     def is_blocked(self, *, is_task: bool) -> bool:
-        """Return whether the caller blocks the loop, or it has had no turn for about `hold`."""
+        """Return whether the caller blocks the loop, or the loop has stalled for about `hold`."""
         if get_ident() == self._thread:
             return not is_task
         return self._loop.is_running() and self._left_s() <= 0
@@ -66,7 +66,8 @@ def is_blocked(owner: bytes, *, is_task: bool) -> bool:
 async def is_deadlocked(db: AnyHandle, awaited: bytes, held: Set[bytes]) -> bool:
     """Record a wait, and return whether the awaited claim in turn waits for one of `held`."""
     own = b" ".join([awaited, *sorted(held)])
-    with suppress(Error):  # the store may be full; the others' records can still show a cycle
+    # If the store is too full for this record, other waiters' records can still show a cycle.
+    with suppress(Error):
         await done(db.put(b"%b%b/claim" % (WAITS, digest_of(own).encode()), own, ttl=_TTL_S))
     waits: list[list[bytes]] = []
     with suppress(Error):  # the user may lack the right to scan
