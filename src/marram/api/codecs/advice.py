@@ -33,7 +33,10 @@ _BUILT_IN: Final = (
 
 
 def option_for(value: object) -> str:
-    """Return what to pass so that this value is stored. One format cannot read another's values."""
+    """Return advice for an error: the value= that stores this value.
+
+    The advice asks for a new name, because one format cannot read another format's values.
+    """
     return f"value={format_for(value)}, with a new name or version if values are already stored"
 
 

@@ -16,12 +16,12 @@ from typing import Annotated, Any, TypeVar, Union, get_args, get_origin
 def is_alias(annotation: object) -> bool:
     """Return whether this is an alias, with or without arguments; also of typing_extensions."""
     named = get_origin(annotation) or annotation
-    # numpy's NDArray is one too, but has a codec under that name (arrays.py).
+    # numpy's NDArray is an alias too, but must stay unresolved: arrays.py finds it by name.
     return type(named).__name__ == "TypeAliasType" and not str(named.__module__).startswith("numpy")
 
 
 def unaliased(annotation: Any, *, keeps_extras: bool = False, outer: tuple[Any, ...] = ()) -> Any:
-    """Return an annotation with the value of each alias in its place; without one, the same object.
+    """Return an annotation with its aliases resolved; the same object if it has no alias.
 
     keeps_extras: leave Annotated in those values, as include_extras does for get_type_hints().
     outer: the aliases in whose values the annotation is.
@@ -47,7 +47,7 @@ def with_parts(annotation: Any, parts: tuple[Any, ...]) -> Any:
 
 
 def filled(annotation: Any, generic: object, parts: tuple[object, ...]) -> object:
-    """Return an annotation within generic[parts], with these in place of its type variables."""
+    """Return `annotation` with the type variables of `generic` replaced by `parts`."""
     given = dict(zip(getattr(generic, "__parameters__", ()), parts, strict=False))
     if isinstance(annotation, TypeVar):
         return given.get(annotation, annotation)

@@ -27,7 +27,8 @@ from marram.foundation.env.installation import pip_command
 
 _PLAIN_KINDS: Final = "biufcmMSU"  # numpy's letters for numbers, times and fixed-width strings
 _HEADER: Final = re.compile(rb"[<>|][A-Za-z]\d+(\[\w+\])?( \d+)*\n")
-_HEADER_MAX: Final = 1400  # 64 dimensions
+# This is enough for numpy's maximum of 64 dimensions.
+_HEADER_MAX: Final = 1400
 
 
 def is_array(kind: Any) -> bool:
@@ -60,7 +61,8 @@ class Arrays:
         """Return the bytes of an array."""
         if not isinstance(array, self._numpy.ndarray) or hasattr(array, "mask"):
             raise ValueError(f"it is of type {type(array).__name__}, not a plain numpy array")
-        # Those of numpy's own subclasses, such as a memmap's filename, are not part of the value.
+        # Extra attributes would be lost. That is harmless for numpy's own subclasses, whose
+        # attributes, such as a memmap's filename, are not part of the value.
         if not type(array).__module__.startswith("numpy") and (lost := other_attributes(array)):
             raise ValueError(f"its {min(lost)} would be lost: convert it with numpy.asarray()")
         data: bytes = self._header(array.dtype, array.shape) + array.tobytes()
@@ -108,7 +110,8 @@ class Arrays:
         generic: type = self._numpy.generic
         while get_args(kind):
             origin = get_origin(kind)
-            if isinstance(origin, type) and issubclass(origin, generic):  # floating[Any]
+            # A scalar type can have arguments of its own, as floating[Any] does.
+            if isinstance(origin, type) and issubclass(origin, generic):
                 return origin
             kind = get_args(kind)[-1]
         return kind if isinstance(kind, type) and issubclass(kind, generic) else generic

@@ -37,7 +37,8 @@ def encode(value: object) -> bytes:
         data = _dumps(value).encode()
         if _has_only_json_types(value):
             return data
-    except (TypeError, ValueError):  # such as a set, NaN, or half a surrogate pair
+    except (TypeError, ValueError):
+        # JSON cannot hold the value, which may have a set, NaN, or half a surrogate pair.
         pass
     try:
         return MARK + _PLAIN.encode(value)

@@ -60,7 +60,7 @@ _RUNS_AGAIN: Final = (
 
 
 HasSerializer = Callable[[frozenset[object] | None], bool]
-"""Returns whether the program's code writes a value, or its fields of these names; None for all."""
+"""Returns whether a custom serializer writes the value or the named fields; None names all."""
 
 
 class Changed(ValueError):
@@ -69,7 +69,8 @@ class Changed(ValueError):
 
 def check_json(text: str) -> None:
     """Check what the json module has written."""
-    if _CONVERTED_NAME.search(text):  # HOT: for a small dict, a third of the time of a walk
+    # HOT: for a small dict, this search takes a third of the time of walking the value.
+    if _CONVERTED_NAME.search(text):
         _check_names(text)
 
 
@@ -96,7 +97,8 @@ def check_stored(
     if not (changes := [*differences(Part(value, found))]):
         return
     _check_names(data.decode())
-    is_stable = True  # writing it again gives the same JSON, but for the order of a set
+    # A value is stable if writing it again gives the same JSON, apart from the order of sets.
+    is_stable = True
     with suppress(*_UNREADABLE):
         if (rewritten := codec.encode(found)) != data:
             is_stable, again = Counter(rewritten) == Counter(data), codec.decode(rewritten)
@@ -122,7 +124,7 @@ def check_stored(
 
 
 def check_unchanged(value: object, again: object) -> None:
-    """Check a value against what its classes have made of it when they were called again."""
+    """Raise Changed if `again`, a reconstruction of `value` by its classes, differs from it."""
     for part in differences(Part(value, again)):
         if part.is_unread:
             _warn_of_unread(part)
@@ -155,7 +157,10 @@ def _expected(part: Part, kind: object) -> Expected:
 
 
 def _is_conversion(part: Part, expected: Expected) -> bool:
-    """Return whether only its class differs, as it may. Its own parts are judged by themselves."""
+    """Return whether a part has only changed its class, in a way that the header allows.
+
+    The parts nested in it are checked separately.
+    """
     given, found, kinds = part.given, part.found, {type(part.given), type(part.found)}
     was, becomes = expected.classes_of(given), expected.classes_of(found)
     if len(kinds) == 1 or found is MISSING:
@@ -174,7 +179,8 @@ def _is_conversion(part: Part, expected: Expected) -> bool:
         return given.name == found.name
     if isinstance(given, Number) and isinstance(found, Number | None):
         return False
-    if (fields := fields_of(found)) and not _has_parts(given):  # pydantic takes any __dict__
+    # pydantic accepts any object with a __dict__ as a model, so require a field in common.
+    if (fields := fields_of(found)) and not _has_parts(given):
         return any(hasattr(given, name) for name in fields)
     if kinds.issubset(_JSON):
         return part.place is KEY
@@ -182,7 +188,11 @@ def _is_conversion(part: Part, expected: Expected) -> bool:
 
 
 def _may_be_meant(part: Part, expected: Expected) -> bool:
-    """Return whether nothing validates a part, or a class whose serializers are unknown has it."""
+    """Return whether the program may intend this difference, which is then only a warning.
+
+    That is so if nothing validates the part, or if it is inside an object that came back as a dict,
+    whose serializers are unknown.
+    """
     if isinstance(part.given, (Enum, *CONTAINERS)) and not expected.classes_of(part.found):
         return True
     return any(fields_of(each.given) and type(each.found) is dict for each in _wholes(part))
@@ -245,7 +255,10 @@ def _warn_of_unread(part: Part) -> None:
 
 
 def _field_of(part: Part) -> str:
-    """Return the innermost field that has a part. With its path, each key would get a warning."""
+    """Return the name of the innermost field that contains a part.
+
+    Warnings use this name, because with the full path each key of a dict would get its own.
+    """
     if part.whole is None:
         return part.path
     if fields_of(part.whole.given) is None:

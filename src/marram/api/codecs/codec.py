@@ -13,7 +13,8 @@ from typing import Generic, TypeVar
 T = TypeVar("T")
 
 
-@dataclass(frozen=True)  # no slots: CPython 3.11 fails on Codec[int](...) of a generic class then
+# With slots=True, CPython 3.11 would fail on Codec[int](...).
+@dataclass(frozen=True)
 class Codec(Generic[T]):
     """A pair of functions that convert a value to bytes and back.
 

@@ -18,7 +18,8 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else they are inlined
+# When this module is compiled, these functions are inlined from objects.pxd.
+if not cython.compiled:
     from marram.api.codecs.objects import fill, new_datetime
 
 TEXT = 255
@@ -54,7 +55,8 @@ def if_all(kind: type, column: list[Any]) -> list[Any] | None:
 def datetimes(times: list[int], rests: list[int]) -> list[datetime]:
     """Return the datetime keys that have these two fields. Raises ValueError."""
     found = []
-    ordinal = 0  # of the previous key's day; sorted keys often share it
+    # Remember the previous key's day, because sorted keys often share it.
+    ordinal = 0
     for at in range(len(times)):
         time, rest = times[at], rests[at]
         if rest > 1:

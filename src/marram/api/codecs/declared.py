@@ -27,11 +27,11 @@ from marram.foundation.env.alarms import is_alarm
 T = TypeVar("T")
 
 _GENERATED: Final = ("__create_fn__.", "<lambda>")
-"""How the names of the code begin that dataclass() and namedtuple() generate."""
+"""The prefixes of the names of the methods that dataclass() and namedtuple() generate."""
 
 
 class Binding(NamedTuple):
-    """What a module's global variables had under the name of a class."""
+    """A module's globals, a class's name, and the object that was bound to that name."""
 
     variables: dict[str, object]
     name: str
@@ -39,7 +39,7 @@ class Binding(NamedTuple):
 
 
 def real_class(kind: type[T]) -> type[T]:
-    """Return the class of datetime that freezegun has replaced by this one; else this one."""
+    """Return the real date or datetime class for a fake of freezegun; any other class as it is."""
     return kind.__mro__[1] if kind.__module__ == "freezegun.api" else kind
 
 
@@ -76,7 +76,7 @@ def has_fields(kind: type) -> bool:
 
 
 def field_types(kind: Any, *, include_extras: bool = False) -> dict[str, Any]:
-    """Return the annotations of such a class; as they were written, if one cannot be resolved."""
+    """Return the types of a class's fields; the raw annotations if one cannot be resolved."""
     if is_model(kind):
         return {name: field.annotation for name, field in kind.model_fields.items()}
     try:
@@ -114,7 +114,8 @@ def unread_fields(kind: type) -> tuple[str, ...]:
 
 def runs_own_code(kind: type) -> bool:
     """Return whether making an object of a dataclass or named tuple runs code of the program."""
-    if issubclass(kind, enum.Enum):  # its members exist already
+    # Reading an enum creates no object, because its members exist already.
+    if issubclass(kind, enum.Enum):
         return False
     methods = [getattr(kind, name) for name in ("__new__", "__init__", "__setattr__")]
     names = [each.__code__.co_qualname for each in methods if type(each) is FunctionType]
@@ -123,7 +124,8 @@ def runs_own_code(kind: type) -> bool:
 
 def _has_hooks(kind: type) -> bool:
     if not getattr(getattr(kind, "__dataclass_params__", None), "init", True):
-        return True  # the __init__() that it inherits may not take its fields
+        # With init=False, the inherited __init__() may not take the class's fields.
+        return True
     return hasattr(kind, "__post_init__") or bool(fields_with_setter(kind))
 
 
@@ -148,7 +150,8 @@ def other_attributes(value: object, fields: Iterable[str] = ()) -> list[str]:
         name
         for name in attributes.keys() - fields
         if not name.startswith("_")
-        and name not in getattr(kind, "__pydantic_fields__", ())  # also those that are excluded
+        # pydantic's excluded fields are not in `fields`, but are left out on purpose.
+        and name not in getattr(kind, "__pydantic_fields__", ())
         and getattr(getattr(kind, "__dataclass_fields__", {}).get(name), "init", True)
         and not hasattr(getattr(kind, name, None), "__get__")
     ]
@@ -204,7 +207,7 @@ def has_alias(annotation: Any) -> bool:
 
 
 def binding_of(kind: type) -> Binding:
-    """Return what has the name of a class in its module now."""
+    """Return the present binding of a class's name in its module."""
     variables = getattr(sys.modules.get(kind.__module__), "__dict__", {})
     return Binding(variables, kind.__qualname__, variables.get(kind.__qualname__))
 
@@ -218,7 +221,7 @@ def newest(kind: type) -> type:
 
 
 def with_newest(annotation: Any) -> Any:
-    """Return an annotation such as list[Page], with each newest class that has lost no field."""
+    """Replace each class in an annotation by its newest definition, unless that lacks a field."""
     origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
     if origin is None:
         found = newest(annotation) if isinstance(annotation, type) else annotation

@@ -25,7 +25,7 @@ from marram.foundation.env.alarms import ignoring
 SEQUENCES: Final = (list, tuple, deque, set, frozenset)
 CONTAINERS: Final = (Mapping, *SEQUENCES)
 KEY: Final = object()
-"""The place of a mapping's keys."""
+"""The Part.place of a part that is a key of a mapping."""
 
 SCALARS: Final = frozenset((bool, bytes, float, int, str, type(None)))
 
@@ -75,8 +75,8 @@ def differences(part: Part) -> Iterator[Part]:
 def unread_differences(part: Part) -> Iterator[Part]:
     """Yield the attributes that differ and are not read back.
 
-    One without ==, such as a lock, is no data. None is taken apart, because it may lead back to the
-    object that contains this one.
+    An attribute without its own ==, such as a lock, is not data, and is skipped. Attributes are
+    compared as wholes, because they may refer back to the object that contains them.
     """
     kind: type = type(part.given)
     unread = unread_fields(kind) if isinstance(part.found, kind) else ()
@@ -106,7 +106,8 @@ def nested_parts(value: object) -> dict[int, object]:
             items: Iterable[object] = part.values()
         elif isinstance(part, SEQUENCES):
             items = part
-        else:  # the attributes of a class or a function lead to the whole program
+        else:
+            # Don't follow the attributes of a class or a function: they reach the whole program.
             attributes = {} if callable(part) else getattr(part, "__dict__", {})
             items = {**attributes, **(fields_of(part) or {})}.values()
         for item in items:
@@ -120,11 +121,12 @@ _Pairs = Iterable[tuple[object, object, object]]
 
 
 def _pairs(given: Any, fields: dict[str, Any] | None, found: Any) -> _Pairs | None:
-    """Return each place, and what both values have there; None if they are compared as wholes."""
+    """Return (place, given part, found part) for each part; None to compare the whole values."""
     found_fields = fields_of(found)
     if found_fields is not None and fields is not None:
         return _by_name(fields, found_fields)
-    if fields and getattr(given, "__pydantic_root_model__", False):  # its JSON is its root's
+    # A root model is written as the JSON of its root alone.
+    if fields and getattr(given, "__pydantic_root_model__", False):
         return [("root", given.root, found)]
     if found_fields is not None and isinstance(given, Mapping):
         return _by_name(given, _by_stored_name(found, found_fields))
@@ -137,7 +139,7 @@ def _pairs(given: Any, fields: dict[str, Any] | None, found: Any) -> _Pairs | No
         keys = [pair for pair in zip(items, found, strict=True) if pair[0] not in found]
         renamed = {**found, **{key: found[other] for key, other in keys}}
         return [*((KEY, *pair) for pair in keys if not fields), *_by_name(items, renamed)]
-    # The JSON of an object has what its class chooses to write.
+    # A class may leave fields out of its JSON, so compare only the fields that were written.
     return [pair for pair in _by_name(items, found) if not fields or pair[0] in found]
 
 
@@ -151,9 +153,10 @@ def _by_index(given: Iterable[object], found: Iterable[object]) -> _Pairs:
 
 
 def _of_sets(given: Collection[object], found: Set[object]) -> _Pairs:
-    """Pair the equal items, and the others in the order of their texts."""
+    """Pair the equal items of two sets. Pair the remaining items after sorting them by str()."""
     equals, items = {item: item for item in found}, set()
-    with suppress(TypeError):  # a list of lists was given for a set of tuples
+    # The given items may be unhashable, as in a list of lists for a set of tuples.
+    with suppress(TypeError):
         items = set(given)
     same = [(0, item, equals.pop(item)) for item in items if item in equals]
     return [*same, *_by_index(sorted(items - found, key=str), sorted(equals, key=str))]
@@ -170,7 +173,8 @@ def _by_stored_name(value: Any, fields: dict[str, Any]) -> dict[str, Any]:
 
 def are_equal(one: object, other: object) -> bool:
     """Return one == other; False if that raises."""
-    with ignoring(Exception):  # arrays and tensors have no truth value, and each its own error
+    # == on arrays and tensors has no truth value, and each library raises its own exception.
+    with ignoring(Exception):
         return bool(one == other)
     return False
 
@@ -181,15 +185,22 @@ def _content(value: Any) -> object:
 
 
 def _is_kept(given: Any, found: Any) -> bool:
-    """Return whether two values are equal, the same instant or digits, or have the same state."""
+    """Return whether a value without parts has survived the round trip.
+
+    It has if the values are equal, are times of the same instant, are numbers with the same digits,
+    or have the same state for pickle.
+    """
     if are_equal(given, found):
         return type(given) is type(found) or not all(isinstance(e, Enum) for e in (given, found))
-    with ignoring(Exception):  # they cannot be compared in that way
-        if isinstance(given, datetime):  # == fails in the hour that a zone repeats
+    # Values whose comparison raises an exception count as different.
+    with ignoring(Exception):
+        # Subtract times, because == fails in the hour that repeats when summer time ends.
+        if isinstance(given, datetime):
             return not given - found
         if isinstance(given, Number):
             return isinstance(found, Number) and str(given) == str(found)
-        if hasattr(given, "tobytes"):  # the state of an array has its layout
+        # Compare arrays by their bytes, because their state for pickle includes the memory layout.
+        if hasattr(given, "tobytes"):
             return _content(given) == _content(found)
         if type(given) is type(found) and type(given) not in SCALARS:
             return not any(differences(Part(given.__reduce_ex__(4), found.__reduce_ex__(4))))

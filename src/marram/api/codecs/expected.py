@@ -21,7 +21,7 @@ _field_types: Final = lru_cache(256)(field_types)
 
 
 class Expected:
-    """The members of these annotations. One that is not a union is its own only member.
+    """The types that some annotations allow for a part: each member of a union, or the one type.
 
     is_undeclared: the part is in a class or a TypedDict that has no field for it.
     """
@@ -34,9 +34,9 @@ class Expected:
         self.is_undeclared = any(each is None for each in listed)
 
     def classes_of(self, value: object) -> set[type]:
-        """Return the members' classes of which a value is an instance, but none as wide as Any."""
+        """Return the allowed classes that `value` is an instance of, except object and Hashable."""
         classes = {dict if is_typed_dict(kind) else kind for kind, _ in self._members}
-        # Not isinstance() for all: a protocol refuses it.
+        # Use isinstance() only with collections.abc, because it raises for a Protocol.
         abstract = (kind for kind in classes - {Hashable} if kind.__module__ == "collections.abc")
         bases = classes.intersection(type(value).__mro__[:-1])
         return bases.union(kind for kind in abstract if isinstance(value, kind))
@@ -79,7 +79,8 @@ def _members_of(annotations: Iterable[object]) -> Iterator[tuple[type, tuple[obj
         elif isinstance(origin, TypeVar):
             yield from _members_of([*origin.__constraints__, origin.__bound__])
         elif inner := getattr(origin, "__supertype__", getattr(origin, "__value__", None)):
-            yield from _members_of([filled(inner, origin, parts)])  # NewType, `type` statement
+            # Unwrap a NewType, or an alias from a `type` statement.
+            yield from _members_of([filled(inner, origin, parts)])
 
 
 def _type_of_field(kind: type, parts: tuple[object, ...], place: object) -> object:

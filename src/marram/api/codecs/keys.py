@@ -219,7 +219,8 @@ def encode_int(number: int) -> bytes:
 def _encode_float(key: Any) -> bytes:
     if isinstance(key, bool) or not isinstance(key, float | Real):
         raise _not_of(float, key)
-    number = float(key) + 0.0  # -0.0 becomes 0.0, which it equals
+    # Adding 0.0 turns -0.0 into 0.0. The two are equal, so they must be the same key.
+    number = float(key) + 0.0
     if number != (index(key) if hasattr(key, "__index__") else key):
         raise InvalidArgument(f"{key!r} cannot be a float key: no float is equal to it")
     bits = int.from_bytes(_DOUBLE.pack(number))
@@ -235,10 +236,12 @@ def _floats(stored: list[int]) -> list[float]:
 
 
 def _encode_timestamp(key: Any) -> bytes:
-    if not isinstance(key, datetime) or not 1 <= key.year <= 9999:  # pandas has NaT, and more years
+    # The test of the year refuses pandas' NaT, and its Timestamps outside datetime's range.
+    if not isinstance(key, datetime) or not 1 <= key.year <= 9999:
         raise _not_of(datetime, key)
     is_aware = key.utcoffset() is not None
-    since = datetime.__sub__(key, _EPOCHS[is_aware])  # a subclass may have a shorter range
+    # Use datetime's own subtraction, because that of a subclass may overflow sooner.
+    since = datetime.__sub__(key, _EPOCHS[is_aware])
     if not _EARLIEST <= since <= _LATEST:
         raise InvalidArgument(f"{key!r} cannot be a key: in UTC it is outside the years 1 to 9999")
     return _TIME.pack(_SIGN + since // _MICROSECOND, 2 * getattr(key, "nanosecond", 0) + is_aware)

@@ -27,7 +27,8 @@ from marram.api.codecs.declared import newest, real_class
 from marram.api.codecs.plain_classes import name_of
 from marram.foundation.native.json_text import loads_many
 
-_DATETIME: Final = real_class(datetime)  # this module may be imported while the clock is frozen
+# This module may be imported while freezegun has replaced datetime.
+_DATETIME: Final = real_class(datetime)
 _DURATION: Final = re.compile(r"(-?)P(\d+)DT(\d+)\.(\d{6})S")
 
 
@@ -80,7 +81,10 @@ def leaf_of(kind: Any) -> Shape | None:
 
 
 def wrong_type(value: object, kind: type) -> ValueError:
-    """Return the error for a value that is no `kind`. The repr() of a subclass may hide that."""
+    """Return the error for a value whose type is not `kind`.
+
+    The message names a subclass, whose repr() may look like that of `kind`.
+    """
     real = f", but a {name_of(type(value))}" if kind in type(value).__mro__ else ""
     return ValueError(f"{value!r:.60} is no {kind.__name__}{real}")
 
@@ -175,7 +179,8 @@ def _write_timestamp(kind: type, value: datetime) -> str:
 
 
 def _write_path(kind: type, value: object) -> str:
-    text = str(instance(value, kind))  # Path() makes an object of a subclass
+    # Accept subclasses, because Path() returns a PosixPath or a WindowsPath.
+    text = str(instance(value, kind))
     if kind(text) != value:
         raise ValueError(f"{value!r:.60} is a path of another system: declare its own class")
     return text

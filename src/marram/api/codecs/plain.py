@@ -92,7 +92,8 @@ class PlainCodec(Codec[Any]):
             raise InvalidType(f"fallback must be a marram.Codec, not {type(fallback).__name__}")
         if type(max_bytes) is not int or not 0 < max_bytes < 1 << 63:
             raise InvalidArgument(f"max_bytes must be a positive integer, not {max_bytes!r}")
-        self._classes: dict[type, Named] = {}  # with their earlier definitions
+        # This dict also keeps the earlier definitions of a class that was defined again.
+        self._classes: dict[type, Named] = {}
         self._by_name: dict[str, Named] = {}
         self._allow(types)
         self._fallback = fallback
@@ -133,7 +134,7 @@ class PlainCodec(Codec[Any]):
             return unpack(data, self._join)
         except Error:
             raise
-        # SystemError: numpy's, for a string with a number that is not a code point.
+        # numpy raises SystemError for a string with a number that is not a code point.
         except (TypeError, LookupError, ArithmeticError, SystemError) as error:
             raise ValueError(f"the value is damaged: {error}") from error
 
@@ -209,7 +210,7 @@ def _class_of(name: str) -> Any:
         kind = getattr(import_module(module), attribute)
     except ModuleNotFoundError:
         raise NotAllowed(f"the value has a {name}: {pip_command(module)}") from None
-    # A test may have put a subclass there for a while, to freeze the clock.
+    # A test that freezes the clock may have replaced the class by a subclass. Find the original.
     return next((each for each in reversed(kind.__mro__) if each.__name__ == attribute), kind)
 
 
@@ -238,7 +239,7 @@ def _text(value: Any) -> tuple[str]:
 
 
 def _path(kind: type, text: str) -> object:
-    """A path that another system has stored can only be a pure one here."""
+    """Return a path of this class, or a pure path if the class is another operating system's."""
     is_native = kind is type(_class_of("pathlib.Path")())
     return (kind if is_native else _class_of(f"pathlib.Pure{kind.__name__}"))(text)
 
@@ -262,7 +263,8 @@ def _zone(kind: Any, key: str) -> Any:
 
 @cache
 def _arrays() -> Arrays:
-    from marram.api.codecs.arrays import Arrays  # with numpy, which it needs
+    # Import this late, because only values from numpy need it.
+    from marram.api.codecs.arrays import Arrays
 
     return Arrays()
 

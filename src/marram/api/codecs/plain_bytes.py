@@ -32,7 +32,8 @@ Join = Callable[[int, tuple[Any, ...]], Any]
 """Returns the object for the tag and the fields of a record."""
 
 # C constants when compiled. A tag below _SHORT_STR is that integer itself.
-_SHORT_STR, _SHORT = 0x40, 0x40  # the tag of "", and the length from which a string needs _STR
+# _SHORT_STR is the tag of "". A string of _SHORT bytes or more has the tag _STR instead.
+_SHORT_STR, _SHORT = 0x40, 0x40
 _NONE, _FALSE, _TRUE, _INT, _BIG_INT, _FLOAT = 0x80, 0x81, 0x82, 0x83, 0x84, 0x85
 _STR, _BYTES, _BYTEARRAY = 0x86, 0x87, 0x88
 _TUPLE, _LIST, _DICT, _SET, _FROZENSET = 0x89, 0x8A, 0x8B, 0x8C, 0x8D
@@ -98,7 +99,8 @@ class _Writer:
         elif kind is dict:
             self._write_dict(value, depth + 1)
         elif kind is list:
-            self._write_items(_LIST, tuple(value), depth + 1)  # a copy cannot change its length
+            # Copy the list, so that its length cannot change while its items are written.
+            self._write_items(_LIST, tuple(value), depth + 1)
         elif kind is tuple:
             self._write_items(_TUPLE, value, depth + 1)
         elif kind is set or kind is frozenset:

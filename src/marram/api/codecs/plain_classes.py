@@ -52,7 +52,8 @@ class Named(NamedTuple):
 
 def name_of(kind: type | FunctionType) -> str:
     """Return the name under which objects of a class, or the results of a function, are stored."""
-    module = "__main__" if kind.__module__ == "__mp_main__" else kind.__module__  # after a spawn
+    # In a child that multiprocessing has spawned, __main__ is called __mp_main__.
+    module = "__main__" if kind.__module__ == "__mp_main__" else kind.__module__
     return f"{module}.{kind.__qualname__}"
 
 
@@ -135,7 +136,8 @@ def _default(kind: type, name: str, field: Any, fields: dict[str, Any]) -> objec
 def _member_state(member: enum.Enum) -> Any:
     if isinstance(member, enum.Flag):
         return member.value
-    if type(member).__members__.get(member.name) is not member:  # _missing_() has made it
+    # An object that _missing_() has made cannot be found by its name.
+    if type(member).__members__.get(member.name) is not member:
         raise ValueError(f"{member!r:.60} is not a member of its enum: store its value")
     return member.name
 
@@ -163,7 +165,8 @@ def _tuple(kind: Any, state: Any) -> Any:
 
 def _struct_state(value: Any) -> dict[str, Any]:
     if hasattr(value, "__post_init__") or other_attributes(value):
-        check_unchanged(value, deepcopy(value))  # msgspec copies as it reads: from the fields
+        # deepcopy() rebuilds a struct from its fields, just as a read will.
+        check_unchanged(value, deepcopy(value))
     return {name: getattr(value, name) for name in value.__struct_fields__}
 
 
@@ -176,7 +179,8 @@ def _dataclass_state(value: Any) -> tuple[dict[str, Any], dict[str, Any]]:
     kind = type(value)
     names = (field.name for field in dataclasses.fields(kind))
     fields = {name: getattr(value, name) for name in names if hasattr(value, name)}
-    state = object.__getstate__(value)  # with slots, a pair of __dict__ and them
+    # If the class has slots, the state is a pair of the __dict__ and the slots' values.
+    state = object.__getstate__(value)
     slots = state[1] if isinstance(state, tuple) else {}
     others = {
         name: item
@@ -215,7 +219,8 @@ def _dataclass(kind: Any, state: Any) -> Any:
 def _restore_behind_setter(made: object, name: str, value: object) -> None:
     """Give a field its stored value, which its setter has already changed, as by hashing it."""
     with suppress(AttributeError, LookupError):
-        if not any(differences(Part(value, getattr(made, name)))):  # from one such as _name
+        # The getter may already return the value, from a restored attribute such as _name.
+        if not any(differences(Part(value, getattr(made, name)))):
             return
     object.__setattr__(made, name, value)
     if name in getattr(made, "__dict__", {}) and any(differences(Part(value, getattr(made, name)))):
@@ -236,7 +241,8 @@ def _model(kind: Any, state: Any) -> Any:
     for name, field in kind.model_fields.items():
         if name in given:
             fields[name] = given[name]
-        elif extras and name in _fields(extras):  # it has become a field
+        elif extras and name in _fields(extras):
+            # A stored extra has since become a field of the class.
             fields[name] = extras.pop(name)
         else:
             fields[name] = _default(kind, name, field, fields)
@@ -248,7 +254,8 @@ def _model(kind: Any, state: Any) -> Any:
     object.__setattr__(made, "__dict__", fields)
     object.__setattr__(made, "__pydantic_fields_set__", were_set)
     for name, item in (("__pydantic_extra__", extras), ("__pydantic_private__", private)):
-        if item is not None or not kind.__pydantic_root_model__:  # whose class has None for both
+        # A root model has None for both attributes on its class, so don't set None on the object.
+        if item is not None or not kind.__pydantic_root_model__:
             object.__setattr__(made, name, None if item is None else _fields(item))
     return made
 

@@ -128,7 +128,8 @@ def _container(kind: Any, known: dict[Any, Shape]) -> Shape | None:
         return _tuple(shapes)
     if origin in (dict, Mapping, MutableMapping):
         return _dict(origin, *shapes)
-    if int in parts:  # an int stays an int
+    # In `float | int`, the float's shape must refuse an int, so that it comes back as an int.
+    if int in parts:
         shapes = [ONLY_FLOAT if shape is FLOAT else shape for shape in shapes]
     union = _union(parts, shapes)
     return _optional(union, shapes[0]) if parts[1:] == (types.NoneType,) else union
@@ -291,9 +292,8 @@ def _union(parts: Sequence[Any], shapes: list[Shape]) -> Shape:
 
     def write(value: Any) -> Any:
         index, written = first(writers, value)
-        if (
-            isinstance(value, str) and type(value) in parts[index + 1 :]
-        ):  # str took an enum's member
+        if isinstance(value, str) and type(value) in parts[index + 1 :]:
+            # An earlier member, str, has accepted an enum's member. Use the enum's own shape.
             index = parts.index(type(value))
             written = writers[index](value)
         if not index or first(readers, written)[0] == index:
@@ -310,11 +310,13 @@ def _union(parts: Sequence[Any], shapes: list[Shape]) -> Shape:
         ignored = shapes[index].ignored
         if ignored is None or not (lost := ignored(value)):
             return found
-        # The class has lost a field, and so may now fit what a later member has written.
+        # The first class that fits has ignored some names. It may have lost a field since, and now
+        # fit a value that a later member of the union wrote. So look for a better fit.
         rival = None
         for tag, shape in zip(tags[index + 1 :], shapes[index + 1 :], strict=True):
             if shape.ignored is not None:
-                with suppress(ValueError, TypeError, AttributeError):  # it has another shape
+                # An exception means that the value does not fit this member.
+                with suppress(ValueError, TypeError, AttributeError):
                     if (rest := shape.ignored(value)) < lost:
                         other, rival = shape.read(value), tag
                         if not rest:
@@ -360,7 +362,8 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
             _check_redefined(value, kind, fields)
         written = {n: _at(n, shape.write, getattr(value, n)) for n, shape in shapes.items()}
         if unread or other_attributes(value, fields):
-            with suppress(TypeError, ValueError):  # what is not JSON is refused later
+            # Ignore a value that is not JSON here: to_json() refuses it later.
+            with suppress(TypeError, ValueError):
                 check_unread(value, read(through_json(written)))
         if is_container and len(value) > len(read(through_json(written))):
             raise ValueError(f"{kind.__name__}'s items would be lost: keep them in a field")
@@ -381,7 +384,8 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
             return None
         try:
             given = [[value[name] for value in column] for name in shapes]
-        except KeyError:  # read() gives that field its default
+        except KeyError:
+            # A field is missing. Fall back to read(), which gives the field its default.
             return None
         return create(given)
 

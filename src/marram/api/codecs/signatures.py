@@ -25,5 +25,5 @@ def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -
 
 
 def resolved(annotation: object, names: dict[str, Any]) -> Any:
-    """Return the type that an annotation names. names: its module's. Raises NameError."""
+    """Evaluate an annotation with `names`, its module's globals. Raises NameError."""
     return get_type_hints(SimpleNamespace(__annotations__={"it": annotation}), names)["it"]

@@ -72,8 +72,8 @@ REFUSALS: Final = (
 class KindCodec(Codec[T]):
     """The codec for a name or a type. It is pickled as that name or type.
 
-    decode_many: decode() for one or more values at once, which is faster. It refuses them when it
-    is called, not while its result is read.
+    decode_many: a faster decode() for one or more values. It raises at the call, and not while the
+    caller iterates over its result.
     """
 
     kind: Any
@@ -91,13 +91,16 @@ def encoded(codec: Codec[Any], value: Any, what: str) -> bytes:
         raise
     except RecursionError:
         raise InvalidType(f"the {what} {_too_deep()}") from None
-    except (ValueError, TypeError, ArithmeticError, StopIteration) as error:  # see REFUSALS
+    except (ValueError, TypeError, ArithmeticError, StopIteration) as error:
+        # A StopIteration must not escape, because it would silently end the caller's loop.
         raise InvalidType(f"the {what} {value!r:.60} does not fit its format: {error}") from error
     if type(data) is bytes:
         return data
-    if data is None:  # compare_and_set() would delete the key
+    # Refuse None, which would make compare_and_set() delete the key.
+    if data is None:
         raise InvalidType(f"the codec has returned None for the {what}: return bytes")
-    return bytes(data) if isinstance(data, bytearray | memoryview) else data  # it may be reused
+    # Copy a mutable buffer, because the codec may reuse it.
+    return bytes(data) if isinstance(data, bytearray | memoryview) else data
 
 
 def decoded(codec: Codec[Any], data: bytes, key: object) -> Any:
@@ -116,10 +119,14 @@ def _too_deep() -> str:
 
 
 def decoded_many(codec: Codec[T], column: list[bytes]) -> Iterable[T]:
-    """Decode one or more values. After one of REFUSALS, decoded() tells which value is wrong."""
+    """Decode one or more values.
+
+    Raises one of REFUSALS. The caller can then use decoded() to find the value that is wrong.
+    """
     if isinstance(codec, KindCodec):
         return codec.decode_many(column)
-    return [codec.decode(data) for data in column]  # with map(), a StopIteration would end it
+    # With map(), a StopIteration from the codec would silently cut the list short.
+    return [codec.decode(data) for data in column]
 
 
 def to_json(value: Any) -> bytes:
@@ -152,7 +159,7 @@ def value_codec(kind: Any) -> Codec[Any]:
 class _Declared:
     """The codec for a type, which is built again when one of its classes is defined again.
 
-    bindings: those of the program's classes, when `present` was built.
+    bindings: the Binding of each class in the type, from the time when `present` was built.
     """
 
     def __init__(self, kind: Any) -> None:
@@ -192,7 +199,8 @@ class _Declared:
         decode_many = decode_many or (lambda column: list(map(decode, column)))
         self._classes = classes
         self.present = KindCodec(encode, decode, kind, decode_many)
-        self.bindings = [*map(binding_of, classes)]  # last: other threads read these first
+        # Assign `bindings` last, because other threads check it before they use `present`.
+        self.bindings = [*map(binding_of, classes)]
 
 
 class _Functions(NamedTuple):
@@ -204,7 +212,7 @@ class _Functions(NamedTuple):
 
 
 def _functions_of(kind: Any, classes: list[type]) -> _Functions:
-    """classes: those with fields that `kind` names."""
+    """Return the functions of a codec. classes: the classes with fields that `kind` names."""
     if isinstance(kind, str):
         if kind not in CODECS:
             raise InvalidType(f"{kind!r} is not a codec; choose from {', '.join(sorted(CODECS))}")
@@ -334,7 +342,8 @@ def _has_serializer(schema: object) -> bool:
     for node in nested_parts(schema).values():
         if type(node) is dict and type(own := node.get("serialization", {})) is dict:
             module = getattr(own.get("function"), "__module__", None) or ""
-            is_pydantics = module.startswith(("pydantic.", "operator"))  # the second, for patterns
+            # pydantic serializes patterns with a function of the module `operator`.
+            is_pydantics = module.startswith(("pydantic.", "operator"))
             is_excluded = node.get("serialization_exclude") and node.get("type") != "model-field"
             if (own and not is_pydantics) or is_excluded or node.get("serialization_exclude_if"):
                 return True
