@@ -60,13 +60,15 @@ from marram.foundation.native.stack import check_stack
 
 
 class _Entry:
-    """One acquisition: a place in the lock's queue. key: b"" until the store has given it one.
+    """One acquisition: a place in the lock's queue.
 
-    fresh_s: returns for how much longer the reply to a step proves that it has not expired.
-    joining: runs the step that gives it its place.
-    is_lost: renew() has reported that it has expired.
-    is_replaced: acquire() was called after that, so only its own thread or task still refers to it.
-    is_disputed: a release() may have been meant for it, and has ended an earlier entry instead.
+    key: the entry's key; b"" until the store has assigned it.
+    fresh_s: returns the seconds for which a step's reply still proves that the entry is alive.
+    joining: the Stepper that adds the entry to the queue.
+    is_lost: renew() has reported that the entry has expired.
+    is_replaced: acquire() was called after that report, so only the entry's own thread or task
+    still refers to the entry.
+    is_disputed: a release() may have been meant for this entry, but has ended an earlier one.
     """
 
     __slots__ = (
@@ -94,13 +96,14 @@ class _Entry:
 
 
 class _Taken(Exception):
-    """The lock has had another holder during this call, whose time is up."""
+    """The call's timeout has passed, and another caller has held the lock meanwhile."""
 
 
 def _unless_taken(counter: bytes, time_left: Callable[[], float]) -> Veto:
-    """Return what keeps a caller without time from joining behind others in a transaction.
+    """Return a veto that raises _Taken if the timeout has passed and the lock is contended.
 
-    Such transactions conflict, so with many callers each would be repeated many times.
+    Transactions that join the queue conflict with each other. Without the veto, each of many
+    callers would retry many times, only to give up.
     """
     seen: set[bytes | None] = set()
 
@@ -130,7 +133,8 @@ class AsyncLock:
         self._timeout = timeout
         self._steps = Stepper(db, counter_of(name))
         self._held_in: dict[int, dict[object, _Entry]] = {}  # by fork_count()
-        self._entered: set[tuple[int, object]] = set()  # that count and caller of each `with` block
+        # This set has (fork_count(), caller) for each open `with` block.
+        self._entered: set[tuple[int, object]] = set()
         self.name: str = name
         """The lock's name."""
 
@@ -169,9 +173,10 @@ class AsyncLock:
 
         Raises InvalidArgument if this thread or task already holds the lock through this object.
         """
-        if timeout_s is True and timeout is not NOT_GIVEN:  # threading's acquire(True, timeout=5)
+        # Accept threading's forms acquire(True, timeout=5) and acquire(False, timeout=-1).
+        if timeout_s is True and timeout is not NOT_GIVEN:
             timeout_s = NOT_GIVEN
-        elif timeout_s is False and timeout == -1:  # and its acquire(False, timeout=-1)
+        elif timeout_s is False and timeout == -1:
             timeout = NOT_GIVEN
         timeout = renamed("timeout", timeout, NOT_GIVEN, timeout_s)
         if not blocking:
@@ -225,7 +230,10 @@ class AsyncLock:
 
     @property
     def _held(self) -> dict[object, _Entry]:
-        """This process's entries by thread or task; several if one has lost the lock unawares."""
+        """This process's entries, by thread or task.
+
+        There are several only if a holder's entry has expired, and it has not released it yet.
+        """
         return self._held_in.setdefault(fork_count(), {})
 
     def _caller(self) -> object:
@@ -239,7 +247,7 @@ class AsyncLock:
             return None
 
     def _holder(self) -> object:
-        """Return the caller if it has acquired the lock, and otherwise the first one that has."""
+        """Return the calling thread or task if it has an entry, and else the oldest holder."""
         caller = self._caller()
         return caller if caller in self._held else next(iter(self._current()), None)
 
@@ -288,7 +296,8 @@ class AsyncLock:
         found: list[bytes] = []
         wait_s, root = 1.0, self._steps.root
         while FIRST not in found:
-            if not found:  # it has no place yet, or that has expired
+            if not found:
+                # The entry has not joined the queue yet, or has expired.
                 entry.joining = Stepper(self._db, root, _unless_taken(root, time_left))
                 try:
                     found = await self._take_place(entry)
@@ -303,7 +312,8 @@ class AsyncLock:
 
     async def _take_place(self, entry: _Entry) -> list[bytes]:
         """Join the queue, and keep the entry alive; return the reply of the step join()."""
-        for _ in range(2):  # once, a pause of this process or of the disk may outlast the TTL
+        # Try twice, because a single pause of this process or of the disk may outlast the TTL.
+        for _ in range(2):
             entry.lease.end()
             entry.key = b""
             entry.fresh_s = countdown(self._ttl_s / 3)
@@ -339,7 +349,10 @@ class AsyncLock:
                 await pause(self._db, min(left_s, pause_s()))
 
     async def _renew(self, entry: _Entry, *, waits: bool = True) -> bool:
-        """Extend an entry; False if it has expired. A late reply is outdated, so ask again."""
+        """Extend an entry's TTL; return False if the entry has expired.
+
+        A slow reply does not prove that the entry is still alive, so the renewal is then repeated.
+        """
         for within_s in (self._ttl_s / 3, self._ttl_s):
             time_left = countdown(within_s)
             if not await entry.lease.renew(entry.key, waits=waits):
@@ -350,12 +363,13 @@ class AsyncLock:
 
     async def _give_up(self, entry: _Entry) -> bool:
         """Leave the queue, unless the entry's turn has just come; return whether it has left."""
-        with suppress(Error):  # otherwise the entry expires
+        # If the step fails, the entry expires by its TTL.
+        with suppress(Error):
             return FIRST not in await self._steps.run(GIVE_UP, (entry.owner, entry.token))
         return True
 
     async def _join(self, entry: _Entry) -> list[bytes]:
-        """On a full store, first delete the counters that may have filled it."""
+        """Append the entry. If the store is full, delete unused counters and try again."""
         try:
             return await self._append(entry)
         except StoreFull:
@@ -381,14 +395,20 @@ class AsyncLock:
         self, args: tuple[bytes, int], transaction: AnyTransaction
     ) -> list[bytes]:
         """The step begin(), if the floor is on another shard or this user may not read it."""
-        await done(transaction.get(self._steps.root))  # first: a sweep raises the floor before
+        # Read the counter before the floor. A sweep raises the floor before it deletes a counter,
+        # so if the counter is missing, the floor that is read next covers it.
+        await done(transaction.get(self._steps.root))
         floor = {FLOOR: b"%d" % await read_floor(self._db)}
         return await self._steps.run_on(transaction, BEGIN, (*args, FLOOR), floor)
 
     async def _leave(self, entry: _Entry, is_in_doubt: bool) -> None:
-        """Leave after an error. is_in_doubt: the entry may exist, also if it has no key here."""
+        """Remove an entry from the queue after an error.
+
+        is_in_doubt: the store may have the entry although its key was never received.
+        """
         entry.lease.end()
-        with suppress(Error):  # otherwise the entry expires
+        # If the removal fails, the entry expires by its TTL.
+        with suppress(Error):
             if entry.key:
                 await self._release(entry)
             elif is_in_doubt:
@@ -398,12 +418,15 @@ class AsyncLock:
         """Release the entry of a thread or task, which need not be the caller."""
         held, is_own = self._held, holder is self._caller()
         if (entry := held.get(holder)) is not None:
-            entry.lease.end()  # first: after an interrupt, nothing could end it any more
+            # End the lease before pop(). Otherwise an interrupt between the two would leave a lease
+            # that is renewed for ever.
+            entry.lease.end()
         if entry is None or held.pop(holder, None) is None:
             raise LockLost(f"lock {self.name!r} is not held by this object")
         for later in () if is_own else self._current().values():
             later.is_disputed = True
-            self._entered.discard((fork_count(), holder))  # so that its end releases `later`
+            # Forget the holder's `with` block, so that the end of that block releases `later`.
+            self._entered.discard((fork_count(), holder))
         await repeated_if_cancelled(partial(self._release, entry), self._db._is_async)
         if entry.is_disputed and not is_own:
             raise LockLost(f"lock {self.name!r} was lost by one of this object's holders")
@@ -414,7 +437,7 @@ class AsyncLock:
             if not await done(self._db.compare_and_set(entry.key, entry.owner, None)):
                 raise LockLost(f"lock {self.name!r} was lost before its release")
         except OutcomeUnknown:
-            # Once more, or a short failover would stop the waiters for a whole TTL.
+            # Try once more, or a short failover would block the waiters for a whole TTL.
             with suppress(Error):
                 if await done(self._db.compare_and_set(entry.key, entry.owner, None)):
                     return

@@ -35,12 +35,13 @@ LOCKS: Final = "marram-locks/"
 
 FLOOR: Final = f"{LOCKS}floor".encode()
 KEPT_NAMES: Final = knob("locks.keys.kept_names", 256)
-"""So many counters may stay for _KEPT_MS."""
+"""The most unused counters that a sweep keeps for _KEPT_MS."""
 
 _KEPT_MS: Final = 60_000
 _NAMES_PER_SWEEP: Final = 32
 _SCANNED_KEYS: Final = knob("locks.keys.scanned_keys", 1024)
-_DELETED_MAX: Final = 100  # by one sweep; etcd allows 128 changes in a commit
+# One sweep deletes at most this many counters, because etcd allows 128 changes in a commit.
+_DELETED_MAX: Final = 100
 
 
 def counter_of(name: str) -> bytes:
@@ -65,7 +66,7 @@ async def read_floor(db: AnyHandle) -> int:
 
 
 def is_sweep_due() -> bool:
-    """Whether to sweep after the use of a new name. By chance, so that short programs do it too."""
+    """Return whether to sweep after a new name. It is random, so short programs sweep too."""
     return posix_env().random_bytes(1)[0] % _NAMES_PER_SWEEP == 0
 
 
@@ -73,7 +74,9 @@ async def sweep(db: AnyHandle, kept_names: int = KEPT_NAMES) -> None:
     """Delete some counters of locks that are free, the oldest first. Raises as commit_if() does."""
     stored, counters = await done(db.get(FLOOR)), await _free_counters(db)
     floor, now_ms = int(stored or 0), db._wall_ms()
-    if floor >= now_ms:  # the clock has stepped back, and new tokens follow the floor
+    if floor >= now_ms:
+        # The clock has stepped back, and new tokens start above the floor. So measure the counters'
+        # age from the floor.
         now_ms = floor + _KEPT_MS
     surplus = len(counters) - kept_names
     by_shard: dict[object, dict[bytes, bytes | None]] = {db._shard_of(FLOOR): {FLOOR: stored}}
@@ -82,7 +85,8 @@ async def sweep(db: AnyHandle, kept_names: int = KEPT_NAMES) -> None:
         if token < now_ms - (0 if at < surplus else _KEPT_MS):
             by_shard.setdefault(db._shard_of(key), {})[key] = b"%d" % token
             highest = token
-    for expected in by_shard.values() if highest else ():  # the floor's shard is the first
+    # The floor's shard comes first, so the floor is raised before any counter is deleted.
+    for expected in by_shard.values() if highest else ():
         writes: dict[bytes, bytes | None] = dict.fromkeys(expected)
         if FLOOR in writes:
             writes[FLOOR] = b"%d" % max(floor, highest)
@@ -92,12 +96,13 @@ async def sweep(db: AnyHandle, kept_names: int = KEPT_NAMES) -> None:
 
 async def _free_counters(db: AnyHandle) -> list[tuple[int, bytes]]:
     """Return (token, key) of some counters that have no entries, sorted."""
-    # From either end, so that many locks that are held don't hide the others for ever.
+    # Scan from a random end, so that many held locks cannot hide the free counters for ever.
     reverse = posix_env().random_bytes(1)[0] % 2 == 1
     found = await rows(db.scan(LOCKS.encode(), reverse=reverse, limit=_SCANNED_KEYS))
     held = {key.rpartition(b"/")[0] for key, _ in found}
     return sorted(
         (int(value), key)
-        for key, value in found[: _SCANNED_KEYS - 1]  # the last one's entries may be cut off
+        # Skip the last row of a full scan: the limit may have cut off that counter's entries.
+        for key, value in found[: _SCANNED_KEYS - 1]
         if key.endswith(b"}") and key not in held and value.isdigit()
     )
