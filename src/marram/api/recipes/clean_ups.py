@@ -18,11 +18,13 @@ from marram.api.recipes.coroutines import countdown
 if TYPE_CHECKING:
     import asyncio
 
-_PATIENCE_S: Final = 5.0  # longer than the end of a worker's run takes, unless its store is silent
+# A clean-up may delay a cancellation for this long. That is enough to stop a worker, unless its
+# store does not answer.
+_PATIENCE_S: Final = 5.0
 
 
 async def uncancelled(clean_up: Callable[[], Awaitable[None]], is_async: bool) -> None:
-    """Await a clean-up. A cancellation meanwhile is raised after it, or after a few seconds.
+    """Await a clean-up. A cancellation is delayed until its end, for _PATIENCE_S at most.
 
     clean_up: it must be safe to call again, wherever it was cut off.
     is_async: whether this runs on an event loop.
@@ -62,4 +64,5 @@ async def _finish(task: asyncio.Future[None], clean_up: Callable[[], Awaitable[N
             task = asyncio.ensure_future(clean_up())
         with suppress(asyncio.CancelledError):
             await asyncio.wait([task], timeout=left_s())
-    task.cancel()  # which also keeps asyncio from logging an error that it has raised
+    # If the task has already failed, cancel() keeps asyncio from logging its exception.
+    task.cancel()

@@ -35,7 +35,8 @@ if TYPE_CHECKING:
     AnyHandle = operations.Operations | aio_operations.AsyncOperations
     AnySnapshot = readers.Snapshot | aio_readers.AsyncSnapshot
     AnyTransaction = readers.Transaction | aio_readers.AsyncTransaction
-else:  # only annotations use them, and a program for threads does not load the classes for asyncio
+else:
+    # Only annotations use these names, and a blocking program must not import the asyncio classes.
     AnyHandle = AnySnapshot = AnyTransaction = object
 
 T = TypeVar("T")
@@ -170,7 +171,8 @@ def timeout_of(wait: bool, timeout: Duration | None) -> Duration | None:
         return None if wait else 0
     if not wait:
         raise InvalidArgument("wait=False is timeout=0: give only one of them")
-    to_seconds(timeout, "timeout")  # so that lock() raises, and not only acquire()
+    # Validate the timeout now, so that lock() raises and not a later acquire().
+    to_seconds(timeout, "timeout")
     return timeout
 
 

@@ -48,8 +48,10 @@ _logger = logging.getLogger("marram.lease")
 _RENEWALS_PER_TTL: Final = 3
 _TICKS_PER_TTL: Final = 6
 _TICK_MAX_S: Final = 1.0
-_OVERDUE: Final = -inf  # as a `renewed_ns`
-_END_S: Final = 0.1  # close() waits no longer for the thread, which a new lease may keep running
+# This value of `renewed_ns` makes a renewal due at the next tick.
+_OVERDUE: Final = -inf
+# close() waits at most this long for the renewer's thread, which a new lease may keep running.
+_END_S: Final = 0.1
 _KEYS_AT_ONCE: Final = knob("recipes.leases.keys_at_once", 10_000)
 
 
@@ -108,7 +110,7 @@ class Lease:
     async def renew(self, key: bytes, *, waits: bool = False) -> bool:
         """Extend `key` to a full TTL from now; return False if it no longer exists.
 
-        waits: for the end of an exclusive transaction, as other writes do.
+        waits: whether to wait for the end of an exclusive transaction, as other writes do.
         """
         began_ns = self._db._clock.monotonic_ns()
         if waits:
@@ -130,7 +132,7 @@ class Lease:
 
 
 def forget(db: AnyHandle) -> None:
-    """Stop renewing the leases of a store that is being closed. Leave no thread that has none."""
+    """Stop renewing the leases of a closing store. If no lease is left, end the thread too."""
     _renewer.forget(db._resource)
 
 
@@ -144,13 +146,16 @@ def checked_ttl(ttl: Duration, what: str = "ttl") -> float:
 
 @dataclass(slots=True, eq=False)
 class _Kept:
-    """A key to renew. loop: the event loop that it needs. renewed_ns: None while in flight.
+    """A key that is being renewed.
 
-    alive_ns: when the last renewal began that has succeeded; -inf once the key is gone.
-    asked_ns: when its loop was asked to renew it; None once the loop has begun, or that is logged.
-    urged_ns: when its last urgent renewal began.
+    loop: the event loop that must run for the key to be renewed, if any.
+    renewed_ns: when the last renewal began; None while a renewal is in flight.
+    alive_ns: when the last successful renewal began; -inf once the key no longer exists.
+    asked_ns: when the loop was asked for a renewal; None once the loop has begun that renewal, or
+    its delay was logged.
+    urged_ns: when the last urgent renewal began.
 
-    alive_ns and until_ns go by the handle's clock. The renewals themselves go by real time.
+    alive_ns and until_ns use the handle's clock. The other times are real time.
     """
 
     db: AnyHandle
@@ -186,7 +191,8 @@ class _Renewer:
         self.leases: dict[_Kept, None] = {}
         self._has_thread = threading.Lock()  # held while the thread runs
         self._tick_s = _TICK_MAX_S
-        self._wakeups: queue.SimpleQueue[bool] = queue.SimpleQueue()  # whether to end if idle
+        # An item wakes the thread. True also lets the thread end if there is no lease.
+        self._wakeups: queue.SimpleQueue[bool] = queue.SimpleQueue()
         self._thread: Task | None = None
         self._tasks: set[asyncio.Task[None]] = set()  # a loop keeps no reference to its tasks
 
@@ -207,7 +213,8 @@ class _Renewer:
                 self.leases.pop(kept, None)
         if not self.leases and self._has_thread.locked() and self._thread is not None:
             self._wakeups.put(True)
-            with suppress(RuntimeError):  # a finalizer has called this on that very thread
+            # join() raises if a finalizer has called forget() on the renewer's own thread.
+            with suppress(RuntimeError):
                 self._thread.join(_END_S)
 
     def _start(self) -> None:
@@ -232,13 +239,16 @@ class _Renewer:
                 may_end = True
             if may_end and not self.leases:
                 self._has_thread.release()
-                # A lease that was added just before the release has started no thread.
+                # add() may have seen _has_thread locked just before its release, and started no
+                # thread. In that case this thread must go on.
                 if not (self.leases and self._has_thread.acquire(blocking=False)):
                     return
 
     def _tick(self) -> None:
         """Start the renewals that are due at this tick, rather than at the next."""
-        self._tick_s = _TICK_MAX_S  # first, so that add() wakes us for a lease that we miss here
+        # Reset _tick_s before the copy, so that add() wakes this thread for a short lease that the
+        # copy misses.
+        self._tick_s = _TICK_MAX_S
         leases = self.leases.copy()
         self._tick_s = min([_TICK_MAX_S, *(kept.ttl / _TICKS_PER_TTL for kept in leases)])
         now_ns = posix_env().monotonic_ns()
@@ -264,7 +274,8 @@ class _Renewer:
         if loop is not None and not group[0].db._is_async:
             if not loop.is_running():
                 return
-            loop = None  # a thread renews them, even while the loop is blocked
+            # A blocking handle renews on a thread, which works even while the loop is blocked.
+            loop = None
         if not is_urgent:
             _mark(group, None, None if loop is None else now_ns)
         try:
@@ -272,13 +283,15 @@ class _Renewer:
                 self._start_thread(group, is_urgent)
             else:
                 loop.call_soon_threadsafe(self._create_task, loop, group, is_urgent)
-        except RuntimeError:  # the loop is closed, or the call itself needs a thread
+        except RuntimeError:
+            # The event loop is closed, or the renewal needed a thread that could not be started.
             _mark(group, _OVERDUE)
 
     def _start_thread(self, group: list[_Kept], is_urgent: bool) -> None:
         try:
             posix_env().start("marram-lease", lambda: finished(self._renew(group, is_urgent)))
-        except RuntimeError:  # no room for a thread, or the interpreter is about to exit
+        except RuntimeError:
+            # No thread can be started, or the interpreter is exiting. Renew on this thread.
             finished(self._renew(group, is_urgent))
 
     def _create_task(
@@ -286,7 +299,8 @@ class _Renewer:
     ) -> None:
         def ended(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
-            if task.cancelled():  # possibly before it has begun
+            # A task that is cancelled before it starts never runs the clean-up in _renew().
+            if task.cancelled():
                 _mark(group, _OVERDUE)
 
         _mark(group, None)
@@ -318,7 +332,10 @@ class _Renewer:
 
 
 async def _renew_keys(db: AnyHandle, keys: list[bytes], ttl: float, is_urgent: bool) -> list[bool]:
-    """Return whether each key exists. A lost claim and its successor can have the same key."""
+    """Renew the keys, and return whether each exists.
+
+    A key can be listed twice: for a lost claim, and for the claim that has replaced it.
+    """
     different = list(dict.fromkeys(keys))
     found = await done(db._renew_leases(different, check_seconds(ttl, "ttl"), is_urgent))
     exists = dict(zip(different, found, strict=True))

@@ -1,6 +1,7 @@
-"""Which errors of a store pass by themselves. Workers, and callers that wait, then try again.
+"""Which errors of a store are transient, so that workers and waiting callers retry after them.
 
-The driver of a foreign store says so with the two classes here. Programs catch their base classes.
+The drivers for etcd and PostgreSQL mark an error as transient with the two classes here. Programs
+catch their base classes.
 
 Threading: any thread.
 """

@@ -30,7 +30,7 @@ _PAUSE_MAX_S: Final = 0.1
 
 
 class Retrying(Operations):
-    """The base of Handle that has run(). Its type differs too much from that in aio_retry.py."""
+    """The base of Handle that has run(), whose types cannot be generated from aio_retry.py."""
 
     __slots__ = ()
 

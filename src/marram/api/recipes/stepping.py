@@ -41,9 +41,11 @@ Veto = Callable[[Keys, Result], None]
 """Sees each attempt of a step in a transaction, before the commit, and may end it by raising."""
 
 _FOR_EVER: Final = 2**62
-_IDLE_MAX_S: Final = 30.0  # then a queue is examined again, even if its feed has shown nothing
+# After this time, an idle worker examines its queue again, even without an event of the feed.
+_IDLE_MAX_S: Final = 30.0
 _CHUNK: Final = 1000
-_CANDIDATES: Final = 8  # after a conflict, transactions spread over this many of the oldest keys
+# After a conflict, a transaction picks among this many of the oldest keys, to avoid the next.
+_CANDIDATES: Final = 8
 
 
 class Stepper:
@@ -62,7 +64,8 @@ class Stepper:
         self.root: bytes = root
         self.first: bytes = b""
         self.fallbacks: int = 0
-        self._idle: tuple[Wait, Callable[[], float]] | None = None  # and for how long it holds
+        # This is the last Wait for a job, with a countdown of the time for which it stays valid.
+        self._idle: tuple[Wait, Callable[[], float]] | None = None
 
     async def run(
         self, step: Step, args: Sequence[Argument], wait_s: float = 0, default: Sequence[bytes] = ()
@@ -122,7 +125,10 @@ class Stepper:
         args: Sequence[Argument],
         known: Mapping[bytes, bytes] | None = None,
     ) -> list[bytes]:
-        """Run a step that never waits in the caller's transaction. known: keys not to read."""
+        """Run a step in the caller's transaction. The step must never wait.
+
+        known: values that the step gets without reading the store, by key.
+        """
         keys = _FetchedKeys(self, transaction, known or {}, False)
         found = await keys.run(lambda t: step.run(t, self.root, *args))
         assert not isinstance(found, Wait)
@@ -143,7 +149,7 @@ class Stepper:
         return found
 
     def _noting(self, step: Step, t: _FetchedKeys, args: Sequence[Argument]) -> list[bytes] | Wait:
-        """Run a step, and note in a Wait which position it has seen."""
+        """Run a step. If it returns a Wait, record there the position that the step has read."""
         found = step.run(t, self.root, *args)
         if isinstance(found, Wait):
             found.after = t.position
@@ -155,7 +161,10 @@ class Stepper:
 
 
 def _ends(wait: Wait, event: Event) -> bool:
-    """Whether a change ends a wait. Renewals, other jobs' ends and expired results don't."""
+    """Return whether an event ends a wait.
+
+    Renewals, completions of other jobs and expiries of results do not.
+    """
     if event.kind == "put":
         return key_to_wake(event.key) == wait.key
     if event.kind == "delete":
@@ -196,7 +205,10 @@ class _FetchedKeys(Keys):
             return None
 
     async def run(self, function: Callable[[_FetchedKeys], T]) -> T:
-        """Call a function until it has all that it needs, and add its writes to the transaction."""
+        """Call a function, and add its writes to the transaction.
+
+        If the function reads data that is not fetched yet, fetch that data and call it again.
+        """
 
         def attempt() -> T:
             self._writes.clear()
@@ -237,7 +249,8 @@ class _FetchedKeys(Keys):
                 if error.code != "NOPERM":
                     raise
             chunks = self._reader.chunks(Scan(prefix, prefix, end, False, None, _CHUNK, True))
-            return [sum(map(len, await rows(chunks)))]  # as 0.4 did, which needed no other right
+            # The user may not count, so scan the keys. That works with the ACLs of release 0.4.
+            return [sum(map(len, await rows(chunks)))]
 
         end = prefix + stop if stop else end_of(prefix)
         return fetched(self._numbers, (prefix, stop), fetch)[0]
