@@ -100,7 +100,8 @@ class AsyncJob(Generic[V]):
 
         try:
             await self._delivery.leave(error)
-        except CancelledError:  # perhaps before its request was sent
+        except CancelledError:
+            # The cancellation may have come before the request was sent, so end the job again.
             with suppress(Error):
                 await uncancelled(partial(self._delivery.leave, error), is_async=True)
             raise

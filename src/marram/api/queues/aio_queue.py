@@ -63,7 +63,8 @@ from marram.foundation.coding.queue_keys import (
 )
 from marram.foundation.env.paths import resolved
 
-if TYPE_CHECKING:  # a program without tasks does not load them
+# These modules are imported on first use, so that a program without tasks does not load them.
+if TYPE_CHECKING:
     from marram.api.queues.calls import Function
     from marram.api.queues.registry import Registry
     from marram.api.queues.tasks import AsyncTask
@@ -294,7 +295,8 @@ class AsyncQueue(Generic[V]):
         """
         id_ = checked_id(job_id)
         found = await self._steps.run(steps.DROP, (id_, first_due_of(id_), 0)) if id_ else []
-        while found == [steps.SEARCH]:  # it waits for a retry, at a time that its id does not say
+        while found == [steps.SEARCH]:
+            # The job waits for a retry. Its id does not have that due time, so scan for its key.
             delayed = await rows(self._db.scan(self._keys.delayed))
             due_ms = next((due_of(key) for key, _ in delayed if id_of(key) == id_), 0)
             found = await self._steps.run(steps.DROP, (id_, due_ms, int(not due_ms)))
@@ -337,7 +339,10 @@ class AsyncQueue(Generic[V]):
     def _new_job(
         self, value: V, delay: Duration, attempts: int | None, unique: str | None, ahead: Duration
     ) -> tuple[bytes, int, bytes]:
-        """Return a job's id, when it is due or 0, and its bytes. Raises InvalidArgument."""
+        """Return a new job's id, due time (0 without a delay) and encoded value.
+
+        Raises InvalidArgument.
+        """
         wait_ms, ahead_s = delay_ms(delay), to_seconds(ahead, "ahead")
         if not abs(ahead_s) < 10**9:
             raise InvalidArgument(f"ahead must be a number of seconds below 10**9, not {ahead!r}")
@@ -352,7 +357,8 @@ class AsyncQueue(Generic[V]):
     async def _write(self, pairs: list[tuple[bytes, bytes]], on: Writer | None) -> None:
         if on is None or on is self._db:
             await done(self._db.put_many(pairs))
-        elif isinstance(getattr(on, "_values", None), Codec):  # it would change the job's keys
+        elif isinstance(getattr(on, "_values", None), Codec):
+            # A typed view would put its own prefix before the job's keys.
             raise InvalidType("on= needs the transaction or batch itself, not a typed view of it")
         else:
             self._check_place(on)
@@ -360,7 +366,7 @@ class AsyncQueue(Generic[V]):
                 await done(on.put(*pair))
 
     async def _add_unique(self, id_: bytes, due_ms: int, data: bytes, on: Writer | None) -> bytes:
-        """Return the id of the job that waits."""
+        """Add a unique job. Return its id, or that of the waiting job with the same unique key."""
         args = id_, due_ms, data
         if on is None or on is self._db:
             return (await self._steps.run(steps.ADD, args))[0]
@@ -369,7 +375,9 @@ class AsyncQueue(Generic[V]):
             raise InvalidArgument(f"with unique=, on= needs a transaction: {what}")
         self._check_place(on)
         (waiting,) = await self._steps.run_on(on, steps.ADD, args)
-        if waiting != id_:  # it may have run by now, but only a commit that writes can conflict
+        if waiting != id_:
+            # A worker may have taken the waiting job since. A transaction without writes never
+            # conflicts, so delete a key that does not exist, to have the reads checked.
             on.delete(self._keys.job + id_)
         return waiting
 

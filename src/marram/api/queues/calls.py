@@ -47,7 +47,8 @@ from marram.foundation.env.alarms import ignoring
 from marram.foundation.native.json_text import loads
 
 _BINARY: Final = "$base64"
-_RETURN: Final = "return"  # which no parameter can be called
+# The result is labelled with a keyword, so that no parameter can have the same name.
+_RETURN: Final = "return"
 _BY_PLACE: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 _ONLY_BY_PLACE: Final = (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL)
 _SCALARS: Final = (str, int, float, bool, NoneType)
@@ -75,7 +76,8 @@ class Function:
         self.keep_ms = keep_ms
         try:
             signature = signature_of(call)
-        except ValueError:  # as for dict, and some other things that are written in C
+        except ValueError:
+            # Some callables written in C, such as dict, have no signature.
             raise InvalidType(f"the task {name} has no signature: wrap it in a function") from None
         parameters = list(signature.parameters.values())
         if takes_job and not (parameters and parameters.pop(0).kind in _BY_PLACE):
@@ -125,9 +127,10 @@ class Function:
         kwargs: Mapping[str, object],
         convert: Callable[[str, str, object], object],
     ) -> BoundArguments:
-        """Bind the arguments, and replace each by convert(its parameter, its label, argument).
+        """Bind the arguments, and replace each by convert(parameter, label, argument).
 
-        The label is its keyword. Where it can have none, it is "/" and its parameter.
+        The label is the argument's keyword. For a positional-only argument or *args, it is "/"
+        followed by the parameter's name.
         """
         try:
             bound = self._signature.bind(*args, **kwargs)
@@ -146,7 +149,7 @@ class Function:
 
     @cached_property
     def _kinds(self) -> dict[str, object]:
-        """By parameter. They are resolved at the first use, when the module has all its classes."""
+        """The type of each parameter, resolved on first use, when all classes are defined."""
         names = getattr(inspect.unwrap(self.call), "__globals__", {})
         annotations = {name: each.annotation for name, each in self._signature.parameters.items()}
         annotations[_RETURN] = self._signature.return_annotation
@@ -162,12 +165,15 @@ class Function:
 
     @cached_property
     def _outlines(self) -> dict[str, str]:
-        """By parameter: the names in its annotation, such as "list bytes"; "" without bytes."""
+        """The outline of each parameter's type, such as "list bytes"; "" if it has no bytes."""
         outlines = {name: _names_in(kind) for name, kind in self._kinds.items()}
         return {name: " ".join(each) if "bytes" in each else "" for name, each in outlines.items()}
 
     def _write(self, typed: dict[str, str], parameter: str, label: str, value: object) -> object:
-        """Return a value as it is stored. Add its label and outline to `typed` if it needs that."""
+        """Return the JSON form of a value.
+
+        If only its annotation can decode that form, also add its label and outline to `typed`.
+        """
         codec = self._codecs[parameter]
         if parameter in self._aliased:
             with suppress(*REFUSALS):
@@ -175,7 +181,8 @@ class Function:
         try:
             data = codec.encode(value)
         except REFUSALS as error:
-            cause = str(error).partition(", or pass value=")[0]  # which a task has not
+            # Cut off the advice to pass value=, because a task has no such option.
+            cause = str(error).partition(", or pass value=")[0]
             if isinstance(error, NotPlain):
                 cause = (
                     f"a {error.kind.__name__} is not plain data; convert it, or annotate it with "
@@ -189,7 +196,7 @@ class Function:
         return stored
 
     def _read(self, whole: Mapping[str, Any], parameter: str, label: str, stored: Any) -> Any:
-        """Return the value that `stored` stands for. whole: the job or the record that has it."""
+        """Decode one argument or result. whole: the job or the record that contains `stored`."""
         codec, typed = self._codecs[parameter], whole.get("typed", ())
         if parameter in self._aliased and label not in typed:
             codec = _AUTO
@@ -202,12 +209,14 @@ class Function:
         if had_bytes and had_bytes != has_bytes:
             raise ValueError(f"{_what(label)} was stored by another annotation, which had bytes")
         if not _is_binary(stored):
-            # Encoding refuses a str in the place of bytes, which decoding would take for base 64.
+            # The annotation has gained bytes since the job was stored. Decoding would take a stored
+            # str for base 64, so encode the value first, which refuses such a str.
             if has_bytes and not had_bytes and codec is not _AUTO:
                 return codec.decode(codec.encode(stored))
             return codec.decode(_dumps(stored).encode())
         data = b64decode(stored[_BINARY])
-        if codec is not _AUTO and label not in typed:  # the annotation is newer than the job
+        if codec is not _AUTO and label not in typed:
+            # The job was stored as "auto", before the parameter got its annotation.
             data = codec.encode(_AUTO.decode(data))
         return codec.decode(data)
 
@@ -227,7 +236,7 @@ def _json(stored: dict[str, object], typed: Mapping[str, str]) -> bytes:
 
 
 def _embedded(data: bytes) -> object:
-    """Return what stands for an encoding inside JSON."""
+    """Return encoded bytes as a part of a JSON document: parsed if they are JSON, else base 64."""
     with suppress(ValueError, RecursionError):
         parsed = loads(data)
         if _dumps(parsed).encode() == data and not _is_binary(parsed):
@@ -244,7 +253,7 @@ def _is_binary(stored: object) -> bool:
 
 
 def _kind_of(annotation: object, names: dict[str, Any]) -> object:
-    """Return the type that an annotation names. names: those of its module."""
+    """Evaluate an annotation with `names`, its module's globals; return Any if that fails."""
     with ignoring(Exception):  # it may have names that exist only for type checkers
         return resolved(annotation, names)
     return Any
@@ -259,7 +268,8 @@ def _names_in(kind: object, outer: tuple[object, ...] = ()) -> list[str]:
         return []
     origin = get_origin(kind)
     inner = list(get_args(kind)[: 1 if origin is Annotated else None])
-    with suppress(NameError):  # what a NewType or an alias stands for
+    # Include the type behind a NewType or an alias, if it can be evaluated.
+    with suppress(NameError):
         inner += [getattr(kind, at) for at in ("__supertype__", "__value__") if hasattr(kind, at)]
     names = [name for each in inner for name in _names_in(each, (*outer, kind))]
     if inner and origin in (None, Annotated, Union, UnionType):
@@ -269,7 +279,8 @@ def _names_in(kind: object, outer: tuple[object, ...] = ()) -> list[str]:
 
 
 def _codec_of(kind: Any) -> Codec[Any]:
-    if kind in (str, bytes):  # whose own codecs write no JSON
+    # The usual codecs for str and bytes write raw bytes, but a job needs JSON.
+    if kind in (str, bytes):
         shape = shape_of(kind)
         return Codec(
             lambda value: _dumps(shape.write(value)).encode(),

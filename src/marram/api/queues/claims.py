@@ -44,14 +44,17 @@ A shorter reply has claimed nothing, but further jobs may be ready.
 """
 
 _REQUEUE_NS: Final = 10**9  # how long a due job may go unnoticed while other jobs are ready
-_UNDECODABLE_DELAY_S: Final = 60.0  # so that its attempts outlast a deployment
+# An undecodable job is retried this slowly, so that its attempts last until new code is deployed.
+_UNDECODABLE_DELAY_S: Final = 60.0
 
 
 class Claims:
-    """See the module's header."""
+    """Takes the jobs of one queue, and undoes claims whose outcome is unknown."""
 
     def __init__(self, terms: Terms) -> None:
-        terms.db._load_for_threads()  # for a worker's, and not between a claim and its renewal
+        # Import now what a worker's threads will need. A later import could delay the first renewal
+        # of a lease.
+        terms.db._load_for_threads()
         self.terms = terms
         self._steps = terms.steps
         self._clock = terms.db._clock
@@ -83,7 +86,10 @@ class Claims:
         return self._claim(steps.TAKE_BESIDE_SUSPECT, (self.terms.attempts or ATTEMPTS,), True, 0)
 
     async def complete_and_claim(self, job: Delivery[V]) -> Claimed:
-        """Complete a job. If the same step can, claim one that was not lost. Raises JobLost."""
+        """Complete a job, and claim the next one in the same step if possible.
+
+        This never claims a job whose last worker was lost. Raises JobLost.
+        """
         if self.terms.sql is not None or self._clock.monotonic_ns() >= self._requeue_at_ns:
             await job.done()
             return []
@@ -95,18 +101,21 @@ class Claims:
     async def deliver(
         self, claimed: Claimed, values: Codec[V], *, skips: bool = True
     ) -> Delivery[V] | None:
-        """Return the job that a step has claimed, if it has. One that cannot be decoded is retried.
+        """Return the Delivery for a step's reply; None if the step has claimed no job.
 
+        A job that cannot be decoded is returned to the queue for a retry.
         skips: log such a job and return None, instead of raising WrongType.
         """
         if len(claimed) < 3:
             return None
         id_, state, data = claimed
         job: Delivery[V] = Delivery(self.terms, id_, state)
-        job.keep()  # first, because a program's own codec may be slow
+        # Start renewing before decoding, because a program's own codec may be slow.
+        job.keep()
         try:
             job.value = decoded(values, data, id_.decode())
-        except BaseException as error:  # and may raise anything
+        except BaseException as error:
+            # A program's own codec may raise any exception.
             job.lease.end()
             if not isinstance(error, Exception):
                 raise
@@ -115,7 +124,8 @@ class Claims:
                 raise
             reason = f"cannot be decoded: {error.__cause__ or error}"
             logger.error("%s %s", job, reason)
-            with suppress(Error):  # otherwise the lease expires
+            # If the retry fails, the job returns to the queue when its lease expires.
+            with suppress(Error):
                 await job.retry(max(_UNDECODABLE_DELAY_S, job.backoff_s), reason)
             return None
         return job
@@ -147,8 +157,8 @@ class Claims:
     async def undo(self) -> None:
         """Undo the claims whose outcome is not known. No handler has seen their jobs."""
         for holder in self._in_doubt.copy():
-            # A server of 0.6 does not remember an undo. It can run the claim just after the first
-            # one, but has noticed the close of the claim's connection before the second.
+            # Undo twice. A server of 0.6 does not remember an undo, and can run the claim just
+            # after the first. By the second, it has noticed that the claim's connection is closed.
             for _ in range(2):
                 await self._steps.run_pages(steps.UNTAKE, holder)
             self._in_doubt.discard(holder)
@@ -187,7 +197,9 @@ class Claims:
                 self._requeue_at_ns, wait_s = 0, 0
             elif found or not (wait_s or time_left() > 0):
                 return found
-            else:  # after the timeout, a last attempt finds what became due during the wait
+            else:
+                # After the timeout, wait_s is 0: one last attempt finds a job that became due
+                # during the wait.
                 wait_s = max(0, min(time_left(), max(1.0, self.terms.lease_s / 3)))
 
     async def _requeue(self) -> None:

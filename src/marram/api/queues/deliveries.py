@@ -56,17 +56,21 @@ ATTEMPTS: Final = 5
 DONE_TEXT: Final = "is done"
 
 _BACKOFF_MAX_S: Final = 3600.0
-# A server hangs up on a request above its limit, and a result above max_bytes never has room.
-# Both errors may also pass, so a result gets a few seconds.
+# A result that is too large looks like a transient error: a server disconnects above its request
+# limit, and a store stays full above max_bytes. So storing a result is retried this often, for a
+# few seconds, before the job becomes dead.
 _REFUSALS_MAX: Final = 8
-_RELEASES_MAX: Final = 10  # by `with`, so that a handler that always exits runs out of attempts
+# `with job` releases a job at most this often, so that a handler that always exits runs out of
+# attempts.
+_RELEASES_MAX: Final = 10
 
 
 class Terms(NamedTuple):
-    """What the jobs of one queue object share.
+    """The handle and the settings that all jobs of one queue object share.
 
-    sql: the store's own way to add and take jobs, if it has one. Its commit_if() is one round trip.
-    attempts: as queue() was given them.
+    sql: PostgreSQL's own statements to add and take jobs; None on other stores. With these,
+    commit_if() takes one round trip.
+    attempts: the argument of queue(), which may be None.
     """
 
     db: AnyHandle
@@ -111,7 +115,8 @@ class Delivery(Generic[V]):
         self.keep_ms = 0
         self.record: bytes | None = None
         self._forks = fork_count()
-        self._refusals = 0  # of that result
+        # This counts how often the store has refused `record`.
+        self._refusals = 0
         self._transaction: AnyTransaction | None = None  # of the last done(on=...)
 
     def __str__(self) -> str:
@@ -121,13 +126,16 @@ class Delivery(Generic[V]):
 
     @property
     def has_ended(self) -> bool:
-        """Whether it has been ended, or will be by a transaction that has not failed."""
+        """Whether the job has ended, or will end with a transaction that has not failed."""
         on = self._transaction
         return bool(self.ending) or (on is not None and on._shows_writes)
 
     @property
     def failure(self) -> Error | None:
-        """Why it must not be completed although its handler has returned: its effect is missing."""
+        """An error if the transaction of done(on=...) did not commit; else None.
+
+        The job must then fail although its handler has returned, because its writes are missing.
+        """
         on = self._transaction
         if on is None or on._is_repeated or self.has_ended:
             return None
@@ -135,25 +143,25 @@ class Delivery(Generic[V]):
 
     @property
     def is_overdue(self) -> bool:
-        """Whether it is past its time limit."""
+        """Whether the job is past its time limit."""
         deadline_ns = self.deadline_ns
         return deadline_ns is not None and self.terms.db._clock.monotonic_ns() >= deadline_ns
 
     @property
     def should_stop(self) -> bool:
         """See Job."""
-        # A forked child sees none of the renewals, so it cannot tell.
+        # A forked child does not see the renewals, so it cannot tell whether the lease is lost.
         is_lost = self.lease.is_lost and not self.has_ended and fork_count() == self._forks
         return self.is_asked_to_stop or self.is_overdue or is_lost
 
     @property
     def is_suspect(self) -> bool:
-        """Whether it may have killed its last workers."""
+        """Whether the job may have crashed its previous workers."""
         return is_suspect(self.id_, self._deliveries, self.terms.attempts or ATTEMPTS)
 
     @property
     def backoff_s(self) -> float:
-        """The delay of its retry."""
+        """The seconds until the job's next retry."""
         first_s = self.terms.backoff_s
         doubled_s = first_s * 2.0 ** min(self._deliveries.attempts - 1, 40)
         return min(doubled_s, max(first_s, _BACKOFF_MAX_S))
@@ -170,7 +178,7 @@ class Delivery(Generic[V]):
     # -- ending it ---------------------------------------------------------------------------------
 
     def completion(self) -> tuple[Argument, ...]:
-        """Return the arguments of the step that completes it. Raises InvalidArgument."""
+        """Return the arguments of the step that completes the job. Raises InvalidArgument."""
         if not self.keep_ms:
             return self.id_, self.attempt
         if self.record is None:
@@ -209,7 +217,8 @@ class Delivery(Generic[V]):
         end = traceback[-TRACEBACK_CHARS:].encode("utf-8", "replace")
         try:
             found = await self.terms.steps.run(BURY, (*args, end))
-        except InvalidArgument:  # the store's values have a lower limit
+        except InvalidArgument:
+            # The traceback exceeds the store's max_value_bytes, so leave it out.
             found = await self.terms.steps.run(BURY, (*args, b""))
         self.ended(found, "is dead")
         logger.warning("%s is dead: %.200s", self, reason or "it has no attempts left")
@@ -236,7 +245,7 @@ class Delivery(Generic[V]):
         self.ended(await self.terms.steps.run(RELEASE, args), "is released")
 
     async def abandon(self, stack: str) -> None:
-        """End a job whose handler has not returned. stack: where that is."""
+        """End a job whose handler has not returned. stack: the handler's present stack trace."""
         if self.is_overdue:
             await self.retry(None, self._late_reason(), stack)
         else:
@@ -249,7 +258,7 @@ class Delivery(Generic[V]):
         error = self.failure if error is None else error
         try:
             if error is not None:
-                # Also after done(on=...), because that transaction may yet fail.
+                # End the job even after done(on=...), because that transaction may still fail.
                 with suppress(Error):
                     if isinstance(error, Exception) or self.is_overdue:
                         await self.fail(error)
@@ -265,9 +274,9 @@ class Delivery(Generic[V]):
     async def patiently(
         self, end: Callable[[], Awaitable[T]], gives_up: Callable[[], bool]
     ) -> T | None:
-        """Return what one of the ways to end the job returns. Repeat it after errors that pass.
+        """Call end(), which ends the job, and return its result. Retry after transient errors.
 
-        Returns None if the job was lost, or once gives_up() is true after such an error.
+        Returns None if the job was lost, or if gives_up() is true after such an error.
         """
         outage = None
         try:
@@ -287,12 +296,13 @@ class Delivery(Generic[V]):
             self.lease.end()
         if outage is None:
             logger.warning("%s was lost before its end, and may run again", self)
-        else:  # an earlier attempt may have committed
+        else:
+            # JobLost may only mean that an attempt during the outage has committed.
             self.ending = "has ended or was lost during an outage"
         return None
 
     def ended(self, was_taken: object, ending: str) -> None:
-        """Take the reply of a step that ends the job."""
+        """Record the reply of a step that ends the job. Raises JobLost if the job was not taken."""
         self.lease.end()
         if not was_taken:
             raise self._lost()
@@ -301,7 +311,10 @@ class Delivery(Generic[V]):
     # -- private -----------------------------------------------------------------------------------
 
     async def _complete_unread(self) -> bool:
-        """Write what the step done() or succeed() would, if the job's state is as it was taken."""
+        """Complete the job in one conditional commit; return False if its state has changed.
+
+        This writes the same keys as the step done() or succeed().
+        """
         db, keys = self.terms.db, self.terms.keys
         taken, value = keys.taken + self.id_, keys.job + self.id_
         writes: dict[bytes, bytes | None] = {taken: None, self._lease_key: None, value: None}
@@ -369,7 +382,9 @@ def traceback_of(error: BaseException) -> str:
     """Return an exception's traceback as text."""
     try:
         return "".join(format_exception(error))
-    except Exception:  # as for a class whose __getattr__() raises KeyError
+    except Exception:
+        # format_exception() fails for some classes, such as one whose __getattr__() raises
+        # KeyError.
         return "".join(format_tb(error.__traceback__)) + reason_of(error)
 
 

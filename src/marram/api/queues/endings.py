@@ -36,13 +36,13 @@ if TYPE_CHECKING:
     import asyncio
 
 _feeds: Final[WeakValueDictionary[tuple[object, ...], _SharedFeed]] = WeakValueDictionary()
-"""By process, event loop, handle and queue. A feed lasts for as long as a caller waits on it."""
+"""The feed for each process, event loop, handle and queue, for as long as a caller waits on it."""
 
 
 async def wait_for_end(terms: Terms, id_: bytes, wait_s: float) -> list[bytes]:
-    """Return the reply of look_up() if the job has ended. Else wait up to so long, and return [].
+    """Return the reply of look_up() if the job has ended; else wait for `wait_s`, and return [].
 
-    It can return sooner, so look again.
+    The wait can end early, so the caller must look the job up again.
     """
     db = terms.db
     waiter, left_s = _Waiter(terms.keys.job + id_, db._is_async), countdown(wait_s, db._clock)
@@ -62,7 +62,10 @@ async def wait_for_end(terms: Terms, id_: bytes, wait_s: float) -> list[bytes]:
 
 
 class _Waiter:
-    """One caller. key: that of its job's value. is_due: it has to look at its job again."""
+    """A caller that waits for a job.
+
+    key: the key of the job's value. is_due: the caller must look its job up again.
+    """
 
     def __init__(self, key: bytes, is_async: bool) -> None:
         self.key = key
@@ -77,8 +80,9 @@ class _Waiter:
             self._woken = threading.Event()
 
     def wake(self) -> None:
-        """End its sleep, or else its next one."""
-        with suppress(RuntimeError):  # its loop is closed, and its task is being collected
+        """End the waiter's sleep. If it is not sleeping, its next sleep returns at once."""
+        # The waiter's event loop may be closed already.
+        with suppress(RuntimeError):
             self._woken.set()
 
     async def sleep(self, seconds: float) -> None:
@@ -95,15 +99,19 @@ class _Waiter:
 
 
 class _SharedFeed:
-    """See the module's header."""
+    """One change feed of a queue, which a leading waiter reads for all waiters."""
 
     def __init__(self, terms: Terms) -> None:
         self._db = terms.db
         self._root = terms.keys.root
         self._waiters: dict[bytes, set[_Waiter]] = {}  # by key
         self._leader: _Waiter | None = None
-        self._changing = threading.RLock()  # guards both; a finalizer may leave() meanwhile
-        self._candidates: dict[_Waiter, None] = {}  # those in wait(); changed by atomic operations
+        # This lock guards _waiters and _leader. It is reentrant, because a finalizer may call
+        # leave() while it is held.
+        self._changing = threading.RLock()
+        # These waiters are in wait(), and can become the leader. Each change is atomic, so the dict
+        # needs no lock.
+        self._candidates: dict[_Waiter, None] = {}
         self._after: str | Position | None = None  # where the next leader continues
 
     def join(self, waiter: _Waiter) -> None:
@@ -114,7 +122,10 @@ class _SharedFeed:
     async def wait(
         self, waiter: _Waiter, seen: Position | None, left_s: Callable[[], float]
     ) -> None:
-        """Lead or sleep, until the waiter is due or the time is up. seen: where it has looked."""
+        """Read the feed or sleep, until the waiter is due or the time is up.
+
+        seen: the position at which the waiter has looked its job up.
+        """
         try:
             while not waiter.is_due and left_s() > 0:
                 self._candidates[waiter] = None
@@ -124,13 +135,17 @@ class _SharedFeed:
                     return await self._lead(waiter, seen, left_s)
                 await waiter.sleep(sleep_limit_s(self._db._clock, left_s()))
         finally:
-            if self._leader is waiter:  # before any call, so that no interrupt can prevent it
+            # Resign before any function call, at which a signal handler could interrupt.
+            if self._leader is waiter:
                 self._leader = None
             self._candidates.pop(waiter, None)
         return None
 
     def leave(self, waiter: _Waiter) -> None:
-        """Remove a waiter. If there is no leader, wake the newest, which tends to stay longest."""
+        """Remove a waiter. If there is no leader, wake the newest candidate to take over.
+
+        The newest is chosen because it will probably wait the longest.
+        """
         with self._changing:
             same = self._waiters.get(waiter.key, set())
             same.discard(waiter)
@@ -159,12 +174,13 @@ class _SharedFeed:
                         return
             finally:
                 source.close()
-        except (LogGone, Unsupported):  # so all waiters poll
+        except (LogGone, Unsupported):
+            # There is no feed. Without a position, the next leader wakes all waiters, so they poll.
             self._after = None
             await pause(self._db, max(0, min(left_s(), POLL_S)))
 
     def _take(self, event: Event) -> None:
-        """Wake the waiters that a change concerns. A lost worker is rare, and concerns all."""
+        """Wake the waiters that an event concerns. An expired lease is rare, and wakes them all."""
         if event.kind == "delete_range" or (event.is_expired and b"}/held/" in event.key):
             self._make_due(None)
         elif event.kind == "delete":

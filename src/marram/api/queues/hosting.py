@@ -70,9 +70,9 @@ def set_result(job: Job[bytes], task: str, record: bytes, keep_ms: int) -> None:
 
 
 def complete(job: Job[bytes], commit: Callable[[], object]) -> bool:
-    """Call what completes the job, and again after errors that pass.
+    """Call commit(), which completes the job, and retry it after transient errors.
 
-    Returns True if that has returned. Otherwise only the store knows whether the job is complete.
+    Returns True if commit() has returned. After False, the job may or may not be complete.
     """
 
     async def end() -> bool:
@@ -83,6 +83,6 @@ def complete(job: Job[bytes], commit: Callable[[], object]) -> bool:
 
 
 def run_as_process(worker: Worker) -> None:
-    """Run a worker that is all that this process does. A handler that outlasts it ends both."""
+    """Run a worker as the process's only work. A handler that blocks its stop ends the process."""
     worker._plan.owns_process = True
     worker.run()

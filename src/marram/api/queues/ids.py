@@ -19,7 +19,8 @@ from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.env import posix_env
 
 _numbers: Final = count()
-_restarts_ms: Final[dict[int, int]] = {}  # one item for a million jobs
+# This has the time of each wrap-around of the job numbers, so one item for a million jobs.
+_restarts_ms: Final[dict[int, int]] = {}
 _HOST: Final = posix_env().hostname().encode("utf-8", "replace")[:255]
 
 
@@ -27,7 +28,8 @@ def stamp(wall_ms: Callable[[], int]) -> tuple[int, int]:
     """Return the time and the number of a new job, which sort after those of the last one."""
     restarts, number = divmod(next(_numbers), 10**6)
     now_ms = wall_ms()
-    # In the millisecond in which the numbers start over, the low ones count for the next.
+    # In the millisecond of a wrap-around, the new low numbers would sort before the old high ones.
+    # So give them the next millisecond.
     if restarts and now_ms == _restarts_ms.setdefault(restarts, now_ms):
         now_ms += 1
     return now_ms, number
@@ -47,7 +49,8 @@ def new_id(
     if unique is not None:
         digest = blake2b(unique.encode("utf-8", "surrogatepass"), digest_size=16)
         id_ += b"-u" + digest.hexdigest().encode()
-    return id_ if attempts is None else b"%s-x%d" % (id_, attempts)  # last, where 0.4 reads it
+    # The attempts must come last, because release 0.4 reads them there.
+    return id_ if attempts is None else b"%s-x%d" % (id_, attempts)
 
 
 def new_holder() -> bytes:

@@ -1,4 +1,4 @@
-"""The pauses between a queue's attempts, while its store has an error that passes by itself.
+"""The pauses between a queue's attempts while its store has a transient error.
 
 take() waits for a server that is away. A worker also waits for one that refuses its writes for a
 while. Any other error needs an operator, or is the program's own, and ends both.
@@ -20,19 +20,19 @@ logger: Final = logging.getLogger("marram.queue")
 
 
 def is_too_long(error: Error) -> bool:
-    """Whether the store or its server has refused a write, as it does above its limits of size."""
+    """Return whether this is an error that a store or server gives for an oversized write."""
     return isinstance(error, InvalidArgument) or str(error).startswith("ERR Protocol error")
 
 
 class Outage:
-    """A series of errors that pass. Its first one is logged."""
+    """A series of transient errors, of which only the first is logged."""
 
     def __init__(self, queue_name: str) -> None:
         self._queue_name = queue_name
         self._pause_s: Callable[[], float] | None = None
 
     def note(self, error: Error) -> None:
-        """Begin or continue the outage. Raises the error if it will not pass."""
+        """Begin or continue the outage. Raises `error` if it is not transient."""
         if not is_passing(error):
             raise error
         if self._pause_s is None:

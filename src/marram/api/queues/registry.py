@@ -23,7 +23,7 @@ from marram.foundation.arguments import Duration, to_seconds
 
 
 class Registry:
-    """See the module's header. is_async: whether its tasks are coroutine functions."""
+    """The tasks of a queue, by name. is_async: whether they are coroutine functions."""
 
     def __init__(self, *, is_async: bool) -> None:
         self._is_async = is_async
@@ -69,7 +69,8 @@ class Registry:
         first = []
         if function.takes_job:
             first.append(as_job(job))
-            if function.returns_none:  # so the task can complete its job itself
+            if function.returns_none:
+                # The result is known in advance. Record it now, so that the task can call done().
                 job.record = function.encode_result(None)
         value = function.call(*first, *args, **kwargs)
         if self._is_async:
@@ -83,7 +84,8 @@ def _record(function: Function, job: Delivery[Any], value: object) -> None:
         try:
             job.record = function.encode_result(value)
         except Exception:
-            job.may_retry = False  # the task has done its work, and would return the same again
+            # Don't retry: the task has done its work, and would return the same unstorable result.
+            job.may_retry = False
             raise
 
 
@@ -96,10 +98,11 @@ async def _record_awaited(
 
 
 def _redefines(call: Callable[..., Any], former: Callable[..., Any]) -> bool:
-    """Whether a function's `def` has been compiled again, as in a notebook or by a reload.
+    """Return whether `call` is a recompiled `former`, as in a notebook or after a reload.
 
-    Closures and methods of one `def` share its code. Of two `def`s in one file, the first is a
-    constant of the code that is defining the second.
+    Two other cases have the same name, and return False. Closures and methods from one `def` share
+    a code object. With two `def`s in one file, the first one's code is a constant of a running
+    frame, which is defining the second.
     """
     new, old = inspect.unwrap(call), inspect.unwrap(former)
     if not (inspect.isfunction(new) and inspect.isfunction(old)) or new.__code__ is old.__code__:

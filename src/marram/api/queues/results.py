@@ -74,7 +74,8 @@ async def look_up(terms: Terms, job_id: str, wait_s: float = 0) -> Found | None:
     deliveries = read_deliveries(state)
     if name == b"lost":
         deliveries.reason = LOST
-        with suppress(Error):  # such as on a replica
+        # If the job cannot be buried, as on a replica, still report that it has failed.
+        with suppress(Error):
             if not await terms.steps.run(BURY, (id_, deliveries.times, LOST.encode(), b"")):
                 return await look_up(terms, job_id)  # its worker has ended it after all
             log_lost(terms, id_, is_dead=True)

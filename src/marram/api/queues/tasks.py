@@ -85,7 +85,8 @@ class AnyTask:
         self._queue = queue
         self._function = function
         self._options = options
-        self._original: AnyTask | None = None  # if using() has made this one
+        # In a copy that using() has made, this is the task without options.
+        self._original: AnyTask | None = None
         update_wrapper(self, function.call, updated=())
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
@@ -107,7 +108,8 @@ class AnyTask:
     ) -> Self:
         """Return this task with options for enqueue(), which are those of the queue's put().
 
-        unique: counts for each task. A call that is not added gets the result of the waiting one.
+        unique: each task has its own unique keys. If a call with this key is already waiting,
+        enqueue() adds no job, and returns the result of that call.
         """
         given = zip((delay, on, attempts, unique, ahead), self._options, strict=True)
         options = Options._make(former if new is None else new for new, former in given)
@@ -121,7 +123,8 @@ class AnyTask:
 
     def __reduce__(self) -> str | tuple[object, ...]:
         """Pickle it by its name in its module, as the function would be, and its options."""
-        if self._options.on is not None:  # its jobs would go to a copy that is never committed
+        # A copy of the transaction or batch would never be committed, and its jobs would be lost.
+        if self._options.on is not None:
             raise InvalidType(f"the task {self.name} cannot be pickled or copied with on=")
         if self._original is not None:
             return partial(self._original.using, **self._options._asdict()), ()

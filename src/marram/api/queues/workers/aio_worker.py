@@ -123,7 +123,8 @@ class _Tasks(Shell):
         slot.runner = task = asyncio.create_task(_outcome(route, job))
         self._handlers.add(task)
         task.add_done_callback(self._handlers.discard)
-        await asyncio.wait([task])  # which, if it is cancelled, does not wait for the handler
+        # Unlike `await task`, a cancelled wait() returns without waiting for the handler.
+        await asyncio.wait([task])
         return asyncio.CancelledError() if task.cancelled() else task.result()
 
     def interrupt(self, slot: Slot) -> None:
@@ -151,7 +152,8 @@ async def _outcome(route: Route, job: Delivery[object]) -> BaseException | None:
             raise InvalidType("the handler is no coroutine function: use marram.Worker")
         if (returned := await result) is not None:
             check_has_run(returned)
-    except KeyboardInterrupt:  # a signal handler of the program's has raised it here
+    except KeyboardInterrupt:
+        # This comes from a signal handler, and is not a failure of the job.
         raise
     except BaseException as error:
         failure = error

@@ -80,7 +80,7 @@ class Plan:
         self.schedules.append(schedule)
 
     def check(self) -> None:
-        """Raise InvalidArgument if a run would have nothing to do, and Closed if it could not."""
+        """Raise InvalidArgument without a queue or schedule, and Closed for a closed handle."""
         if not (self.routes or self.schedules):
             raise InvalidArgument("this worker has no queue and no schedule")
         served = [route.claims.terms for route in self.routes]
@@ -102,7 +102,7 @@ class Plan:
 
     @contextmanager
     def running(self, signals: bool, cut_off: Callable[[], None] = _nothing) -> Iterator[None]:
-        """The time of one run.
+        """Mark the worker as running, and handle its signals, for the duration of a block.
 
         signals: on the main thread, SIGTERM or SIGINT begins the grace period; a second ends it.
         cut_off: called in the handler of that second signal.
@@ -122,7 +122,8 @@ class Plan:
             undo.callback(self._end)
             if signals and threading.current_thread() is threading.main_thread():
                 for number in system.STOP_SIGNALS:
-                    if signal.getsignal(number) is not None:  # else C code has it, for good
+                    # None means a handler installed by C code, which could not be restored.
+                    if signal.getsignal(number) is not None:
                         undo.callback(handle_signal(number, on_signal))
             yield
 

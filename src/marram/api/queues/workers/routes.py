@@ -46,7 +46,7 @@ def route_of(
     handler: Callable[[J], object] | None,
     as_job: Callable[[Delivery[Any]], J],
 ) -> Route:
-    """as_job: Job or AsyncJob. Raises InvalidArgument."""
+    """Return the Route for a queue. as_job: Job or AsyncJob. Raises InvalidArgument."""
     if (tasks := queue._tasks) is not None:
         if handler is not None:
             raise InvalidArgument(f"the queue {queue.name!r} has tasks, so it takes no handler")

@@ -40,13 +40,17 @@ from marram.errors import Error, JobLost, WorkerStuck
 from marram.foundation.env import posix_env
 
 _TICK_S: Final = 0.05
-_IDLE_S: Final = 1.0  # the longest wait of a watcher or the keeper, which may outlive the run
+# A watcher or the keeper waits at most this long, and so outlives the run by no more.
+_IDLE_S: Final = 1.0
 _SETTLE_S: Final = 3.0  # how long the end of a run waits for the steps in flight
 _SWEEP_S: Final = 60.0
 
 
 class _Source:
-    """A queue in this run. to_watch: True gives it to its watcher, and False ends that."""
+    """A queue in this run.
+
+    to_watch: the inbox of its watcher. True makes the watcher wait for a job, and False ends it.
+    """
 
     def __init__(self, route: Route, to_watch: Inbox[bool]) -> None:
         self.route = route
@@ -57,7 +61,7 @@ class _Source:
 
 
 class Run:
-    """See the module's header."""
+    """One call of a worker's run(), with its slots, watchers, keeper and supervisor."""
 
     def __init__(self, plan: Plan, shell: Shell, until_empty: bool) -> None:
         self._plan = plan
@@ -125,7 +129,7 @@ class Run:
                 job.lease.end()
 
     async def _settle(self, abandoned: list[tuple[Delivery[object], str]]) -> None:
-        """Leave no job taken. A store that fails is not asked again, and the others still are."""
+        """End the abandoned jobs, and undo uncertain claims. Skip a store after its first error."""
         left_s = countdown(_SETTLE_S)
         while self._slots.are_stepping and left_s() > 0:
             await self._shell.sleep(_TICK_S / 10)
@@ -152,7 +156,8 @@ class Run:
             except KeyboardInterrupt:  # it reaches the caller of run() by itself
                 raise
             except BaseException as error:
-                if not self._slots.is_closed:  # from then on, the run cancels its coroutines
+                # Once the slots are closed, the run cancels its coroutines, which is no failure.
+                if not self._slots.is_closed:
                     self._failure = self._failure or error
                     self._plan.stop()
 
@@ -179,11 +184,13 @@ class Run:
                 self._slots.free(slot)
             if self._slots.are_spent:
                 self._plan.on_spent()
-        self._line.put_nowait(None)  # for the next slot
+        # Pass the None on, so that the next slot ends too.
+        self._line.put_nowait(None)
 
     async def _claim(self, slot: Slot, source: _Source) -> Delivery[object] | None:
         """Try once to claim a job, and pass the queue on to the line or to its watcher."""
-        # A late job may soon end the run. That would cut off a new one.
+        # Claim nothing while a job is past its time limit. If that job is stuck, the run ends, and
+        # would cut off the new job.
         while self._slots.is_any_late and self._slots.may_start:
             await self._shell.sleep(_TICK_S)
         if not self._slots.may_start:
@@ -203,7 +210,7 @@ class Run:
         return await source.claims.deliver(claimed, source.route.values)
 
     async def _claim_lost(self, slot: Slot, source: _Source) -> Claimed:
-        """Claim a job that may be a suspect. A second suspect waits, so that others come first."""
+        """Claim a job whose worker was lost. If a suspect already runs, delay a further suspect."""
         if self._slots.reserve_for_suspect(slot):
             return await source.claims.claim(0)
         claimed = await source.claims.claim_beside_suspect()
@@ -244,7 +251,7 @@ class Run:
         return []
 
     def _gives_up(self, source: _Source, job: Delivery[object]) -> bool:
-        """Whether a slot waits no longer for the store of a job that it cannot end."""
+        """Return whether a slot should stop trying to end a job whose store is away."""
         return self._is_over or (job.lease.is_lost and self._others_wait(source))
 
     def _others_wait(self, source: _Source) -> bool:
@@ -268,7 +275,8 @@ class Run:
             await self._shell.sleep(pause_s)
         try:
             if await source.claims.wait(_IDLE_S):
-                return True  # an outage lasts until a claim succeeds: it may refuse only writes
+                # Only a successful claim ends the outage, because the store may refuse only writes.
+                return True
             source.outage.end()
         except Error as error:
             source.outage.note(error)
@@ -277,14 +285,18 @@ class Run:
     # -- the keeper --------------------------------------------------------------------------------
 
     async def _keep(self) -> None:
-        """Try each chore once in a round, so that a store that is away holds up no other."""
+        """Fire schedules, sweep unique keys, and stop the run if `until_empty` asks for that.
+
+        Each chore is tried once per round, so a store that is away does not hold up the others.
+        """
         sweep_in_s = countdown(0)
         while not self._slots.is_stopping:
             waits_s = [await schedule.keep() for schedule in self._plan.schedules]
             if sweep_in_s() <= 0:
                 sweep_in_s = countdown(_SWEEP_S)
                 for source in self._sources:
-                    with suppress(Error):  # a lasting one ends the queue's claims, too
+                    # A permanent error also makes the queue's claims fail, which report it.
+                    with suppress(Error):
                         await source.claims.sweep()
             if self._until_empty and await self._is_empty() and self._slots.may_start:
                 self._plan.on_empty()
@@ -293,7 +305,10 @@ class Run:
             await self._shell.sleep(min([_TICK_S if self._until_empty else _IDLE_S, *waits_s]))
 
     async def _is_empty(self) -> bool:
-        """Whether no job is ready or taken, and no handler has run meanwhile, which may put one."""
+        """Return whether no job is ready or taken.
+
+        It is False if a handler has run during the check, because that handler may have put a job.
+        """
         started = self._slots.started
         if not self._slots.are_free or posix_env().monotonic_ns() < self._suspects_due_ns:
             return False

@@ -55,7 +55,8 @@ class Schedule:
         self._times = times
         self._outage = Outage(terms.name)
         self._stored_ms = 0  # when it last fired, as far as this worker knows
-        self._next_ms = 0  # so the first step only finds out when it last fired
+        # With 0, the schedule is due at once, and its first step only reads the last firing.
+        self._next_ms = 0
 
     def __str__(self) -> str:
         return f"schedule {self.name!r} for the queue {self.terms.name!r}"
@@ -88,7 +89,10 @@ class Schedule:
         self._count_from(int(found[0]))
 
     async def _rewind(self) -> None:
-        """Correct the record, because this worker may be gone by the next time."""
+        """Move a stored firing from the future to now.
+
+        The store is corrected too, because another worker may have to fire the next time.
+        """
         key = self.terms.keys.schedule + self._key
 
         def rewind(t: Keys) -> int:
@@ -119,7 +123,7 @@ def times_of(every: Duration | None, cron: str | None, zone: str | tzinfo) -> Ti
 
 
 def _cron_times(cron: str | None, zone: tzinfo) -> Times:
-    """Raises Unsupported if the package is missing."""
+    """Return the times of a cron expression. Raises Unsupported without the package cronsim."""
     try:
         from cronsim import CronSim, CronSimError
     except ModuleNotFoundError as error:
@@ -129,7 +133,7 @@ def _cron_times(cron: str | None, zone: tzinfo) -> Times:
 
     def times(after_ms: int) -> int:
         found = CronSim(cron, datetime.fromtimestamp(after_ms // 1000, zone))
-        # Asked within an hour that the clocks repeat, it may answer with a time that has passed.
+        # In the hour that repeats when summer time ends, CronSim may yield a time in the past.
         times_ms = (round(time.timestamp() * 1000) for time in found)
         return next((time_ms for time_ms in times_ms if time_ms > after_ms), FOR_EVER_MS)
 
@@ -149,7 +153,8 @@ def _zone_of(zone: str | tzinfo) -> tzinfo:
         if name is None:
             return zone
         zone = str(name)
-    if zone == "UTC":  # which needs no database of time zones
+    # UTC must work even without a database of time zones.
+    if zone == "UTC":
         return UTC
     from zoneinfo import ZoneInfo
 

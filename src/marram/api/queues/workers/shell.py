@@ -77,7 +77,10 @@ class Shell(Protocol):
 
 
 def check_has_run(returned: object) -> None:
-    """Raise InvalidType if a handler has only returned its work. A decorator can hide that."""
+    """Raise InvalidType if a handler has returned a generator or coroutine that never ran.
+
+    A decorator can hide such a handler from the checks at the worker's creation.
+    """
     if inspect.isasyncgen(returned) or (
         inspect.isgenerator(returned) and inspect.getgeneratorstate(returned) == inspect.GEN_CREATED
     ):

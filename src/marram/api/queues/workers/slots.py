@@ -122,7 +122,10 @@ class Slots:
             self._move(slot, State.CLAIMING)
 
     def reserve_for_suspect(self, slot: Slot) -> bool:
-        """Return whether a slot may claim a suspect. No other may until its end is stored."""
+        """Reserve the right to claim a suspect, and return whether this slot has it.
+
+        No other slot gets that right until the suspect's end is stored.
+        """
         with self._lock:
             self._for_suspect = self._for_suspect or slot
             return self._for_suspect is slot
@@ -183,7 +186,10 @@ class Slots:
             self._for_suspect = None
 
     def _report_deadline(self) -> None:
-        """Report when a job will be stuck. That cannot wait for a tick: C code may keep the GIL."""
+        """Pass on_deadline the earliest time at which a running job will count as stuck.
+
+        This cannot wait for the supervisor's tick, because a handler in C code may keep the GIL.
+        """
         plan = self._plan
         if plan.on_deadline is not None:
             deadlines = [job.deadline_ns for _, job in self.running() if job.deadline_ns]

@@ -32,7 +32,8 @@ from marram.foundation.env.forks import exit_child, fork_count
 
 T = TypeVar("T")
 
-# Signal handlers run on the main thread, which is not woken if another thread gets the signal.
+# A wait wakes this often. If another thread receives a signal, the main thread is not woken, but it
+# must run the signal's handler.
 _WAKE_S: Final = 0.5
 
 
@@ -55,11 +56,12 @@ class _Inbox(Generic[T]):
 
 
 class Threads(Shell):
-    """See the module's header."""
+    """The Shell that runs each slot on a thread of its own."""
 
     def start(self, name: str, work: Work) -> None:
         """See Shell."""
-        # Not a thread of the Env's: it runs the program's code, which may import and fork.
+        # Don't start this thread through Env: it runs the program's code, which may import and
+        # fork.
         threading.Thread(target=lambda: finished(work()), name=name, daemon=True).start()
 
     def inbox(self) -> _Inbox[T]:
@@ -101,7 +103,10 @@ class Threads(Shell):
 
 
 class SameThread(Threads):
-    """See the module's header. Ctrl-C that reaches a handler ends the run, and releases its job."""
+    """The Shell whose only slot is the thread that calls run().
+
+    A Ctrl-C that reaches a handler ends the run, and releases the handler's job.
+    """
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
