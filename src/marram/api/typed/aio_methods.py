@@ -32,7 +32,8 @@ from marram.foundation.coding.position import Position
 
 D = TypeVar("D")
 
-_POP_CONFLICTS: Final = 3  # then pop() deletes before it decodes, or a busy writer would starve it
+# After this many conflicts, pop() deletes before it decodes, so a busy writer cannot starve it.
+_POP_CONFLICTS: Final = 3
 
 
 class AsyncTypedMethods(TypedBase[K, V]):
@@ -149,7 +150,8 @@ class AsyncTypedMethods(TypedBase[K, V]):
         ttl: the time to live of a key that this call creates. An existing key keeps its own.
         """
         stored_key = self._key_to_write(key)
-        if self._has_values_of(int):  # stored as the handle's increment() does
+        # An int is stored as decimal text, which the handle's increment() can add to.
+        if self._has_values_of(int):
             return cast(V, await self._db.increment(stored_key, cast(int, by), ttl=ttl))  # V is int
         with Turn() as turn:
             await turn.async_join(self._db, stored_key)
@@ -194,7 +196,7 @@ class AsyncTypedMethods(TypedBase[K, V]):
     async def count(self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None) -> int:
         """Return how many keys scan() yields for these arguments, without fetching them.
 
-        A range with room for marram's own keys is counted in parts, at different points in time.
+        A range that spans marram's own keys is counted in parts, at different points in time.
         """
         bounds = self._range(prefix, start, stop)
         with unless_server_is_older():
@@ -283,7 +285,8 @@ class AsyncTypedMethods(TypedBase[K, V]):
                     break
                 try:
                     return self._value(key, data)
-                except Exception:  # unlike those before it, this value does not fit
+                except Exception:
+                    # A writer has just stored a value that cannot be decoded. Put it back.
                     await self._db.setdefault(stored_key, data)
                     raise
         if default is MISSING:

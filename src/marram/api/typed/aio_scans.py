@@ -32,10 +32,11 @@ def async_chunks_of(
 
 
 class _AsyncWithoutOwnKeys:
-    """The chunks of a scan whose range has room for marram's own keys.
+    """The chunks of a scan whose range spans marram's own keys, without those keys.
 
-    These must not count towards the limit, so the store is not given one. But a short scan is much
-    cheaper with its limit, and seldom meets such a key. So it is first tried with it.
+    Hidden keys must not count towards the limit, so the store cannot apply the limit. But a short
+    scan is much cheaper with a limit, and seldom meets a hidden key. So the first try passes the
+    limit to the store.
     """
 
     __slots__ = ("_chunks", "_is_trial", "_left", "_scan")

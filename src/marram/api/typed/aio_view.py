@@ -194,7 +194,8 @@ class AsyncTypedPart(_AsyncReads[K, V]):
         self._db.delete(self._key_to_write(key))
 
     def _check_is_part(self) -> None:
-        if isinstance(self._db, AsyncOperations):  # its write would never run
+        # A handle's write returns a coroutine, which this class would never await.
+        if isinstance(self._db, AsyncOperations):
             raise InvalidArgument(
                 "on() writes only to a transaction or a batch: await the view's own method"
             )

@@ -66,8 +66,10 @@ OWN_PREFIXES: Final = (b"marram-locks/", b"marram-memo/", b"marram-queues/")
 _OWN_RANGES: Final = [(prefix, after_prefix(prefix) or b"") for prefix in OWN_PREFIXES]
 _SCALARS: Final = (str, bytes, Number)
 _IMMUTABLE: Final = (*_SCALARS, type(None), date, time, timedelta, Enum, frozenset)
-_NO_KEY: Final = b""  # no store has it
-_ATTEMPTS: Final = 50  # among eight equal writers, one has needed 47
+# No store has the empty key, so a read of it finds nothing.
+_NO_KEY: Final = b""
+# Among eight equally fast writers, one has needed 47 attempts.
+_ATTEMPTS: Final = 50
 _PATIENCE_S: Final = 30.0
 
 GAPS_MAX: Final = knob("typed.coding.gaps_max", 100)
@@ -159,14 +161,15 @@ class TypedBase(Copying, Generic[K, V]):
 
     def _pairs(self, items: Mapping[K, V] | Iterable[tuple[K, V]]) -> Iterator[Pair]:
         pairs: object = items
-        if hasattr(items, "items"):  # not only a Mapping: also a Series of pandas
+        # Accept any object with items(), such as a Series of pandas.
+        if hasattr(items, "items"):
             pairs = items.items()
         elif hasattr(items, "keys") and hasattr(items, "__getitem__"):  # such as a row of sqlite3
             pairs = ((key, items[key]) for key in items.keys())  # noqa: SIM118 - it iterates values
         return map(self._pair, items_of(pairs), count(1))
 
     def _put(self, key: K, value: V, ttl: Duration | None, keep_ttl: bool) -> None:
-        """Call a put() that is not awaited. That of a batch has no `keep_ttl`."""
+        """Call a put() that is not awaited. Refuse keep_ttl for a batch, which cannot read."""
         if not keep_ttl:
             self._db.put(self._key_to_write(key), self._data(value), ttl)
         elif isinstance(self._db, BatchWrites):
@@ -184,7 +187,8 @@ class TypedBase(Copying, Generic[K, V]):
         is_decimal = self._has_values_of(Decimal)
         number = self._value(key, data, Decimal(0) if is_decimal else 0)
         try:
-            return self._data(python_number(number) + python_number(by))  # numpy's would wrap
+            # Convert numpy's numbers first, because their sum could wrap around.
+            return self._data(python_number(number) + python_number(by))
         except TypeError as error:
             raise InvalidType(f"{by!r} cannot be added to {key!r}: {error}") from None
 
@@ -204,8 +208,9 @@ class TypedBase(Copying, Generic[K, V]):
         return value
 
     def _is_changed_copy(self, returned: Any, value: V, key: K, data: bytes) -> bool:
-        """Return whether `value` is still as stored, and `returned` is another that could be."""
-        is_empty = isinstance(returned, dict | list) and not returned  # the default of a pop()
+        """Return whether `value` is unchanged, and `returned` is a different, storable value."""
+        # An empty dict or list is probably the default of a pop(), and not a copy.
+        is_empty = isinstance(returned, dict | list) and not returned
         if is_empty or returned is value or id(returned) in nested_parts(value):
             return False
         with suppress(InvalidType):
@@ -223,7 +228,8 @@ class TypedBase(Copying, Generic[K, V]):
             return returned
         is_part = (
             isinstance(returned, _SCALARS)
-            or (type(returned) is tuple and isinstance(value, dict))  # popitem(), or several calls
+            # Such a tuple comes from popitem(), or from a lambda that makes several calls.
+            or (type(returned) is tuple and isinstance(value, dict))
             or id(returned) in parts | nested_parts(value)
         )
         if is_part and self._data(value) != self._data(self._value(key, data)):
@@ -231,7 +237,7 @@ class TypedBase(Copying, Generic[K, V]):
                 f"the function has changed the value of {key!r}, and also returned "
                 f"{returned!r:.60}, which would replace all of it: use edit()"
             )
-        # These two change the value only at times, so the check above may miss them.
+        # pop() and setdefault() do not always change the value, so the check above may miss them.
         names = getattr(getattr(function, "__code__", None), "co_names", ())
         if is_part and ("pop" in names or "setdefault" in names):
             warn(
@@ -277,7 +283,10 @@ class TypedBase(Copying, Generic[K, V]):
         return map(self._read_key, column_of(chunk, 0)) if keys is None else keys
 
     def _pair_reader(self) -> Callable[[list[Pair]], Iterable[tuple[K, V]]]:
-        """Return _read_pairs() for one scan. The first row comes apart: many take only that."""
+        """Return a function that decodes the chunks of one scan.
+
+        It decodes the very first row separately, because many callers take only that row.
+        """
         chunk_numbers = count()
 
         def read(chunk: list[Pair]) -> Iterable[tuple[K, V]]:
@@ -288,9 +297,11 @@ class TypedBase(Copying, Generic[K, V]):
         return read
 
     def _read_pairs(self, chunk: list[Pair]) -> Iterable[tuple[K, V]]:
-        # HOT: benchmarks/typed_views.py. All keys, then all values, takes a fifth of the time.
+        # HOT: decoding by column takes a fifth of the time of decoding by row
+        # (benchmarks/typed_views.py).
         pairs = _unless_damaged(self._columns, chunk) if chunk else ()
-        # An error is raised at its row. Unlike a generator, map() can go on after that.
+        # Decode a damaged chunk row by row, so that the error is raised at its row. Unlike a
+        # generator, map() can continue after an exception.
         return map(self._read_pair, chunk) if pairs is None else pairs
 
     def _columns(self, chunk: list[Pair]) -> Iterable[tuple[K, V]]:
@@ -315,7 +326,8 @@ class TypedBase(Copying, Generic[K, V]):
             return None
         kind, key, value = event.kind, None, None
         if kind == "put" and event.type != "string" and event.value and not is_copy:
-            kind = "delete"  # a whole collection, as from RENAME, may have replaced a string
+            # A whole collection, as from RENAME, may have replaced one of the view's values.
+            kind = "delete"
         if kind == "put" and event.type == "string":
             key, value = self._read_pair((event.key, event.value or b""))
         elif kind in ("put", "edit"):
@@ -323,7 +335,9 @@ class TypedBase(Copying, Generic[K, V]):
         elif kind != "delete_range":
             try:
                 key = self._read_key(event.key)
-            except WrongType:  # these events don't say the type, but the view never had this key
+            except WrongType:
+                # The event does not give the value's type, but a key that the view cannot decode
+                # was never part of it.
                 return None
         return TypedEvent(kind, key, value, event.position, event)
 
@@ -350,9 +364,9 @@ class Attempts:
 
 
 class unless_server_is_older:
-    """Leaves a `with` block if the server is of a release that can't count or list a range.
+    """Leaves a `with` block if the server is too old to count or list a range.
 
-    Also if the user's ACL rules were written for such a release, and so don't allow these commands.
+    It also does so if the user's ACL rules, written for such a server, forbid these commands.
     """
 
     def __enter__(self) -> None:
@@ -366,7 +380,8 @@ class unless_server_is_older:
 def _unless_damaged(decode: Callable[[list[Pair]], V], chunk: list[Pair]) -> V | None:
     """Return decode(chunk); None if a row cannot be decoded.
 
-    A codec of the user may raise anything, but so may a signal handler. Only the first comes again.
+    An exception may come from the user's codec or from a signal handler. Only the codec's exception
+    recurs, so a second try tells them apart.
     """
     try:
         return decode(chunk)
@@ -380,7 +395,8 @@ def _unless_damaged(decode: Callable[[list[Pair]], V], chunk: list[Pair]) -> V |
 
 def without_own_keys(rows: list[Pair]) -> list[Pair]:
     """Return those rows of a scan that are not marram's own."""
-    if rows:  # HOT: most chunks lie wholly before or after them
+    # HOT: most chunks lie wholly before or after marram's own keys, and need no filtering.
+    if rows:
         low, high = sorted((rows[0][0], rows[-1][0]))
         if high < _OWN_RANGES[0][0] or low >= _OWN_RANGES[-1][1]:
             return rows
@@ -388,7 +404,7 @@ def without_own_keys(rows: list[Pair]) -> list[Pair]:
 
 
 def gaps(bounds: Bounds, left_out: Iterable[tuple[bytes, bytes]]) -> list[Range]:
-    """Return the ranges that a scan with these bounds covers, less some that it meets, in order.
+    """Return the ranges that these bounds cover, in order, without the ranges in `left_out`.
 
     >>> gaps((b"a", None, None), [(b"ab", b"ad"), (b"ac", b"acc")])
     [(b'a', b'ab'), (b'ad', b'b')]
@@ -404,7 +420,8 @@ def gaps(bounds: Bounds, left_out: Iterable[tuple[bytes, bytes]]) -> list[Range]
 
 def codecs_of(key: Any, value: Any, prefix: bytes | str) -> tuple[Codec[Any], Codec[Any], bytes]:
     """Convert the arguments of typed() to those of a view. Raises InvalidType, Unsupported."""
-    if hasattr(prefix, "__index__"):  # as zero bytes, the prefix 5 would have the keys of 6
+    # bytes(5) is five zero bytes, so the view with prefix=5 would contain that with prefix=6.
+    if hasattr(prefix, "__index__"):
         raise InvalidType(
             f'a prefix is a str or bytes, such as "{prefix!s}/", and not a number. What an earlier '
             f"release has stored with this number has the prefix bytes({prefix!s})"
@@ -417,11 +434,13 @@ def prefix_of(name: str) -> bytes:
     """Return the prefix of the view that dict() makes. Raises InvalidType, InvalidArgument."""
     if not isinstance(name, str):
         raise InvalidType(f'the name of a dict is a str, as in db.dict("users"), not {name!r:.60}')
-    if not name or "/" in name:  # "a" would have the keys of "a/b"
+    # With a "/" allowed, the dict "a" would contain the keys of the dict "a/b".
+    if not name or "/" in name:
         raise InvalidArgument(
             f'{name!r} cannot name a dict: give a name without "/", or give typed() a prefix'
         )
-    prefix = name.encode() + b"/"  # an f-string would have the name of an enum's member
+    # An f-string would format a str enum's member by its name, and not by its value.
+    prefix = name.encode() + b"/"
     if prefix.startswith(OWN_PREFIXES):
         raise InvalidArgument(f"marram keeps its own keys under {name!r}: choose another name")
     return prefix

@@ -33,7 +33,8 @@ from marram.foundation.coding.position import Position
 
 D = TypeVar("D")
 
-_POP_CONFLICTS: Final = 3  # then pop() deletes before it decodes, or a busy writer would starve it
+# After this many conflicts, pop() deletes before it decodes, so a busy writer cannot starve it.
+_POP_CONFLICTS: Final = 3
 
 
 class TypedMethods(TypedBase[K, V]):
@@ -148,7 +149,8 @@ class TypedMethods(TypedBase[K, V]):
         ttl: the time to live of a key that this call creates. An existing key keeps its own.
         """
         stored_key = self._key_to_write(key)
-        if self._has_values_of(int):  # stored as the handle's increment() does
+        # An int is stored as decimal text, which the handle's increment() can add to.
+        if self._has_values_of(int):
             return cast(V, self._db.increment(stored_key, cast(int, by), ttl=ttl))  # V is int
         with Turn() as turn:
             turn.join(self._db, stored_key)
@@ -193,7 +195,7 @@ class TypedMethods(TypedBase[K, V]):
     def count(self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None) -> int:
         """Return how many keys scan() yields for these arguments, without fetching them.
 
-        A range with room for marram's own keys is counted in parts, at different points in time.
+        A range that spans marram's own keys is counted in parts, at different points in time.
         """
         bounds = self._range(prefix, start, stop)
         with unless_server_is_older():
@@ -278,7 +280,8 @@ class TypedMethods(TypedBase[K, V]):
                     break
                 try:
                     return self._value(key, data)
-                except Exception:  # unlike those before it, this value does not fit
+                except Exception:
+                    # A writer has just stored a value that cannot be decoded. Put it back.
                     self._db.setdefault(stored_key, data)
                     raise
         if default is MISSING:

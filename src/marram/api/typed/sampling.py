@@ -24,8 +24,10 @@ class Reservoir(Generic[T]):
     def __init__(self, size: int) -> None:
         self._size = size
         self._rows: list[T] = []
-        self._chance = 1.0  # with which the next row is kept
-        self._skip = -1  # how many rows come before the next one that is kept; -1 until it is full
+        # This is the probability that the next row enters the sample.
+        self._chance = 1.0
+        # This many rows are skipped before the next one is kept; -1 until the sample is full.
+        self._skip = -1
 
     def add(self, rows: list[T]) -> None:
         """Offer the next rows."""

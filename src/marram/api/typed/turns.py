@@ -30,7 +30,7 @@ class Turn:
         return self
 
     def take(self, db: object, key: bytes) -> None:
-        """Threads are too few to need turns."""
+        """Do nothing: a process has too few threads for their retries to need turns."""
 
     join = take
 
@@ -58,5 +58,6 @@ class Turn:
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if self._held is not None:
             if isinstance(error, ConnectionLost | Locked | NotLeader | OutcomeUnknown):
-                del _turns[self._name]  # all waiters go on, or they would time out one by one
+                # Let all waiters go on at once, or each would wait for its own timeout in turn.
+                del _turns[self._name]
             self._held.release()

@@ -63,7 +63,7 @@ class _Part(Writes, Protocol):
 
 
 class TypedPart(TypedBase[K, V]):
-    """A typed view of a transaction, snapshot or batch. It reads and writes where that can."""
+    """A typed view of a transaction, of a snapshot (reads only) or of a batch (writes only)."""
 
     __slots__ = ()
     _db: _Part
@@ -190,7 +190,9 @@ class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
         """Remove and return the first pair in key order. Raises NotFound if the view is empty."""
         bounds = self._range(None, None, None)
         while chunks := list(chunks_of(self, self._db._key_chunks, bounds, limit=1)):
-            ((stored_key, _),) = chunks[0]  # a Codec may write its key differently, as 7 for 007
+            # Keep the stored key, because a Codec may not encode it the same way again: 007 becomes
+            # 7.
+            ((stored_key, _),) = chunks[0]
             key = self._read_key(stored_key)
             with suppress(NotFound):  # another writer was faster
                 return key, self._pop(key, stored_key)

@@ -39,7 +39,7 @@ class _Decoding(Generic[W, K, V]):
         return self._watch.position
 
     def _hand_out(self, event: Event) -> TypedEvent[K, V] | None:
-        """Decode the watch's next event, and only then pass it. Returns None for one to skip."""
+        """Decode the next event, and then advance the watch. Return None for an event to skip."""
         decoded = None
         if event is not self._refused:
             try:
@@ -51,7 +51,10 @@ class _Decoding(Generic[W, K, V]):
         return decoded
 
     def _fits(self, event: Event) -> bool:
-        """Decode it again: a codec of the user may raise anything, but so may a signal handler."""
+        """Return whether an event can be decoded.
+
+        This second try tells a codec's exception, which recurs, from a signal handler's.
+        """
         try:
             self._read(event, not self.position)
         except Exception:
