@@ -99,7 +99,8 @@ def open_async(
             )
 
         def close_quietly() -> None:
-            with suppress(BackupFailed):  # it is logged, and no caller is left to get it
+            # The failure is logged, and the cancelled caller cannot receive it.
+            with suppress(BackupFailed):
                 if made:
                     made[0].close()
 
@@ -118,7 +119,8 @@ def open_async(
 def on_loop(db: DB, worker: Worker) -> AsyncDB:
     """Return a handle like `db` for the running loop. worker: syncs the log for it."""
     store = db.store
-    store.writer.may_block = False  # _AsyncWrapper._wait_for_engine() stalls writers instead
+    # The store must not block the loop. _AsyncWrapper._wait_for_engine() stalls writers instead.
+    store.writer.may_block = False
     return AsyncDB(db, worker, store, LoopCommitter(store, worker))
 
 
@@ -135,7 +137,7 @@ class _AsyncWrapper:
         try:
             return method(*args, **kwargs)
         finally:
-            # Also after an exception: an error reveals the state as much as a result does.
+            # Wait after an exception too, because an error can also reveal uncommitted data.
             if self._committer.noted:
                 await self._await_commit()
 
@@ -153,7 +155,8 @@ class _AsyncWrapper:
             try:
                 return write()
             finally:
-                lock.give_back(ticket)  # before the commit is awaited
+                # Release the write lock before the commit is awaited.
+                lock.give_back(ticket)
 
         await _acquire(lock, ticket, timeout_s)
         return await self._read(write_and_give_back)
@@ -184,7 +187,8 @@ async def _acquire(lock: WriteLock, ticket: Ticket, timeout_s: float) -> None:
 
     try:
         if not lock.request(ticket):
-            ticket.wake = wake  # before the next test, because another thread may grant it
+            # Set `wake` before testing is_granted, or a grant by another thread could be missed.
+            ticket.wake = wake
             async with asyncio.timeout(timeout_s):
                 if not ticket.is_granted:
                     await granted.wait()
@@ -488,7 +492,8 @@ class _LocalReader(_AsyncWrapper, AsyncReader):
             return
         if not isinstance(reader, ExclusiveReader):
             await self._write(reader.commit, done)
-        elif self._store.has_moved:  # it waits for the store's new owner
+        elif self._store.has_moved:
+            # This commit blocks until the store's new owner answers, so run it on a thread.
             await run_in_thread(self._store.env, "marram-aside", partial(reader.commit, done))
         else:
             self._committer.check_caller()

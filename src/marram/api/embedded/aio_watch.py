@@ -62,7 +62,8 @@ class AsyncLocalSource(LocalFeed[LoopListener]):
         self._listener.loop = asyncio.get_running_loop()
         now_ns = clock_of(self._store.env).monotonic_ns
         until_ns = None if wait_s is None else now_ns() + int(wait_s * 1e9)
-        due = None  # what was committed when the time was up
+        # At the timeout, `due` becomes the committed position, up to which the feed is still read.
+        due = None
         await asyncio.sleep(0)
         while self._is_open:
             self._listener.event.clear()

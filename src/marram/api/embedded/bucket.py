@@ -78,7 +78,8 @@ def check_arguments(
     **chosen: Any,
 ) -> Arguments:
     """Check marram.open()'s arguments. chosen: the fields of Options. Raises InvalidArgument."""
-    if backup_to:  # as in a server, so that the log which is not uploaded yet outlasts a restart
+    if backup_to:
+        # Keep as much log as a server does, so that writes not uploaded yet survive a restart.
         kept_bytes = declarations(Options)["replica_log_bytes"].server_default
         chosen = {"replica_log_bytes": kept_bytes, **chosen}
     options = options_from(chosen)
@@ -122,7 +123,8 @@ def open_with_backup(
     try:
         backup = ContinuousBackup(store, archive, plan.every_s, plan.keep_s, on_replaced=refuse)
         store.backup = backup
-        store.history.unhold(HOLDER)  # it has a hold of its own
+        # The backup now holds the log itself, so release the hold from the opening.
+        store.history.unhold(HOLDER)
         backup.start(has_moved=has_moved)
     except BaseException:
         with suppress(BackupFailed):

@@ -35,7 +35,8 @@ def commit_if(
         with writer.lock:
             writer.wait_for_turn(timeout_s)
             writer.group_commit.check_open()
-            sequence = db._positions.last  # a mismatch or an error reveals what was read, too
+            # A mismatch or an error also reveals what was read, so it waits for this commit too.
+            sequence = db._positions.last
             values = _present(db, wanted)
             if values != wanted:
                 return Outcome(False, values)
@@ -74,7 +75,8 @@ def _batch(
     if len(writes) == 1 and not steps:
         for key, value in writes.items():
             if value is not None:
-                return put_of(None, db._keyspace, key, value, until_ms)  # it takes half the time
+                # HOT: a single Put takes half the time of a general Batch.
+                return put_of(None, db._keyspace, key, value, until_ms)
     return Batch(None, _changes(db, writes, until_ms, steps, sums))
 
 

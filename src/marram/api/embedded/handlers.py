@@ -61,7 +61,7 @@ class Handlers:
 
     @shielded
     def _run_several(self, call: Call[T]) -> T:
-        """One command is written in compiled code, but a signal handler could come between two."""
+        """Run a call under a shield, or a signal handler could run between two of its commands."""
         return self._run(call)
 
     @shielded_read
@@ -98,7 +98,8 @@ class Handlers:
             self._depend_on(self._store.write(Batch(None, changes)))
 
     def _replies(self, commands: Sequence[Sequence[bytes]]) -> list[Reply]:
-        now_ms = self._store.now_ms()  # once, so that nothing expires between two commands
+        # Read the clock once, so that no key expires between two commands.
+        now_ms = self._store.now_ms()
         if len(commands) == 1 or sum(_ROWS[command[0]].writes for command in commands) < 2:
             return [self._reply(command, now_ms) for command in commands]
         writer = self._store.writer

@@ -48,8 +48,9 @@ from marram.storage.store.write.writer import Writer
 
 T = TypeVar("T")
 
-_fork = mark  # HOT: compiled, a variable of C
-_open_blocks = OPEN  # HOT: likewise
+# HOT: when compiled, these two aliases are C variables, which need no lookup.
+_fork = mark
+_open_blocks = OPEN
 
 Wait = Callable[[int], None]
 """How a method waits until a sequence number is committed, before it returns its result.
@@ -80,7 +81,7 @@ class KeyMethods:
         wait: Wait | None = None,
         resource: Resource | None = None,
     ) -> None:
-        """Use marram.open(). resource: that of the shared handle whose calls this one runs."""
+        """Use marram.open(). resource: the resource of a shared handle that this one serves."""
         self._store = store
         self._resource: Resource = store if resource is None else resource
         self._wait = store.wait if wait is None else wait
@@ -122,7 +123,8 @@ class KeyMethods:
             key = to_bytes(key, "key")
         writer = self._writer
         if type(writer.engine) is not MemoryEngine:
-            check_stack()  # it may open a table
+            # The lsm engine may open a table, which needs more stack.
+            check_stack()
         committed = self._positions.committed
         entry = newest_entry(writer, self._keyspace, key)
         if writer.usage is not None and entry is not None:
@@ -187,7 +189,8 @@ class KeyMethods:
             sequence = self._writer.write(put_of(None, self._keyspace, key, value, 0))
         else:
             ttl_ms = check_seconds(ttl, "ttl")
-            self._writer.lock.enter()  # not `with`, which costs a tenth of a put
+            # HOT: a `with` statement would cost a tenth of a put.
+            self._writer.lock.enter()
             try:
                 self._writer.wait_for_turn()  # rule ttl-from-turn
                 until_ms = self._store.now_ms() + ttl_ms
@@ -235,7 +238,7 @@ class KeyMethods:
             raise Behind(f"the store is at {reached}, and {position} was asked for")
 
     def _unwrap(self, key: bytes, entry: Stored, default: Any) -> Any:
-        """Return the string in an entry that is not plain bytes; `default` if it has expired."""
+        """Return the value in an entry that is not bare bytes; `default` if it has expired."""
         if not is_gone(entry, self._store.now_ms()):
             return string_of(entry)
         # A key that was seen as expired must stay expired, so its deletion is logged. A store that
@@ -265,7 +268,8 @@ def committed_entry(
     entry: what was read without the lock.
     committed: positions.committed from before that read.
     """
-    check_stack()  # it may write the log
+    # Waiting for the commit may write the log, which needs more stack.
+    check_stack()
     positions: LogPositions = store.positions
     if positions.stepwise > committed:
         # The entry may come from a half-applied batch (commit/positions.py), so read it again.

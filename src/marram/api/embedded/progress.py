@@ -37,7 +37,10 @@ class _Reports:
         self._is_given_up = False
 
     def add(self, done: int, total: int) -> None:
-        """The operation's Progress. Raises Interrupted once the program's function has raised."""
+        """Queue a report, on the operation's thread, and wait briefly until it is shown.
+
+        Raises Interrupted once the program's progress function has raised.
+        """
         is_in_step = self._is_shown.is_set()
         self._is_shown.clear()
         self._queue.put((done, total))
@@ -72,7 +75,8 @@ def with_progress(work: Callable[[Progress | None], T], progress: Progress | Non
     def run() -> None:
         try:
             results.append(work(reports.add))
-        except BaseException as error:  # of any kind: it is raised on the caller's thread
+        except BaseException as error:
+            # Catch every exception, to raise it again on the caller's thread.
             errors.append(error)
         finally:
             reports.end()
@@ -83,5 +87,6 @@ def with_progress(work: Callable[[Progress | None], T], progress: Progress | Non
     finally:
         task.join()
     if errors:
-        raise errors.pop()  # not left in the list, which its traceback refers to
+        # pop() avoids a reference cycle: the exception's traceback refers to the list.
+        raise errors.pop()
     return results[0]

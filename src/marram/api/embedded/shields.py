@@ -86,7 +86,11 @@ def shielded_write(method: Callable[Concatenate[S, P], T]) -> Callable[Concatena
 def _deferring(
     method: Callable[Concatenate[S, P], T], *, writes: bool, note: Callable[[S], None] | None = None
 ) -> Callable[Concatenate[S, P], T]:
-    """note: keeps rule note-each-write, which the method cannot on the helper's thread."""
+    """Wrap a method in the deferred shield.
+
+    note: called on the caller's thread for rule note-each-write, because the method itself may run
+    on the helper's thread.
+    """
     from marram.foundation.env import deferred_signals
 
     @wraps(method)

@@ -216,7 +216,7 @@ class SnapshotReader(Reader):
 
 
 def _strings(rows: Rows) -> list[tuple[bytes, bytes]]:
-    """Return the rows whose values are strings; the same list if all are plain bytes."""
+    """Return the rows that are not collections; the same list if all values are bare bytes."""
     for row in rows:
         if type(row[1]) is not bytes:
             return [(key, string_of(entry)) for key, entry in rows if is_string(entry)]

@@ -106,7 +106,9 @@ class TransactionReader(SnapshotReader):
     def __init__(self, db: KeyMethods) -> None:
         self._wait = db._wait
         self._until_ms = 0  # the earliest deadline of the values that it read, or 0
-        db._store.writer.keep_pace()  # now: the snapshot would keep what compactions free
+        # Wait for a write stall before taking the snapshot, which would pin the files that
+        # compactions must free.
+        db._store.writer.keep_pace()
         SnapshotReader.__init__(self, db)
 
     def get(self, key: bytes) -> bytes | None:
@@ -133,7 +135,7 @@ class TransactionReader(SnapshotReader):
         self._wait(sequence)
 
     def _kept_ms(self, done: ReadsAndWrites) -> dict[bytes, int]:
-        """Return the deadlines of the keys that keep theirs."""
+        """Return the present deadline of each key that is written with keep_ttl."""
         kept_ms = {}
         for _, key, _, ttl_ms in done.writes:
             if ttl_ms == KEEP_TTL:
@@ -150,7 +152,8 @@ class TransactionReader(SnapshotReader):
 
     def _pairs(self, rows: Rows) -> list[Pair]:
         pairs = SnapshotReader._pairs(self, rows)
-        if pairs is not rows:  # else none of them has a deadline
+        # If the list is unchanged, all values are bare bytes, and have no deadline.
+        if pairs is not rows:
             for _, entry in rows:
                 if is_string(entry):
                     self._until_ms = lasts_until(self._until_ms, entry)
@@ -195,7 +198,8 @@ class HeldLock:
 
     def __init__(self, db: KeyMethods) -> None:
         """Nothing is locked yet."""
-        check_stack()  # for rollback(), which comes in any case
+        # Make sure now that the stack has room for rollback(), which must not fail later.
+        check_stack()
         self._db = db
         self._store = db._store
         self.ticket = Ticket(True, db._resource)
@@ -210,7 +214,8 @@ class HeldLock:
         store = self._store
         store.group_commit.check_outermost()
         try:
-            store.writer.keep_pace()  # not in the commit, where all other writers would wait, too
+            # Wait for a write stall before taking the lock, or all other writers would wait too.
+            store.writer.keep_pace()
             if not self.ticket.is_granted:
                 self.lock.acquire(self.ticket, timeout_s)
             last = self._newest()
@@ -233,8 +238,10 @@ class HeldLock:
         """Commit `changes`, or else `writes` and `add`. Return False if the lock has moved."""
         store = self._store
         store.group_commit.check_outermost()
-        with store.lock:  # so that the next writer comes after this batch
-            self._db._resource.check_not_closing()  # which has revoked the ticket
+        # Hold the store's lock across rollback(), so that the next writer comes after this batch.
+        with store.lock:
+            # If the handle is closing, close() has already revoked the ticket.
+            self._db._resource.check_not_closing()
             if store.has_moved and self.lock.successor:
                 return False
             _check_here(store)
@@ -267,7 +274,7 @@ class HeldLock:
 
     @shielded_if_pure
     def _newest(self) -> int:
-        """Return the newest sequence number, once the writes that were let through have one."""
+        """Return the newest sequence number, including writes admitted before the write lock."""
         with self._store.lock:
             self._store.group_commit.check_open()
             self._db._resource.check_not_closing()

@@ -62,7 +62,8 @@ class LocalFeed(Closable, Generic[B]):
         """copies: start with a copy of all keys if `after` is None or no longer in the log."""
         if store.has_moved:
             raise Moved
-        notice_fork()  # the feed takes the history's lock before the store's
+        # Check for a fork now: the feed takes the history's lock before the store's own check.
+        notice_fork()
         self._store = store
         self._is_open = True
         self._checked_ns = _NEVER_NS
@@ -85,7 +86,7 @@ class LocalFeed(Closable, Generic[B]):
         return self._feed.mark
 
     def check(self) -> None:
-        """Learn the history of the position to resume after. Raises LogGone, or starts a copy."""
+        """Check the position to resume after. If its log is gone, raise LogGone or start a copy."""
         if self._resumes:
             self._resumes = False
             try:
@@ -114,7 +115,7 @@ class LocalFeed(Closable, Generic[B]):
             self._release_if_closed()
 
     def _release_if_closed(self) -> None:
-        """A close() that finds the feed in use leaves it to the reader, and does not wait."""
+        """Release the feed after close(). If a reader is using it, leave that to the reader."""
         if not self._is_open and self._reading.acquire(blocking=False):
             try:
                 self._feed.close()
@@ -144,7 +145,8 @@ class LocalFeed(Closable, Generic[B]):
     def _expire(self) -> None:
         """Delete the keys that are due, and wait until that is committed."""
         store = self._store
-        with suppress(StoreFull):  # they are deleted and reported later
+        # On a full store, the expired keys are deleted and reported later.
+        with suppress(StoreFull):
             count = store.expire_due(_DUE_KEYS)
             if count:
                 store.wait(store.last)
@@ -184,7 +186,8 @@ class LocalSource(LocalFeed[ThreadListener]):
         """See Source in handles/watch.py."""
         store, env = self._store, self._store.env
         until_ns = None if wait_s is None else env.monotonic_ns() + int(wait_s * 1e9)
-        due = None  # what was committed when the time was up
+        # At the timeout, `due` becomes the committed position, up to which the feed is still read.
+        due = None
         while self._is_open:
             self._listener.clear()
             left_s = None if until_ns is None else max(0, until_ns - env.monotonic_ns()) / 1e9

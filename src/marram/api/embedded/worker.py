@@ -51,12 +51,15 @@ class Worker:
         """Start the thread."""
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._is_stopped = False
-        # No reference to self, or __del__ would never run.
+        # The thread must not refer to self, or __del__() would never run.
         self._thread = env.start(name, partial(_work, self._jobs))
         reset_in_child(self, Worker.stop)
 
     def submit(self, job: Callable[[], None]) -> None:
-        """Queue a job, which must not raise. After stop() it runs here, so that no task is left."""
+        """Queue a job, which must not raise.
+
+        After stop(), the job runs on the caller's thread, so that no task waits for ever.
+        """
         if self._is_stopped:
             job()
         else:
@@ -70,7 +73,8 @@ class Worker:
         def job() -> None:
             try:
                 result = work()
-            except BaseException as error:  # of any kind: it is raised on the loop
+            except BaseException as error:
+                # Catch every exception, to raise it again on the event loop.
                 failure = error
                 _call_on(loop, lambda: None if future.done() else future.set_exception(failure))
             else:
@@ -86,9 +90,11 @@ class Worker:
 
     async def end(self) -> None:
         """Stop, and wait for the thread's end; idempotent."""
-        if not (self._is_stopped or sys.is_finalizing()):  # the exit stops all threads
+        # At the interpreter's exit the thread no longer runs, so don't wait for it.
+        if not (self._is_stopped or sys.is_finalizing()):
             try:
-                await self.run(int)  # after the last job, that end is very near
+                # Await an empty job first, so that join() blocks the loop only for an instant.
+                await self.run(int)
             finally:
                 self.stop()
             self._thread.join(_END_S)
@@ -105,7 +111,8 @@ def _call_on(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> N
 def _work(jobs: SimpleQueue[Callable[[], None] | None]) -> None:
     while (job := jobs.get()) is not None:
         job()
-        del job  # it may have the last reference to the Worker
+        # Drop the job now, because it may hold the last reference to the Worker.
+        del job
 
 
 async def run_in_thread(env: Env, name: str, work: Callable[[], T]) -> T:
@@ -128,7 +135,8 @@ class LoopCommitter:
         self._worker = worker
         self._loop = asyncio.get_running_loop()
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
-        # By note(), since the last reach_noted(). By thread: another one's loop may read meanwhile.
+        # This has the highest position given to note() since the last reach_noted(). It is kept for
+        # each thread, because another thread's event loop may read meanwhile.
         self.noted: dict[int | None, int] = {}
         self._armed = False  # _flush() is scheduled
         self._busy = False  # the worker has a job
@@ -171,9 +179,11 @@ class LoopCommitter:
         last = self._waiting[-1][0]
         group_commit = self._store.group_commit
         if not group_commit.sync_each and group_commit.flush():
-            # Without a sync it is one write to the page cache: cheaper than two thread switches.
+            # Without a sync, a flush is one write to the page cache, so doing it here is cheaper
+            # than two thread switches.
             self._release()
-            if self._waiting:  # they depend on what another thread wrote meanwhile
+            if self._waiting:
+                # The remaining tasks wait for a batch that another thread has written meanwhile.
                 self._armed = True
                 self._loop.call_soon(self._flush)
             return
@@ -183,7 +193,8 @@ class LoopCommitter:
     def _commit(self, position: int) -> None:
         try:
             self._store.wait(position)
-        except Exception as error:  # of any kind: no task may be left waiting for ever
+        except Exception as error:
+            # Any exception fails the store, so that no task waits for ever.
             self._store.group_commit.fail(error)  # no effect if the store has already failed
         _call_on(self._loop, self._committed)
 
