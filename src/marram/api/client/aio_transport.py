@@ -49,10 +49,12 @@ from marram.foundation.native.stack import check_stack
 
 T = TypeVar("T")
 
-_SNAPSHOTS = 16  # the default limit of a server for one connection
+# A server allows this many snapshots on one connection.
+_SNAPSHOTS = 16
 _PARKING = 64  # the most idle streams that are kept for parked calls
 _SPARE = 16  # the most idle streams that are kept for snapshots
-_TRIM_S = 1.0  # how often the others are closed
+# Idle streams beyond _SPARE are closed at this interval.
+_TRIM_S = 1.0
 
 
 class SharedConnection:
@@ -93,16 +95,22 @@ class SharedConnection:
         self.closed: bool = False
         self.near: NearCache | None = None
         self._stream: Stream | None = None
-        self._more: list[Stream] = []  # for more snapshots than one connection may have
-        self._places: list[asyncio.Task[Stream]] = []  # the next one's connect, once per free place
-        self._locking: list[Stream] = []  # for snapshots with the write lock, one at a time each
-        self._parking: list[Stream] = []  # those that no parked call uses at present
+        # These further streams take the snapshots that exceed _SNAPSHOTS.
+        self._more: list[Stream] = []
+        # This list repeats the task that connects the next such stream, once for each snapshot that
+        # the stream can still take. Each waiting caller pops one item.
+        self._places: list[asyncio.Task[Stream]] = []
+        # Each of these streams carries one snapshot with the write lock at a time.
+        self._locking: list[Stream] = []
+        # These idle streams are kept for parked calls.
+        self._parking: list[Stream] = []
         self._reading: SharedConnection | None = None  # see _for_reads()
         self._retired: list[Stream] = []
         self._trimming: asyncio.TimerHandle | None = None
         self._on_loss = partial(_note_loss, weakref.ref(self))
         self._connecting: asyncio.Task[Stream] | None = None  # of the shared stream
-        # All that shut() ends. It may run on another thread, so these are replaced, not changed.
+        # shut() ends these connects and streams. It may run on another thread, so both collections
+        # are replaced, and never changed in place.
         self._connects: frozenset[asyncio.Task[Stream]] = frozenset()
         self._streams: list[Stream] = []
 
@@ -130,12 +138,12 @@ class SharedConnection:
         if self._connecting is None:
             self._connecting = self._begin_connect()
             self._connecting.add_done_callback(self._connected)
-        # wait(), because neither may cancel the other: a caller the connect that others wait for,
-        # or close(), which cancels the connect, its callers.
+        # asyncio.wait() keeps cancellations apart. A cancelled caller must not cancel the connect
+        # that other callers share, and close() must not cancel the callers.
         connecting = self._connecting
         await asyncio.wait([connecting])
         self.check()
-        # A program that cancels all tasks has not meant the calls with which they then clean up.
+        # If the program has cancelled all tasks, connect again: their clean-up still makes calls.
         return await self.stream() if connecting.cancelled() else connecting.result()
 
     def _for_reads(self) -> SharedConnection:
@@ -143,17 +151,18 @@ class SharedConnection:
         if self._reading is None:
             self._reading = SharedConnection(self.shards, self.route, self.keyspace, self.timeout_s)
             self._reading._on_loss = self._on_loss
-        self.check()  # shut() may have come before it could see that one
+        # shut() may have run on another thread before _reading was assigned.
+        self.check()
         return self._reading
 
     async def _stream_for_snapshot(self) -> Stream:
-        """Return a stream with room for one more snapshot, and count that. Raises as stream()."""
+        """Reserve one snapshot on a stream, and return that stream. Raises as stream()."""
         self._more = [stream for stream in self._more if not stream.closed]
         for stream in (await self.stream(), *self._more):
             if stream.snapshots < _SNAPSHOTS and not stream.closed:
                 stream.snapshots += 1
                 return stream
-        # In a burst, as many callers share one connect as its stream will have room for.
+        # In a burst, up to _SNAPSHOTS callers share one new stream.
         if not self._places or self._places[-1].done():
             self._places = [self._begin_connect()] * _SNAPSHOTS
             self._places[-1].add_done_callback(self._connected_more)
@@ -203,7 +212,8 @@ class SharedConnection:
         except Held:
             return await self._for_reads().run(call)
         except OutcomeUnknown as error:
-            if stream.closed:  # else the error is the server's reply
+            # If the stream is still open, the server has sent this error, and is reachable.
+            if stream.closed:
                 self.route.leave(stream.address, error)
             raise
         except ConnectionLost as error:
@@ -226,7 +236,8 @@ class SharedConnection:
     ) -> StreamSnapshot:
         """See Transport."""
         if not (lock or commits) and (await self.stream()).writes:
-            await self.run(calls.ping())  # so that it has them, unless they are held
+            # Wait behind the writes in flight, so that the snapshot has them, unless they are held.
+            await self.run(calls.ping())
         while True:
             if lock:
                 stream = await self._stream_for_lock()
@@ -238,7 +249,8 @@ class SharedConnection:
             )
             opening = asyncio.ensure_future(run_on(stream, call))
             try:
-                await asyncio.wait([opening])  # after a cancellation, shield() may log its error
+                # shield() would not do: after a cancellation, it may log the error of `opening`.
+                await asyncio.wait([opening])
                 return (_LockingSnapshot if lock else StreamSnapshot)(stream, opening.result())
             except ConnectionLost as error:
                 stream.snapshots -= 1
@@ -290,7 +302,8 @@ class SharedConnection:
         """See Transport."""
         loop = asyncio.get_running_loop()
         if connects := [each for each in self._connects if each.get_loop() is loop]:
-            await asyncio.wait(connects)  # if one has failed, that is no error of ours
+            # Only wait for the connects. Their errors belong to their callers.
+            await asyncio.wait(connects)
         for stream in self._streams:
             await stream.wait_closed()
         if self._reading is not None:
@@ -305,7 +318,8 @@ class SharedConnection:
         try:
             found = await run_on(stream, call)
         except BaseException as error:
-            stream.close()  # a server gives nothing to a waiter whose connection has closed
+            # Close the stream, so that the server grants no job or lock to the abandoned call.
+            stream.close()
             await stream.wait_closed()
             if isinstance(error, OutcomeUnknown):
                 self.check()
@@ -345,7 +359,10 @@ class SharedConnection:
         return connecting.result()
 
     def _begin_connect(self, any_node: Target | None = None) -> asyncio.Task[Stream]:
-        """Run a connect, so that shut() ends it, or later its stream. By default, to the leader."""
+        """Start to connect, to `any_node` or else to the leader.
+
+        The task, and later its stream, are registered so that shut() ends them.
+        """
 
         def register(task: asyncio.Task[Stream]) -> None:
             if _has_succeeded(task):
@@ -396,7 +413,7 @@ class SharedConnection:
 
 
 def _note_loss(reference: weakref.ref[SharedConnection]) -> None:
-    """Close the idle streams, because another has broken. Each might fail one more call."""
+    """After one stream has broken, close the idle ones, or each might fail one more call."""
     shared = reference()
     while shared is not None and shared.route.target.connector is None:
         for stream in (shared._stream, *shared._more, *shared._locking, *shared._parking):
@@ -413,7 +430,9 @@ def _abandon(stream: Stream, opening: asyncio.Future[Part[Opened]]) -> None:
     """Close a snapshot whose opening was cancelled, by creating its object and dropping it."""
     if _has_succeeded(opening):
         StreamSnapshot(stream, opening.result())
-    elif not opening.cancelled():  # if all tasks were, the server may have it, and its id is lost
+    elif not opening.cancelled():
+        # The opening has failed. If it was cancelled instead, the server may have a snapshot whose
+        # id is lost, so that snapshot stays counted.
         stream.snapshots -= 1
 
 
@@ -448,7 +467,8 @@ class StreamSnapshot:
         except (Conflict, ConnectionLost, OutcomeUnknown):
             self._ended()
             raise
-        except (ServerError, ReadOnly):  # the caller may commit again, and closes the snapshot
+        except (ServerError, ReadOnly):
+            # Keep the snapshot open: the caller may commit again, and closes it afterwards.
             raise
         except BaseException:
             self._forget()  # the call was refused, so the snapshot may still be open
@@ -459,7 +479,8 @@ class StreamSnapshot:
         """Close the snapshot; idempotent."""
         if self.closed:
             return
-        if self._stream.is_paused:  # a cancellation during that wait would leave it open
+        if self._stream.is_paused:
+            # Don't wait for the full write buffer: a cancellation would leave the snapshot open.
             self._forget()
             return
         self._ended()

@@ -39,7 +39,10 @@ T = TypeVar("T")
 
 
 class BlockingDB(RemoteDB):
-    """Forwards each primitive to `_db`. What that leaves to a default is left out here, too."""
+    """Forwards each primitive to the asynchronous handle `_db`.
+
+    Primitives for which `_db` uses the base class's default are not forwarded.
+    """
 
     __slots__ = ("_db", "_max_connections")
 
@@ -289,7 +292,7 @@ class _BlockingSource(Closable):
 
 
 class _BlockingJobSteps:
-    """JobSteps that never suspend, as the steps on a blocking handle must not."""
+    """JobSteps for a blocking handle. They block the thread, and never suspend."""
 
     __slots__ = ("_steps",)
 

@@ -31,8 +31,9 @@ def commit_if_call(
     near: NearCache | None,
     expiry: bytes = b"0",
 ) -> Call[Outcome]:
-    """Return the call. near: caches what it writes, or what it finds. Raises InvalidArgument.
+    """Return the Call for commit_if(). Raises InvalidArgument.
 
+    near: the client-side cache, which gets the values that the call writes or finds.
     expiry: of the keys in `writes`: ms since 1970, +ms from the commit, or 0 for none.
     """
     wanted = checked_values(expected, "expected", MAX_KEY_BYTES, MAX_VALUE_BYTES)
@@ -126,6 +127,7 @@ class _Batch:
         for key, count in self.counts.items():
             if committed and key in self.writes:
                 near.learn(key, self.writes[key], count + 1)
-            elif key in values and not near.versions.has_deadlines():  # else it may have one
+            elif key in values and not near.versions.has_deadlines():
+                # The reply has no time to live, so it can be cached only while no key has one.
                 value = values[key]
                 near.learn(key, b"%d" % value if committed else value, count + committed)

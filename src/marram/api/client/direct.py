@@ -54,7 +54,7 @@ Rows = dict[bytes, bytes | None]
 
 _USUAL_WAIT: Final = calls.lock_wait(LOCK_WAIT_S, None)
 _STOPPING_S: Final = 0.005  # between two requests to an owner that is stopping
-# For more, a snapshot's scan is faster in spite of its three messages.
+# For more rows than this, a scan at a snapshot is faster, in spite of its three messages.
 _PAGE_ROWS: Final = knob("client.direct.page_rows", 128)
 
 
@@ -166,10 +166,11 @@ class DirectCalls(OwnerCalls):
     def page(
         self, start: bytes, stop: bytes | None, reverse: bool, limit: int
     ) -> list[Pair] | None:
-        """Return the rows of a short scan, with one message; None if it takes a snapshot."""
+        """Return the rows of a short scan, with one message; None if the scan needs a snapshot."""
         near = self._pool.near
         if not 0 < limit <= _PAGE_ROWS or stop == b"" or near is None or near.tells_uses:
-            return None  # SCANRANGE would count as a use of each key
+            # With tells_uses, SCANRANGE would count as a use of each key, and distort eviction.
+            return None
         command = [b"SCANRANGE", start, stop or b"", b"LIMIT", b"%d" % limit]
         if reverse:
             command.append(b"REV")
@@ -221,7 +222,7 @@ class DirectCalls(OwnerCalls):
 
 
 class OwnerLock:
-    """The owner's write lock. It ends with its connection, so also if it is garbage-collected."""
+    """The owner's write lock. Closing its connection releases it, as garbage collection does."""
 
     __slots__ = ("_connection", "_pool", "snapshot_id")
 

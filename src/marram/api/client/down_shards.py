@@ -55,7 +55,7 @@ class Outages:
 
 
 def ask_about(shards: Shards, route: Route) -> None:
-    """Update the slot map from another shard than this unreachable one. It blocks."""
+    """Update the slot map from a shard other than the unreachable `route`. This blocks."""
     seeds = [seed for seed in shards.seeds.others("") if not route.has(seed.address)]
     other = shards.node_to_ask(route, ConnectionLost(), is_lost=True)
     learn_from(shards, filter(None, (other, *seeds)))
@@ -67,6 +67,7 @@ def _look_for_leader(shards: Shards, route: Route) -> None:
             greet(target)
             route.target, route.down_until_ns = target, 0
             return
-        if route.down_until_ns:  # unless a call has reached the leader meanwhile
+        # Keep the shard marked as down, unless a call has reached its leader meanwhile.
+        if route.down_until_ns:
             route.down_until_ns = posix_env().monotonic_ns() + _DOWN_NS
     ask_about(shards, route)

@@ -43,7 +43,8 @@ def in_one_step(call: Call[T]) -> Call[T]:
 
 def _in_parts(call: Call[T]) -> Call[T]:
     """Split long commands. Each is a name, a key, and any number of elements or pairs."""
-    size = MAX_ARGUMENTS - 2  # even, so that no pair is split
+    # The size is even, so that no pair of arguments is split.
+    size = MAX_ARGUMENTS - 2
     parts = [
         [[name, key, *rest[at : at + size]] for at in range(0, len(rest), size)]
         for name, key, *rest in call.commands

@@ -56,7 +56,8 @@ from marram.foundation.coding.position import PartPosition, Position
 from marram.foundation.coding.slots import ALL_SLOTS, Slots
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
-_DIGITS: Final = 12  # of a shard's id, in a position
+# A position names a shard by this many digits of its id.
+_DIGITS: Final = 12
 _FIRST: Final = FeedPosition(0, 0)
 _NO_SHARD: Final = "0" * _DIGITS  # the source of slots whose keys were lost
 _UNKNOWN_OPTION: Final = "ERR syntax error"
@@ -156,7 +157,7 @@ class Feeds:
         timeout_s: float | None,
         follows: bool = True,
     ) -> None:
-        """after: where to start; None to start with an initial copy if `copies`, or else now.
+        """Start at `after`; for None, with an initial copy if `copies` is set, and else now.
 
         follows: False to deliver only the copy. Otherwise the changes of a shard whose copy has
         ended come between the keys of the other copies, and have no position either.
@@ -175,17 +176,23 @@ class Feeds:
         self._statuses: dict[str, ShardStatus] = {}
         self._routes: dict[str, Route] = {}
         self._removed: set[str] = set()
-        self._sought: set[str] = set()  # unknown ids in moves, for which a status was requested
+        # Moves have named these unknown shard ids, and a status was requested for each.
+        self._sought: set[str] = set()
         self._wanted: dict[Route, None] = {}  # the shards to ask for their status
         self._asked: dict[Route, Question] = {}
-        self._earlier: list[Question] = []  # those that were in flight at the last hurry()
-        self._copied: dict[str, ShardStatus] | None = None  # set until the copies are accepted
-        self._broken_copies = 0  # since the reader last had a position
+        # These requests were in flight at the last hurry(), so their replies may be outdated.
+        self._earlier: list[Question] = []
+        # This has each shard's status after its copy began, and is None once the copies are
+        # accepted.
+        self._copied: dict[str, ShardStatus] | None = None
+        # This counts the copies that broke off since the reader last had a position.
+        self._broken_copies = 0
         self._lost: dict[Route, tuple[Timeouts, int]] = {}  # unreachable, and since when
         self._without_marks: set[Route] = set()  # the shards whose servers do not know MARK
         self._ready: list[Event] = []  # delivered, but not taken yet
         self._ready_after = ""  # the position before them
-        self._timeouts = Timeouts(timeout_s)  # for getting copies that fit together
+        # This limits the time spent on restarting copies that don't fit together.
+        self._timeouts = Timeouts(timeout_s)
         self._refresh()
 
     # -- for the driver ----------------------------------------------------------------------------
@@ -250,16 +257,20 @@ class Feeds:
             elif self._copied is not None:
                 changes, self._copied[feed.name] = found
                 self._received(feed, changes)
-                if not changes.events:  # not even the event that starts a copy
+                if not changes.events:
+                    # The copy has not begun: the reply lacks even its opening event.
                     self._refresh()
                 elif len(self._copied) == len(self._feeds):
                     self._check_copy(self._copied)
             elif feed.is_copying and found.events and found.events[0].kind == "delete_range":
-                self._refresh()  # its copy has started over, which erases the other shards' keys
+                # This shard's copy has started over. Its first event makes the reader delete the
+                # other shards' keys too, so all copies must restart.
+                self._refresh()
             else:
                 self._received(feed, found)
                 if any(question is each for each in self._earlier):
-                    feed.is_quiet, feed.due = False, 0  # the shard may have changed since then
+                    # The request is from before hurry(), so the shard may have newer changes.
+                    feed.is_quiet, feed.due = False, 0
         except LogGone as error:
             self._restart(error)
 
@@ -288,19 +299,23 @@ class Feeds:
         asks_others = (
             route not in self._lost
             and len(self._routes) > 1
-            and not any(feed.place is None for feed in self._feeds.values())  # a copy would restart
+            # Asking the other shards would restart an initial copy.
+            and not any(feed.place is None for feed in self._feeds.values())
         )
         timeouts, since_ns = self._lost.setdefault(
             route, (Timeouts(self._timeout_s), self._timeouts.now_ns())
         )
-        route.leave(question.address, error)  # first: the reader may go on after the error
+        # Leave the node before lost() can raise, because the reader may continue after the error.
+        route.leave(question.address, error)
         timeouts.lost(error)
         if not self._routes and isinstance(error, ConnectionLost):
-            self._wanted = {self._contact(route): None}  # it names this shard, if that still exists
+            # Ask another shard, whose status names this shard if it still exists.
+            self._wanted = {self._contact(route): None}
         elif question.feed is not None and question.feed.is_copying:
             self._restart_copy(error)
         elif asks_others or self._timeouts.now_ns() - since_ns > self._restless_ns:
-            # The other shards name it again, unless it was removed, replaced or given up.
+            # Forget the shard's route. The other shards report it again, unless the shard was
+            # removed, replaced or given up.
             self._routes = {name: each for name, each in self._routes.items() if each is not route}
             self._refresh()
 
@@ -360,9 +375,10 @@ class Feeds:
         self._wanted = dict.fromkeys(list(self._routes.values()) or [self._contact()])
 
     def _contact(self, lost: Route | None = None) -> Route:
-        """Return a shard to ask which shards exist. lost: the last one, if it was unreachable.
+        """Return a shard to ask which shards exist.
 
         The shard that the URL names comes first, unless it owns no slots: it may have been removed.
+        lost: the shard that was asked last, if it was unreachable.
         """
         home, owners = self._shards.home, self._shards.routes
         if lost is None:
@@ -415,7 +431,8 @@ class Feeds:
                 raise Redirected("the server has become a node of a cluster", None)
             return _standalone_status(replies[0])
 
-        return Call([now], read)  # the server would count its refusal of CLUSTER as an error
+        # Don't send CLUSTER to a standalone server, which would count its refusal as an error.
+        return Call([now], read)
 
     def _on_status(self, route: Route, status: ShardStatus) -> None:
         """Record a shard's status, and ask the new shards that it names for theirs."""
@@ -442,7 +459,8 @@ class Feeds:
     def _start(self) -> None:
         """Create the feeds, once all shards have reported their status."""
         statuses = self._statuses
-        for name in statuses.keys() - self._routes.keys():  # it still answers, but was removed
+        # Ignore the shards that still answer, but were removed.
+        for name in statuses.keys() - self._routes.keys():
             del statuses[name]
         if self._keyspace and sum(bool(status.slots) for status in statuses.values()) > 1:
             raise Unsupported("a cluster of several shards has only keyspace 0")
@@ -460,7 +478,9 @@ class Feeds:
             places = now
         feeds = [self._feed_at(name, place) for name, place in places.items()]
         self._feeds = {feed.name: feed for feed in feeds}
-        if any(feed.route is None for feed in feeds):  # a removed shard's "given" events never come
+        if any(feed.route is None for feed in feeds):
+            # A removed shard sends no "given" events, so add the feeds that those would have
+            # started.
             for name, status in statuses.items():
                 if status.origin is not None and name not in self._feeds:
                     self._feeds[name] = Feed(name, self._routes[name], status.origin)
@@ -505,9 +525,11 @@ class Feeds:
             if event.position:  # the shard has no keys, so its copy has ended
                 feed.place = read_feed_position(event.position)
             self._advance(feed)
-        self._ready, self._ready_after = [], ""  # the copy replaces them
+        # The copy replaces the events that the reader has not taken yet.
+        self._ready, self._ready_after = [], ""
         self._ready += [clearing[0]._replace(position=self.position)]
-        self._copied = None  # last: after an interrupt, forget() starts the copy over
+        # Clear _copied last, so that after an earlier interrupt forget() restarts the copy.
+        self._copied = None
 
     # -- delivery ----------------------------------------------------------------------------------
 

@@ -72,12 +72,13 @@ def store_figures(sections: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
             "clients": sections.get("clients", {}).get("connected_clients"),
         },
     }
-    _complete(found, json.loads(sections.get("store", {}).get("stats", "{}")))  # from 0.6 on
+    # Servers from 0.6 on also send all of Store.stats(), as JSON.
+    _complete(found, json.loads(sections.get("store", {}).get("stats", "{}")))
     return found
 
 
 def _complete(figures: dict[str, Any], of_store: Mapping[str, Any]) -> None:
-    """Add the figures of Store.stats() for which INFO has no field of their own."""
+    """Add the statistics of Store.stats() that have no field of their own in INFO."""
     for name, value in of_store.items():
         if isinstance(value, dict) and isinstance(figures.get(name), dict):
             _complete(figures[name], value)

@@ -48,7 +48,8 @@ class KeyCalls(RemoteDB):
 
     def get(self, key: bytes, default: Any = None, *, at_least: Position | None = None) -> Any:
         near, key = self._home.near, to_bytes(key, "key")
-        if not key:  # a server would refuse it
+        if not key:
+            # The empty key is always missing. A server would refuse it.
             self._check_open()
             return default
         if near is None or at_least is not None:
@@ -124,11 +125,13 @@ class KeyCalls(RemoteDB):
 
         if create:
             call = Call([(b"INCRBY", key, b"%d" % by)], read_sum, writes=True, key=key)
-            if ttl_ms:  # INCRBY can't fail if SET has created the key
+            if ttl_ms:
+                # SET NX gives a new key its time to live. INCRBY cannot fail on that key, so an
+                # error leaves no key behind.
                 first = (b"SET", key, b"0", b"NX", *calls.expiry_words(ttl_ms))
                 call = in_one_step(call._replace(commands=[first, *call.commands]))
             return self._send(call)
-        # INCRBY would create the key: replace the value, if it is still the one that was read.
+        # INCRBY would create a missing key, so use compare-and-set instead.
         while (seen := self._send(calls.get(key, None))) is not None:
             total = added(seen, by)
             if self._compare_and_set(key, seen, b"%d" % total, KEEP_TTL, None):

@@ -143,7 +143,8 @@ class NearCache:
             if len(replies) > 1:
                 left_ms = replies[1]
                 if isinstance(left_ms, int) and left_ms >= 0:
-                    # Less one: the owner's clock counts whole ms, and the last one had begun.
+                    # Subtract 1 ms, because the owner counts whole ms, and the present one had
+                    # begun.
                     ends_ns = asked_ns + (left_ms - 1) * _MS_NS
                     until_ns = min(until_ns or ends_ns, ends_ns)
                 elif left_ms != -1 and value is not None:
@@ -192,7 +193,9 @@ class NearCache:
         try:
             entries = self._entries
             before, entry = entries.get(key), _Entry(value, index, count, until_ns, size)
-            entry.was_read = before is not None  # it keeps its place, so the next sweep spares it
+            # A replaced entry keeps its old place in the order. Mark it as read, or the next sweep
+            # would evict it.
+            entry.was_read = before is not None
             entries[key] = entry
             self.size_bytes += size - (0 if before is None else before.size)
             while self.size_bytes > self._most_bytes:

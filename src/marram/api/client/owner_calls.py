@@ -12,7 +12,7 @@ from typing import Any
 
 
 class OwnerCalls:
-    """The calls that are too short for a lookup by name."""
+    """The calls for which a Python method lookup would be a noticeable cost."""
 
     __slots__ = ()
 

@@ -37,16 +37,17 @@ PARK_MS: Final = 2000
 _ASK_AFTER_S: Final = 0.5
 _ASK_AGAIN_S: Final = 0.5
 _CHECK_WHILE_ASKING_S: Final = 0.05
-_ASKING_MAX_NS: Final = 10 * 10**9  # a forked child lacks the thread, and a lookup may hang
+# After this time, another thread may ask. The first may hang in a lookup, or be lost in a fork.
+_ASKING_MAX_NS: Final = 10 * 10**9
 
 Greet = Callable[[Target], Topology | None]
 """Does a handshake, and returns the server's topology. Raises Redirected if it does not lead."""
 
 
 class Patience:
-    """Judges the silences of one connection.
+    """Decides when to give up on a silent connection.
 
-    route: the shard whose leader the server is taken for; None to ask no other node.
+    route: the shard that the server is believed to lead; None to ask no other node.
     is_parked: the server may park the calls on this connection. The caller sets it.
     """
 
@@ -58,7 +59,9 @@ class Patience:
         self._address = address
         self._route = route
         self._greet = greet
-        self._member = b""  # the server's node id. During the handshake any other server will do
+        # This is the server's node id. During the handshake it is b"", so any leader can replace
+        # it.
+        self._member = b""
         self._flowed_ns = -inf
 
     def meet(self, topology: Topology | None) -> None:
@@ -79,14 +82,16 @@ class Patience:
         now_ns = posix_env().monotonic_ns()
         silent_s = min(silent_s, (now_ns - self._flowed_ns) / 1e9)
         left_s = inf if timeout_s is None else timeout_s + extra_s - silent_s
-        # A backup or a compaction goes on at a node that has ceased to lead.
+        # A call without a time limit, such as a backup or a compaction, continues at a former
+        # leader. So a new leader is no reason to give it up.
         route = self._route if extra_s < inf else None
         is_replaced = route is not None and self._is_replaced(route, now_ns, silent_s)
         if left_s <= 0 or is_replaced or unanswered_s > vanished_after_s(timeout_s):
             raise TimeoutError(errno.ETIMEDOUT, "no answer in time")
         if route is None or not self._is_time_to_ask(route, silent_s):
             return min(left_s, CHECK_S)
-        # Often while an election is likely to end; a call that is just slow asks less and less.
+        # Ask often at first, while an election is likely to end. The pause grows with the silence,
+        # so a call that is merely slow causes few requests.
         ask_in_background(route, partial(self._ask, route), min(silent_s / 5, _ASK_AGAIN_S))
         return min(left_s, _CHECK_WHILE_ASKING_S)
 
@@ -94,15 +99,16 @@ class Patience:
         found = None if route.is_standalone else route.successor
         if found is None or found.of != self._address or now_ns - found.at_ns >= silent_s * 1e9:
             return False
-        # Another connection's handshake may have found this very server, by another name.
+        # Check the node id: another connection may have found this same server under another name.
         return self._yields_to(found.topology)
 
     def _yields_to(self, topology: Topology | None) -> bool:
-        """Return whether the leader that has reported this can take this server's place."""
+        """Return whether the leader that has reported `topology` can replace this server."""
         return not self._member or (topology is not None and topology.has_peer(self._member))
 
     def _is_time_to_ask(self, route: Route, silent_s: float) -> bool:
-        # Until a cluster's node has answered, the others may be replicas with older data.
+        # Until the server is known to be a cluster's node, wait longer: the URL's other servers may
+        # be replicas with older data.
         waits_longer = self.is_parked or not (self._member or route.topology)
         after_s = _ASK_AFTER_S + (PARK_MS / 1000 if waits_longer else 0)
         return silent_s >= after_s and route.has_several and not route.is_standalone
@@ -140,5 +146,6 @@ def ask_in_background(route: Route, ask: Callable[[], None], pause_s: float = _A
 
     if env.monotonic_ns() >= route.next_ask_ns:
         route.next_ask_ns = env.monotonic_ns() + _ASKING_MAX_NS
-        with suppress(RuntimeError):  # without room for a thread, the timeouts decide
+        # If no thread can be started, the call simply waits for its timeout.
+        with suppress(RuntimeError):
             env.start("marram-find-leader", run)

@@ -57,7 +57,8 @@ class _Permit:
 
     def __del__(self) -> None:
         pool = self._pool()
-        if pool is not None and pool.forks == self._forks:  # else it is from before a fork
+        # A permit from before a fork does not belong to the child's pool.
+        if pool is not None and pool.forks == self._forks:
             pool.free(_Permit(self._pool, self._forks))
 
 
@@ -85,7 +86,8 @@ class Pool:
         self._idle: list[Connection] = []  # a stack: the last one returned is used next
         self.closed: bool = False
         self.near: NearCache | None = None
-        # Made once: a finalizer may call shut(), and the collector would not clear a new reference.
+        # Create the weak reference only once. A finalizer may call shut(), and the garbage
+        # collector would not clear a reference that is created then.
         self._weak = weakref.ref(self)
         self._set_up()
 
@@ -131,11 +133,13 @@ class Pool:
                 connection = self._met(self.connect())
             connection.may_finish = writes and not extra_s
             connection.permit = permit
-            if self.closed:  # shut() may have hung it up just before it had the permit
+            # shut() may have hung up the connection just before it got its permit.
+            if self.closed:
                 self.drop(connection)
                 self.check()
         except BaseException:
-            del permit  # else the traceback would keep it alive
+            # The traceback would keep the permit alive, and so out of the pool.
+            del permit
             raise
         return connection, was_used
 
@@ -157,7 +161,7 @@ class Pool:
         connection.permit = None
 
     def note_loss(self) -> None:
-        """Close the idle connections, because another has broken. Each might fail one more call."""
+        """After one connection has broken, close the idle ones, or each might fail a call."""
         if not self._is_local:
             self._close_idle()
 
@@ -173,7 +177,8 @@ class Pool:
         idle = self._pop(not self._is_local)
         if idle is not None:
             return idle, True
-        if len(self.shards.routes) > 1:  # the router tries the nodes, and may pass over the shard
+        if len(self.shards.routes) > 1:
+            # Try only one node. The router tries the others, and may skip a shard that is down.
             return self._met(self.connect()), False
         made = connect_to_leader(self.route, self.keyspace, self.timeout_s, self.forks)
         return self._met(made), False
@@ -204,10 +209,12 @@ class Pool:
     def shut(self) -> None:
         """Refuse calls from now on, and end the snapshots and locks of connections that are lent.
 
-        Calls in flight end, except for brief writes, whose outcome would be unknown. Threads that
-        wait for a permit wake one by one, as each passes it on.
+        Calls in flight are aborted. Only short writes may finish, because their outcome would
+        otherwise be unknown. The threads that wait for a permit wake one by one, as each passes an
+        extra permit on.
         """
-        notice_fork()  # the connections that close() hangs up next must be this process's
+        # Check for a fork first, so that a child does not hang up its parent's connections.
+        notice_fork()
         self.closed = True
         self.near = None
         self._close_idle()
@@ -262,13 +269,18 @@ class Pool:
     # -- private -----------------------------------------------------------------------------------
 
     def _park(self, request: bytes) -> list[Reply]:
-        """exchange() for a Parking. Waiters with permits could keep out the write they await."""
+        """Like exchange(), for a Parking, which waits at the server.
+
+        It waits without a permit. Otherwise parked calls could hold all permits, and block the very
+        write that they wait for.
+        """
         connection, _ = self.take(True, False)
         permit, connection.permit = connection.permit, None
         self.free(permit)
         del permit
         try:
-            self.check()  # shut() has not hung it up if it had the permit then
+            # shut() has spared the connection if it still had its permit then.
+            self.check()
             connection.patience.is_parked = True
             replies = connection.exchange(request, 1)
             connection.patience.is_parked = False
@@ -352,8 +364,8 @@ class Pool:
             except IndexError:
                 return None
             is_there = self._is_local or connection.address == self.route.target.address
-            # If the versions differ, it leads to the former owner of a replaced directory, whose
-            # replies must not be cached as the new owner's.
+            # If the versions differ, the connection leads to the former owner of a replaced
+            # directory. That owner's replies must not be cached as the new owner's.
             is_there = is_there and connection.versions == self._versions()
             if is_there and (not quiet or connection.quiet):
                 return connection

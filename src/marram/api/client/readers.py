@@ -171,7 +171,9 @@ class ScannedChunks:
         else:
             await self._add(merge)
         self._ready.extend(merge.take())
-        if merge.is_done:  # at a limit. Dropping the snapshots would close their connections
+        if merge.is_done:
+            # A limit can end the scan early. Close its snapshots, because merely dropping them
+            # would close their connections too.
             await _close_all(self._snapshots)
         return self._ready.popleft() if self._ready else []
 
@@ -195,7 +197,8 @@ class ScannedChunks:
         for part in merge.lacking:
             slices, snapshot = merge.slices[part], self._snapshots[part]
             merge.add(part, await _next_slice(snapshot, slices))
-            if slices.done:  # don't keep it open while the caller works on the last rows
+            # Don't keep the snapshot open while the caller works on the last rows.
+            if slices.done:
                 with suppress(*LOST):
                     await snapshot.close()
 
@@ -259,7 +262,8 @@ class RemoteReader(AsyncReader):
         return PartPosition(*position) if is_part else position
 
     async def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        if not keys:  # so no shard is selected
+        if not keys:
+            # Return early, so that the snapshot is not bound to a shard yet.
             self._snapshots[0].check()
             return []
         if not all(keys):  # a server would refuse the empty key
@@ -359,7 +363,9 @@ class RemoteTransactionReader(RemoteReader):
     async def commit(self, done: ReadsAndWrites) -> None:
         if done.writes:
             await self.commit_writes(Writes(done.writes), [*filter(None, done.keys)], done.ranges)
-        elif self._is_exclusive and done.keys:  # the cache has served them: was the lock kept?
+        elif self._is_exclusive and done.keys:
+            # The client-side cache may have served the reads, so ask the server to confirm that the
+            # write lock was never lost.
             connection = await self.connection_for(())
             await self.read(connection.end(calls.close_snapshot(connection.opened)))
 
@@ -386,5 +392,6 @@ class RemoteTransactionReader(RemoteReader):
             # Find the primary, or raise: without one, a Conflict would be retried without end.
             await self._send(calls.empty_write())
             raise Conflict(f"the transaction began at a replica: {error}") from error
-        except ConnectionLost as error:  # before the commit was sent
+        except ConnectionLost as error:
+            # The commit was not sent, or the error would be OutcomeUnknown.
             raise Conflict(f"the transaction's snapshot was lost: {error}") from error

@@ -25,10 +25,11 @@ from marram.foundation.env import posix_env
 
 
 def refresh_if_due(shards: Shards, key: bytes | None = None) -> None:
-    """Have the shard of this key asked for the nodes, unless a server has lately reported them."""
+    """Ask this key's shard for the list of nodes, on a thread, unless that list is recent."""
     if shards.refresh_at_ns and posix_env().monotonic_ns() >= shards.refresh_at_ns:
         shards.put_off_refresh()
-        with suppress(RuntimeError):  # no room for a thread: a later call tries again
+        # If no thread can be started, a later call tries again.
+        with suppress(RuntimeError):
             posix_env().start(
                 "marram-nodes", partial(learn_from, shards, [shards.route_of(key).target])
             )

@@ -56,10 +56,11 @@ _CLASSES: dict[str, type[Error]] = {
 
 
 def check_modifier(replies: Sequence[Reply], writes: bool) -> None:
-    """Raise if the first command was refused: an ACKS or MULTI, which modifies the others.
+    """Raise if the server has refused the first command: an ACKS or MULTI for the others.
 
-    Those were sent together with it, so a write among them has run all the same, unless it was
-    refused too. Then this raises OutcomeUnknown, because any refusal says that nothing has changed.
+    The other commands were sent with it, so a write among them has run anyway, unless it was
+    refused too. In that case this raises OutcomeUnknown, because any other error would claim that
+    nothing has changed.
     """
     first, *others = replies
     if not isinstance(first, ErrorReply):
@@ -74,7 +75,8 @@ def refusal(reply: ErrorReply) -> Error:
     if reply.code in ("MOVED", "CLUSTERDOWN", "TRYAGAIN"):
         address = reply.text.rpartition(" ")[2]
         host, _, port = address.rpartition(":")
-        if ":" in host:  # "::1:7379", as Redis has it
+        # Redis's format has an IPv6 address without brackets, as in "::1:7379".
+        if ":" in host:
             address = f"[{host}]:{port}"
         return Redirected(reply.text, address if reply.code == "MOVED" else None)
     if reply.text.startswith("UNBLOCKED the command had to wait"):  # an owner is stopping
@@ -95,5 +97,5 @@ def refusal(reply: ErrorReply) -> Error:
 
 def may_need_deadlines(error: Error) -> bool:
     """Whether this may be how a server of release 0.3 refuses a batch that has ttls."""
-    # Its follower finds no key in such a COMMITIF, so it says READONLY in place of MOVED.
+    # A follower of 0.3 finds no key in such a COMMITIF, so it answers READONLY and not MOVED.
     return type(error) is ReadOnly or "value is not an integer" in str(error)

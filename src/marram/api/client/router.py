@@ -208,7 +208,7 @@ class Router(Resource):
             # If two threads race here, both use the transport that was stored first.
             made = self._make(self.shards, route, keyspace, self.timeout_s)
             transport = self._transports.setdefault((route, keyspace), made)
-        # Checked again, because close() may have come before it could see a new transport.
+        # Check again: close() may have run on another thread before the transport was stored.
         if transport is None or (self.is_closing and not transport.closed):
             raise Closed("the connection was closed")
         return transport
@@ -374,7 +374,8 @@ class Router(Resource):
         try:
             await self._gather(found, home, ask, slot, passes_down=passes_down)
         except BaseException:
-            found.clear()  # or the traceback would keep these snapshots open at their servers
+            # Otherwise the traceback would keep these snapshots open at their servers.
+            found.clear()
             raise
         return found
 
@@ -402,7 +403,8 @@ class Router(Resource):
                 try:
                     found.append(await ask(self.transport(route, home.keyspace)))
                 except LOST as error:
-                    # Outside a cluster, only a directory's owner that stops has a successor.
+                    # Outside a cluster, retry only for a shared directory, whose owner is started
+                    # again.
                     is_owner = isinstance(error, Redirected) or route.target.connector is not None
                     if not (shards.is_clustered or is_owner):
                         raise

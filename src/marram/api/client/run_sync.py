@@ -204,5 +204,6 @@ class Timeouts:
         """Record a failed attempt. Raise `error` if attempts have failed for the whole timeout."""
         self._lost_ns = self._lost_ns or self.now_ns()
         if self.now_ns() - self._lost_ns > self._timeout_ns:
-            self._lost_ns = 0  # a watch that is read on gets a whole timeout again
+            # Reset the timer, so that a watch that continues after the error gets a whole timeout.
+            self._lost_ns = 0
             raise error

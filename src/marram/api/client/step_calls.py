@@ -1,4 +1,4 @@
-"""The Call of a step of a queue or a lock: STEP, and which refusals a transaction avoids. No I/O.
+"""The Call for the command STEP, and after which refusals to use a transaction instead. No I/O.
 
 Not here: the steps (commands/steps.py), and running one in a transaction (recipes/stepping.py).
 Threading: pure functions; a handle's threads may race to note a refusal.
@@ -27,7 +27,8 @@ from marram.errors import (
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
-_ASK_AGAIN_NS: Final = 60 * 10**9  # the server may have been upgraded or promoted meanwhile
+# After this time STEP is tried again, because the server may have been upgraded or promoted.
+_ASK_AGAIN_NS: Final = 60 * 10**9
 
 
 def step_call(
@@ -51,13 +52,18 @@ def is_step(call: Call[Any]) -> bool:
 
 
 def may_ask(shards: Shards) -> bool:
-    """Whether to send STEP: the servers have not lately said that they never run it."""
+    """Return whether to send STEP; False for a while after a server has refused the command."""
     return not shards.no_steps_until_ns or posix_env().monotonic_ns() > shards.no_steps_until_ns
 
 
 def is_declined(error: Error, step: Step, shards: Shards) -> bool:
-    """Whether a transaction may do what STEP was refused. If that will last, note it."""
-    if isinstance(error, OutcomeUnknown):  # a StoreFailed, but no refusal: rule write-sent-once
+    """Return whether to run a step in a transaction after STEP has failed with this error.
+
+    If the server will keep refusing STEP, also record that for may_ask().
+    """
+    # OutcomeUnknown is a StoreFailed, but the step may have run. So repeat only a step that does
+    # not write (rule write-sent-once).
+    if isinstance(error, OutcomeUnknown):
         return not step.writes
     text = str(error) if isinstance(error, ServerError) else ""
     is_replica = isinstance(error, ReadOnly) and not isinstance(error, Redirected)
@@ -65,9 +71,11 @@ def is_declined(error: Error, step: Step, shards: Shards) -> bool:
     if is_replica or text.startswith("ERR unknown command") or (is_denied and "'step'" in text):
         shards.no_steps_until_ns = posix_env().monotonic_ns() + _ASK_AGAIN_NS
         return True
-    if text.startswith("ERR unknown step"):  # a server of an earlier release, which has the others
+    if text.startswith("ERR unknown step"):
+        # An older server lacks this step, but still runs the others.
         return True
-    return is_denied or isinstance(error, Locked | NoReplicas | StoreFailed)  # it may only read
+    # These errors may refuse only writes. The step might only need to read, so try a transaction.
+    return is_denied or isinstance(error, Locked | NoReplicas | StoreFailed)
 
 
 def _read(replies: list[Reply]) -> Result | None:

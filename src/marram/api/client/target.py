@@ -63,9 +63,9 @@ class Connector(Protocol):
 
 
 class ClusterIdentity:
-    """Tells the nodes of a handle's cluster from others that have taken their addresses.
+    """Tells the nodes of a handle's cluster from other servers that have taken their addresses.
 
-    shard_ids: of all shards that the cluster has or has had. Empty while any server will do.
+    shard_ids: the ids of all past and present shards. While it is empty, any server is accepted.
     """
 
     __slots__ = ("shard_ids",)
@@ -161,6 +161,7 @@ def host_and_port(text: str, default_port: int = DEFAULT_PORT) -> tuple[str, int
 def _quoted(text: str) -> str:
     if not text:
         return ""
-    from urllib.parse import quote  # url.py, where a login comes from, has loaded it
+    # A shared directory has no login, and so never loads urllib. For a URL, url.py has loaded it.
+    from urllib.parse import quote
 
     return quote(text, safe="")

@@ -20,7 +20,7 @@ from marram.foundation.env.forks import keep_from_children
 from marram.foundation.env.tcp import set_options
 
 USUAL_TIMEOUT_S: Final = 10.0
-"""What a handle without a timeout shares out among nodes and retries."""
+"""The time that a handle without a timeout divides among nodes and retries."""
 _VANISHED_S: Final = 30.0
 _PROBE_MAX_S: Final = 120  # firewalls forget a connection after as little as four idle minutes
 _LEAST_SHARE_S: Final = 1.0
@@ -28,7 +28,8 @@ _LEAST_SHARE_S: Final = 1.0
 Address = tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]
 """An item of socket.getaddrinfo()."""
 
-_answered: Final[dict[str, str]] = {}  # for each name with several IP addresses
+# For each name with several IP addresses, this has the address that answered last.
+_answered: Final[dict[str, str]] = {}
 
 
 class Dialing:
@@ -53,7 +54,10 @@ class Dialing:
 
     @contextmanager
     def attempt(self, address: Address) -> Iterator[ExitStack]:
-        """Note how a block that connects ends. A failure runs the stack; an OSError is kept."""
+        """Wrap one attempt to connect, and yield an ExitStack that is unwound only on failure.
+
+        An OSError is suppressed, and stored in `error`.
+        """
         try:
             with ExitStack() as on_failure:
                 yield on_failure

@@ -79,20 +79,22 @@ class ThreadTransport(Pool):
         made = self.connect()
         self.shards.learn(made.topology, self.route)
         dedicated = DedicatedSocket(self, Guard(made))
-        self.check()  # close() may have come before it could see this one
+        # close() may have run on another thread before this connection was registered.
+        self.check()
         return dedicated
 
     async def wait_for_replies(
         self, connections: Sequence[DedicatedSocket]
     ) -> Sequence[DedicatedSocket]:
-        """See Transport. It also returns those that it has given up, whose reads then fail."""
+        """See Transport. Connections that have timed out are returned too, and their reads fail."""
         poll, found = new_poll(), {}
         with ExitStack() as used:
             for each in connections:
                 try:
                     fileno = used.enter_context(each.guard.in_use()).fileno()
                 except ConnectionLost:
-                    return [each]  # whose receive() raises it again
+                    # Return the closed connection, whose receive() raises the error again.
+                    return [each]
                 found[fileno] = each
                 poll.register(fileno, READABLE)
             while True:
@@ -146,7 +148,8 @@ class Guard:
     def hang_up(self) -> None:
         """Close the socket; or, while it is in use, wake its user, who closes it."""
         self._is_hung_up = True
-        if self.connection.forks == fork_count():  # else it would end for the parent, too
+        # A forked child must not shut the socket down, which would end it for the parent too.
+        if self.connection.forks == fork_count():
             self.connection.hang_up()
         if not self._is_in_use:
             self.connection.close()
@@ -177,7 +180,8 @@ class DedicatedSocket:
         """Hang up if the reply is overdue; return whether it is."""
         timeout_s = self._pool.timeout_s
         silent_s = (posix_env().monotonic_ns() - self._sent_ns) / 1e9
-        try:  # for twice the timeout, because a watch ends if it cannot connect again
+        # Wait for twice the timeout, because a watch ends if it cannot connect again.
+        try:
             self.guard.connection.patience.check(silent_s, timeout_s, timeout_s or 0)
         except TimeoutError as error:
             if is_alarm(error):
@@ -242,7 +246,8 @@ class LeasedConnection:
             self._connection = None
             if call.writes and not isinstance(error, Unsent):
                 raise in_doubt(error) from error
-            self._pool.check()  # it may be close() that has hung up
+            # Raise Closed instead if close() has hung up the connection.
+            self._pool.check()
             raise
         except BaseException:
             self._connection = None
@@ -280,7 +285,8 @@ class PoolSnapshot(LeasedConnection):
         try:
             self.opened, self.slots = await self.run(call)
         except Error:
-            self._disconnect()  # now, because the error's traceback keeps this object alive
+            # Disconnect now, because the error's traceback keeps this object alive.
+            self._disconnect()
             raise
 
     async def end(self, call: Call[None]) -> None:

@@ -72,7 +72,10 @@ class Tls:
 
 
 def handshake_s(timeout_s: float | None, dial_s: float | None) -> float | None:
-    """Return how long TLS's handshake may take. Unlike TCP's, it needs the server's process."""
+    """Return the timeout for TLS's handshake.
+
+    It is longer than that for TCP's, because the server's process must answer, not just its kernel.
+    """
     return timeout_s if dial_s is None else 2 * dial_s
 
 
@@ -82,8 +85,9 @@ def context_of(tls: Tls) -> ssl.SSLContext:
 
 
 def _digest(path: str | None) -> bytes:
-    """Return a digest of the file's content. A renewal may keep its time and size."""
-    if not path or not os.path.isfile(path):  # a pipe can be read only once
+    """Return a digest of a file's content. A renewed file may have the same mtime and size."""
+    # Skip a pipe, which can be read only once.
+    if not path or not os.path.isfile(path):
         return b""
     try:
         with open(path, "rb") as file:

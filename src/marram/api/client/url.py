@@ -83,7 +83,8 @@ def tls_of(scheme: str, query: str | None) -> Tls | None:
     for pair in query.split("&") if query else ():
         name, _, value = pair.partition("=")
         if name not in (*FILES, "insecure") or not value or name in given:
-            known = ", ".join(FILES)  # the pair is not quoted, because it may be a password
+            # The error does not repeat the pair, because it may hold a password.
+            known = ", ".join(FILES)
             raise InvalidArgument(f"a URL takes only {known} and insecure, once each with a value")
         given[name] = unquote(value)
     if not scheme:

@@ -79,7 +79,8 @@ class AsyncRemoteSource(Closable):
             except LogGone:
                 if not self._is_now or self._timeouts.is_over(until_ns):
                     raise
-                self._restart_requests()  # a checkpoint came in between: start at a newer position
+                # A checkpoint has removed the log of the chosen position, so start at a newer one.
+                self._restart_requests()
                 self._feeds = self._new_feeds()
         self._is_unchecked = False
 
@@ -148,7 +149,7 @@ class AsyncRemoteSource(Closable):
         self._feeds.forget()
 
     async def _ask(self, question: Question) -> None:
-        """Send a request; on a new connection if the shard's still has a request in flight."""
+        """Send a request. If the shard's connection has a request in flight, open a new one."""
         route = question.route
         if self._connections.get(route) in self._asked:
             self._disconnect(route)
@@ -157,7 +158,8 @@ class AsyncRemoteSource(Closable):
                 transport = self._router.transport(route, self._home.keyspace)
                 self._connections[route] = await transport.dedicated()
             connection = self._connections[route]
-            if not self._is_open:  # close() came before it could see this connection
+            # close() may have run on another thread before this connection was registered.
+            if not self._is_open:
                 connection.hang_up()
             connection.send(question.call)
         except Error as error:
