@@ -13,7 +13,7 @@ from marram.commands.spec import CommandError
 from marram.errors import InvalidArgument
 from marram.foundation.options import Options, as_variable, declarations
 from marram.foundation.thresholds import Thresholds
-from marram.server.config import OPTIONS, ServerConfig, load, values_of
+from marram.server.config import ALIASES, OPTIONS, ServerConfig, load, values_of
 from marram.server.node.settings import ReplicationSettings, Settings
 from tests.server.node.harness import World
 from tests.server.serving import serving
@@ -60,6 +60,14 @@ def test_each_name_of_a_flag_also_works_in_the_file_and_as_a_variable() -> None:
             value, flags = samples[option.name]
             assert values_of(f'{name} = "{value}"'.encode(), "file") == {option.name: value}
             assert getattr(load(flags, {as_variable(name): value}), option.name) == value
+
+
+def test_both_names_of_an_option_in_one_source_are_refused() -> None:
+    for alias, name in ALIASES.items():
+        with pytest.raises(InvalidArgument, match=f"{alias} and {name} are the same option"):
+            values_of(f'{alias} = "new"\n{name} = ""'.encode(), "file")
+        with pytest.raises(InvalidArgument, match="are the same option"):
+            load({}, {as_variable(alias): "new", as_variable(name): ""})
 
 
 def test_a_name_of_redis_is_refused_with_the_way_to_set_it() -> None:

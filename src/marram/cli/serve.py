@@ -104,9 +104,7 @@ _USUAL: Final = (
 
 _ABOUT: Final = """Usage: marram serve [OPTIONS]
 
-Run the server.
-
-It speaks RESP (Redis's protocol), HTTP + JSON, gRPC, and the framed protocol.
+Run the server. It speaks RESP (Redis's protocol), HTTP + JSON, gRPC, and the framed protocol.
 
 Options come from, in ascending order of precedence: defaults, the file, the environment
 (MARRAM_RESP_PORT=...), flags. A port of 0 picks a free one, "off" disables the listener.

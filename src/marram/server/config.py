@@ -536,6 +536,7 @@ def values_of(text: bytes, name: str) -> dict[str, Any]:
     for key, value in table.items():
         found = _find(key, f"{name}: ", str)
         values[found.name] = convert(found, value, f"{name}: {key}")
+    _check_aliases(table, f"{name}: ", str)
     return values
 
 
@@ -552,7 +553,17 @@ def _from_environment(environ: Mapping[str, str], others: frozenset[str]) -> dic
             except InvalidArgument:
                 if text:  # a template leaves a variable empty if it has no value for it
                     raise
+    _check_aliases(environ, "environment: ", as_variable)
     return values
+
+
+def _check_aliases(source: Mapping[str, object], where: str, written: Callable[[str], str]) -> None:
+    """Raise InvalidArgument if a source has both names of an option. Arguments as for _find()."""
+    for alias, name in ALIASES.items():
+        if written(alias) in source and written(name) in source:
+            raise InvalidArgument(
+                f"{where}{written(alias)} and {written(name)} are the same option; give only one"
+            )
 
 
 def _find(name: str, where: str, written: Callable[[str], str]) -> Declaration:
