@@ -3,7 +3,7 @@
 These modules map the API's methods to the operations of such a store; they don't use marram's
 wire protocols. They are imported only when a URL names the store.
 
-    driver.py         the seam: the protocol that a driver implements
+    driver.py         the protocol that a driver implements
     url.py            etcd://host:port/prefix
     keys.py           adds and strips the handle's prefix; reduces the writes of a commit
     handle.py         AsyncForeignDB, the handle

@@ -14,8 +14,8 @@ API refuses that.
   refuses their positions: a read or a feed raises LogGone, and a commit Conflict.
 * A method waits only through client/run_sync.py, so that one class serves threads and event loops.
 
-Rule driver-ranges-not-empty: a range that is passed to a driver has room for a key. Its stop is
-greater than its start, and greater than b"\0", the smallest possible key.
+Rule driver-ranges-not-empty: a range that is passed to a driver can contain at least one key. Its
+stop is greater than its start, and greater than b"\0", the smallest possible key.
 
 Threading: a driver is used from any thread, and from any event loop.
 """
@@ -45,18 +45,20 @@ Put = tuple[bytes, bytes, int]
 
 
 KEPT_LEASE: Final = 2**63 - 1
-"""In a commit that compares values, the lease of a put that leaves its key's lease as it is."""
+"""A special lease: the put keeps its key's current lease. Only for a Commit that has `equal`."""
 
 
 class Limits(NamedTuple):
     """The sizes in which the API hands work to a driver.
 
-    portion: the size of a commit of load(). checked_keys: how many keys the API reads at once if
-    each becomes a precondition. scans_backwards: whether a page in reverse is as cheap as forwards.
+    portion: the size of each commit of load().
+    checked_keys: how many keys the API reads at once if each key becomes a precondition.
+    scans_backwards: whether reading a page in reverse is as cheap as reading it forwards.
+    key_bytes: the length of the longest key that the store accepts.
+    commit_bytes: the most bytes of keys and values that the store accepts in one commit.
     chunks_at_once: how many chunks of a long scan may be read as one page.
-    first_rows: if the driver can't bound a page in bytes, how many of the longest values fit one.
-    key_bytes, commit_bytes: the most that the store takes; the latter counts keys and values.
-    compared_bytes: how long the values of Commit.equal may be together; -1 if it compares none.
+    first_rows: the most rows in a scan's first page, if the driver can't limit a page's bytes.
+    compared_bytes: the most bytes of values in Commit.equal; -1 if the driver can't compare values.
     """
 
     portion: Portion
@@ -86,7 +88,7 @@ class Found(NamedTuple):
 
 
 class Page(NamedTuple):
-    """The first rows of a range, or in reverse the last; more: whether others follow."""
+    """The first rows of a range (the last, in reverse). more: whether further rows follow."""
 
     at: Position
     rows: list[Row]
@@ -138,12 +140,12 @@ class Feed(Protocol):
     """Changes as they are committed."""
 
     examined: Position | None
-    """Up to here the range has no changes but those that more() has returned, if that is known."""
+    """The position up to which more() has returned all changes in the range; None if unknown."""
 
     async def more(self, wait_s: float | None) -> list[Change]:
         """Return the changes of the next commits, each complete; [] if none came in time.
 
-        It does not time out while a change that was acknowledged before is still to come.
+        The call does not time out while an already acknowledged change is still to be delivered.
         Raises as Driver.read(), including LogGone.
         """
         ...
@@ -168,7 +170,7 @@ class Driver(Protocol):
     lacks: Mapping[str, str]
     """The features that it does not support, by the API's names, each with a reason or advice."""
     job_steps: JobSteps | None = None
-    """Its own way to add and take a queue's jobs, if that is quicker than transactions."""
+    """The driver's own way to add and take a queue's jobs; None to use transactions."""
 
     async def position(self) -> Position:
         """Return the newest position."""
@@ -180,14 +182,14 @@ class Driver(Protocol):
         return position.epoch == newest.epoch and position.sequence <= newest.sequence
 
     async def check_has(self, position: Position) -> None:
-        """Raise LogGone unless the store has() a position."""
+        """Raise LogGone unless `position` is part of this store's history."""
         if not await self.has(position):
             raise LogGone(
                 f"{position} is not here: it was lost in a failover, or is another store's"
             )
 
     async def ping(self) -> None:
-        """Wait for an answer."""
+        """Make one round trip to the store."""
         await self.position()
 
     async def sync(self) -> None:
@@ -222,13 +224,13 @@ class Driver(Protocol):
     async def keys(
         self, within: Range, limit: int, *, reverse: bool = False, at: At = None
     ) -> Pairs:
-        """As pairs(), for a caller that needs no values. They may be empty."""
+        """As pairs(), but the driver may return empty values, because the caller needs none."""
         return await self.pairs(within, limit, reverse=reverse, at=at)
 
     async def first(
         self, within: Range, limit: int, reverse: bool
     ) -> list[tuple[bytes, bytes]] | None:
-        """Return the newest first `limit` rows; None if they may be too large for one page."""
+        """Return the first `limit` rows of the newest state; None if they may exceed one page."""
         _, rows, more = await self.pairs(within, limit, reverse=reverse)
         return None if more and len(rows) < limit else rows
 
@@ -245,7 +247,7 @@ class Driver(Protocol):
         ...
 
     async def put(self, puts: Sequence[Put]) -> None:
-        """As commit(), for one or more puts alone."""
+        """As commit(), with one or more puts, and no deletions or preconditions."""
         await self.commit(Commit(puts))
 
     async def grant(self, ttl_ms: int) -> int:
@@ -265,14 +267,14 @@ class Driver(Protocol):
         return await self.grant(max(1, deadline_ms - await self.now_ms()))
 
     async def deadline_ms(self, lease: int) -> int:
-        """Return when a lease ends. For one that has ended, that is now or earlier."""
+        """Return when a lease ends. If it has ended, the result is now or earlier."""
         return await self.now_ms() + int(1000 * (await self.left_s(lease) or 0))
 
     async def watch(self, within: Range, after: int, seen: Position) -> Feed:
         """Return a feed of the changes in a range after the sequence `after`.
 
-        seen: the newest position of which the caller has received anything. Unless the store
-        has() it, this or the feed raises LogGone.
+        seen: the newest position from which the caller has received a change. If `seen` is not in
+            the store's history, this call or the feed raises LogGone.
         """
         ...
 

@@ -7,8 +7,8 @@ r"""The driver for etcd, through its v3 API: Range, Txn, Watch and leases.
   is empty, and it never gets here (rule driver-ranges-not-empty).
 * etcd may apply the write that fills its quota, and still answer with an error. So that error is
   StoreFull only if the revision has not moved, and otherwise OutcomeUnknown.
-* A lease lasts until its time is over, even without keys. So keys whose deadlines are within a
-  thousandth of their time to live share one.
+* A lease lasts until its time is over, even without keys. So keys share a lease if their deadlines
+  differ by less than a thousandth of their time to live.
 
 Not here: connections and errors (etcd_channels.py).
 Threading: any thread, any event loop.
@@ -66,15 +66,16 @@ LACKS: Final = {
 
 # The default of etcd's --max-txn-ops.
 _READS_AT_ONCE: Final = knob("foreign.etcd.reads_at_once", 128)
-# Unread responses of a watch; with so many, reading pauses.
+# A watch stops reading from etcd while this many responses are queued.
 _ANSWERS_WAITING: Final = knob("foreign.etcd.answers_waiting", 16)
 
 _EPOCHS: Final = 2**31
-_LATE_PART: Final = 1000  # a key may outlive its time to live by one in this many parts
+# A key with a shared lease may outlive its time to live by 1/_LATE_PART of that time.
+_LATE_PART: Final = 1000
 _SHARED_LEASES_MAX: Final = 4096
 
 _Received = list[Change] | Position | Error
-"""What a watch reports. A position says how far it has got without a change."""
+"""An item in a watch's queue. A Position is a progress report: nothing has changed up to there."""
 
 _KV: Final = "/etcdserverpb.KV"
 _LEASE: Final = "/etcdserverpb.Lease"
@@ -97,8 +98,9 @@ class EtcdDriver(Driver):
     def __init__(self, target: ForeignTarget, timeout_s: float | None) -> None:
         self._target, self._timeout_s = target, timeout_s
         self._channels = EtcdChannels(target, timeout_s)
-        self._seen: Position | None = None  # that of a recent answer
-        self._leases: dict[int, int] = {}  # by their end, in seconds of the monotonic clock
+        self._seen: Position | None = None  # the position of a recent response
+        # The shared leases, by the time at which they end (seconds of the monotonic clock).
+        self._leases: dict[int, int] = {}
 
     async def read(self, keys: Sequence[bytes], at: At = None) -> Found:
         revision = 0 if at is None else at.sequence
@@ -114,7 +116,8 @@ class EtcdDriver(Driver):
             ]
             answer = await self._txn(messages.TxnRequest(success=asked), writes=False)
             position = position or _position(answer)
-            revision = revision or position.sequence  # for the remaining keys
+            # Read the remaining keys at the same revision.
+            revision = revision or position.sequence
             for each in answer.responses:
                 rows.append(_row(each.range.kvs[0]) if each.range.kvs else None)
         return Found(position or (await self.read([b"\0"])).at, rows)
@@ -169,7 +172,8 @@ class EtcdDriver(Driver):
         ttl_s = -(-ttl_ms // 1000)
         if ttl_s < 2 * _LATE_PART:
             return await self._new_lease(ttl_s)
-        step_s = 1 << (ttl_s // _LATE_PART).bit_length() - 1  # so that similar times agree on it
+        # The step is a power of two, so that similar ttls round to the same `end_s`.
+        step_s = 1 << (ttl_s // _LATE_PART).bit_length() - 1
         now_s = posix_env().monotonic_ns() // 10**9
         end_s = ((now_s + ttl_s) // step_s + 1) * step_s
         if (lease := self._leases.get(end_s)) is None:
@@ -189,8 +193,8 @@ class EtcdDriver(Driver):
     async def watch(self, within: Range, after: int, seen: Position) -> EtcdFeed:
         await self.check_has(seen)
         first, end = _bounds(within)
-        # It starts one revision early. etcd accepts a watch from the very revision at which it was
-        # compacted, and older releases then leave out the deletions of that revision.
+        # Start the watch one revision early. etcd accepts a watch from the very revision at which
+        # it was compacted, and older releases then leave out the deletions of that revision.
         asked = messages.WatchRequest(
             create_request=messages.WatchCreate(
                 key=first, range_end=end, start_revision=max(after, 1), progress_notify=True
@@ -227,7 +231,7 @@ class EtcdDriver(Driver):
 
     async def _unchanged(self, within: Range, since: int) -> Position | None:
         """Return the newest position if the range is as it was at `since`, or else None."""
-        # One key first, because etcd reads the whole range to answer the request below.
+        # Try a cheap read of one key first, because the request below reads the whole range.
         position = (await self.read([_bounds(within)[0]])).at
         if position.sequence == since:
             return position
@@ -295,7 +299,8 @@ class EtcdFeed(Feed):
         self.examined: Position | None = None
         self._unchanged = unchanged
         self._after = after
-        self._equal_at = after  # the range is at this sequence as the returned changes leave it
+        # A sequence at which the range is known to match the changes that more() has returned.
+        self._equal_at = after
         self._answers = answers
         self._failure = failure
         self._over = over
@@ -321,7 +326,9 @@ class EtcdFeed(Feed):
 
     async def _is_behind(self) -> bool:
         """Return whether the store has changes that the watch, which may lag, has not delivered."""
-        with suppress(LogGone):  # quiet for so long that the revision is compacted: it is current
+        # LogGone means that the range has been quiet for so long that `_equal_at` is compacted. The
+        # watch then counts as up to date.
+        with suppress(LogGone):
             newest = await self._unchanged(self._equal_at)
             if newest is None:
                 return True

@@ -2,11 +2,12 @@
 
 * If a connection breaks, a read is retried at the next member. A write is retried only if the
   connection was never made; a write that may have arrived raises OutcomeUnknown.
-* The timeout measures silence. gRPC does not show a message's progress, so beside a call that takes
-  long the member is probed with a short read. A read gives each member a share of the timeout.
-* Three refusals come before a call runs, so it is repeated. After "too many requests" the client
-  pauses first, and gives up at its timeout. After a learner's refusal it asks the next member.
-  After a refused token it logs in again.
+* The timeout limits how long the cluster is silent. gRPC does not show a message's progress, so
+  during a long call the member is probed with a short read. A read gives each member a share of the
+  timeout.
+* Three errors mean that etcd has not run the call, so the call is retried. After "too many
+  requests" the client pauses first, and gives up at its timeout. After a learner's refusal the
+  client asks the next member. After a refused token it logs in again.
 * While etcd's authentication is off, the URL's user and password are not used.
 * A forked child opens its own channels. That relies on gRPC's support for fork(), its default.
 
@@ -46,14 +47,14 @@ from marram.foundation.env.forks import fork_count
 
 T = TypeVar("T")
 Failure = Callable[[grpc.RpcError], Error]
-"""Takes note of a stream's error, and returns the exception to raise."""
+"""Converts a stream's error to the exception to raise, and switches members if necessary."""
 _Metadata = tuple[tuple[str, str], ...]
 
 _OPTIONS: Final = [
     ("grpc.enable_http_proxy", 0),
     ("grpc.use_local_subchannel_pool", 1),  # else a forked child would get its parent's connection
     ("grpc.max_receive_message_length", -1),
-    # A member that comes back is found at once.
+    # Keep the backoff short, so that a restarted member is found soon.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 1000),
     # A watch notices within 13 s that its peer has vanished. etcd allows a ping every 5 s.
@@ -69,13 +70,15 @@ _FORK_SUPPORT: Final = "GRPC_ENABLE_FORK_SUPPORT"
 _NOT_SENT: Final = "failed to connect to all addresses"
 _LOGIN_OVER: Final = ("invalid auth token", "revision of auth store is old", "user name is empty")
 _NO_LOGINS: Final = "authentication is not enabled"
-_LEARNER: Final = "not supported for learner"  # its status code differs between releases of etcd
+# This error is matched by its text, because its status code differs between releases of etcd.
+_LEARNER: Final = "not supported for learner"
 _OVERLOADED: Final = "etcdserver: too many requests"
 _PAUSE_MAX_S: Final = 1.0
 _RANGE: Final = "/etcdserverpb.KV/Range"
 _PROBE: Final = messages.RangeRequest(key=b"\0", count_only=True).SerializeToString()
-"""It is linearizable, so a member without a majority does not answer it."""
-_CALL_TIMEOUTS: Final = 30  # a call ends after so many, even if its member answers the probes
+"""A linearizable read, which a member does not answer if it has lost the majority."""
+# A call ends after this many times the handle's timeout, even if its member answers the probes.
+_CALL_TIMEOUTS: Final = 30
 
 _MEANINGS: Final[tuple[tuple[str, type[Error], str], ...]] = (
     (
@@ -175,7 +178,7 @@ class EtcdChannels:
         self, path: str, request: Any, answer: type[Any], *, writes: bool = False
     ) -> Any:
         """Send a request, and return the response. Raises the exceptions of refusal()."""
-        # One extra try: that an idle connection has broken shows only when it is used.
+        # Allow one extra try, because a broken idle connection is noticed only when it is used.
         tries, shares = len(self._channels) + 1, len(self._channels)
         overload, pause_s = Timeouts(self._timeout_s), backoff(PAUSE_S, _PAUSE_MAX_S)
         while True:
@@ -211,13 +214,13 @@ class EtcdChannels:
             request_serializer=lambda request: request.SerializeToString(),
             response_deserializer=answer.FromString,
         )
-        # A member without a leader receives no changes. This makes it fail the watch instead.
+        # A member without a leader receives no changes. With "hasleader" it fails the watch.
         metadata = (*(self._login or ()), ("hasleader", "true"))
         answers = self._begin(lambda: ask(requests, metadata=metadata))
         return answers, lambda error: self._failure(member, error, writes=False)
 
     def check_open(self) -> None:
-        """Raise Closed or Forked if it can't be used. In a forked child, start afresh."""
+        """Raise Closed or Forked if the channels can't be used. After a fork, replace them."""
         if self._is_closed:
             raise Closed("the handle was closed")
         if self._forks != fork_count():
@@ -234,9 +237,10 @@ class EtcdChannels:
                 channel.close()
 
     def _failure(self, member: int, error: grpc.RpcError, *, writes: bool) -> Error:
-        """Return the exception for a failed call, and leave a member that does not serve."""
+        """Return the exception for a failed call. If `member` is unavailable, use the next."""
         meant = refusal(error, writes=writes)
-        # Calls that fail together move on only once; else they might come back to this member.
+        # Of several calls that fail together, only the first switches members. Otherwise they might
+        # rotate back to the failed member.
         if isinstance(meant, ConnectionLost | OutcomeUnknown) and self._member == member:
             self._member = (member + 1) % len(self._channels)
         return meant
@@ -257,7 +261,7 @@ class EtcdChannels:
             request_serializer=lambda request: request.SerializeToString(),
             response_deserializer=answer.FromString,
         )
-        # A write can't go on to the next member, so it has the whole timeout.
+        # A write can't be retried at the next member, so it gets the whole timeout.
         shares, timeout_s = 1 if writes else len(self._channels), self._timeout_s
         limit_s = timeout_s and min(_CALL_TIMEOUTS * timeout_s, 2**31)
         call = self._begin(lambda: ask.future(request, limit_s, metadata))
@@ -268,21 +272,24 @@ class EtcdChannels:
                     return await until(call, half_s)
                 try:
                     if probe is not None:
-                        await until(probe)  # its time has just run out
+                        # The probe's deadline has just passed, so this does not wait long.
+                        await until(probe)
                 except grpc.RpcError as error:
-                    if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:  # a refusal is an answer
+                    # Only silence fails the call. Any other error counts as an answer.
+                    if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
                         raise
                 probe = self._begin(
                     lambda: channel.unary_unary(_RANGE).future(_PROBE, half_s, metadata)
                 )
         finally:
-            call.cancel()  # else gRPC would still send it once it has connected
+            # Otherwise gRPC would still send the request once it has connected.
+            call.cancel()
 
     def _begin(self, ask: Callable[[], T]) -> T:
         """Start a call. Raises Closed if another thread has just closed the handle."""
         try:
             return ask()
-        except ValueError:  # what gRPC says of a closed channel
+        except ValueError:  # gRPC raises this for a closed channel
             self.check_open()
             raise
 

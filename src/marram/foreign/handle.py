@@ -74,7 +74,7 @@ def opened(url: str, timeout_s: float | None, max_connections: int = 16) -> Asyn
 
 
 class _Connections(Resource):
-    """A driver as what a handle closes."""
+    """Wraps a driver in the Resource that the handle's close() closes."""
 
     def __init__(self, driver: Driver) -> None:
         super().__init__(posix_env())
@@ -186,7 +186,8 @@ class AsyncForeignDB(AsyncRemoteDB):
             raise Unsupported(f"{self._keys.driver.name} has no exclusive transactions: use run()")
         if not reads:
             return ForeignTransactionReader(self._keys, await self._keys.position(), {})
-        position, rows = await self._keys.read(reads)  # one read gives them and the position
+        # One round trip returns both the rows and the transaction's position.
+        position, rows = await self._keys.read(reads)
         return ForeignTransactionReader(self._keys, position, dict(zip(reads, rows, strict=True)))
 
     async def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None:
@@ -205,7 +206,8 @@ class AsyncForeignDB(AsyncRemoteDB):
         return await super()._in_transaction(expected, writes, add, ttl_ms, acks)
 
     async def _setdefault(self, key: bytes, default: bytes) -> bytes:
-        row = await self._keys.row(key)  # it is usually there, and a read takes no lock
+        # Read first: the key usually exists, and a read takes no lock.
+        row = await self._keys.row(key)
         return await super()._setdefault(key, default) if row is None else row.value
 
     def _chunks(self, wanted: Scan, at_least: Position | None) -> AsyncChunks:
@@ -244,7 +246,7 @@ class AsyncForeignDB(AsyncRemoteDB):
         self, start: bytes, stop: bytes | None, type_: str | None, limit: int | None
     ) -> list[bytes]:
         self._check_open()
-        if type_ != "string":  # a foreign store has no others
+        if type_ != "string":  # a foreign store has no collections
             return []
         wanted = Scan(b"", start, stop, False, limit, self._chunk_rows, keys_only=True)
         return [key async for key in AsyncKeys(self._chunks(wanted, None))]
@@ -259,7 +261,8 @@ class AsyncForeignDB(AsyncRemoteDB):
             with suppress(Conflict):
                 if row is None:
                     await keys.commit([(PUT, key, b"%d" % count, ttl_ms)], {key: 0})
-                else:  # the row has its lease, so Keys.commit() need not read it again
+                else:
+                    # Call the driver directly. Keys.commit() would read `row.lease` again.
                     whole = keys.prefix + key
                     puts = [(whole, b"%d" % count, row.lease)]
                     await keys.driver.commit(
@@ -287,7 +290,8 @@ class AsyncForeignDB(AsyncRemoteDB):
                 (PUT, key, row.value, ttl_ms) if ttl_ms else (DELETE, key, None, 0)
                 for key, row in present.items()
             ]
-            with suppress(Conflict):  # then read this part again
+            # After a conflict, `found` has not grown, so the loop reads the same keys again.
+            with suppress(Conflict):
                 if writes:
                     unchanged = {key: row.changed for key, row in present.items()}
                     await self._keys.commit(writes, unchanged, at=at)
@@ -325,7 +329,8 @@ class AsyncForeignDB(AsyncRemoteDB):
 
     @property
     def _job_steps(self) -> JobSteps | None:
-        return None if self._keys.prefix else self._keys.driver.job_steps  # they take whole keys
+        # The driver's job steps don't add the handle's prefix to their keys.
+        return None if self._keys.prefix else self._keys.driver.job_steps
 
     @property
     def _portion(self) -> Portion:

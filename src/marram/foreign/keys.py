@@ -40,11 +40,13 @@ from marram.foundation.coding.prefix import prefix_range
 from marram.foundation.knobs import knob
 
 _LONG_SCAN_PAGES: Final = 4
-# A page of several chunks has about this much at most.
+# The approximate size limit of a page that has several chunks.
 _PAGE_BYTES: Final = knob("foreign.keys.page_bytes", 1 << 20)
-# The same for a page of a driver that can't bound it, going by the rows of the last one.
+# The target size of a page if the driver can't limit its bytes. The number of rows to request is
+# estimated from the previous page.
 _GUESSED_PAGE_BYTES: Final = knob("foreign.keys.guessed_page_bytes", 8 << 20)
-_GROWTH: Final = 16  # a few small rows don't show that the next thousand are small
+# That estimate grows by at most this factor per page, because later rows may be much larger.
+_GROWTH: Final = 16
 _SAMPLE_EVERY: Final = 64  # rows
 
 
@@ -164,14 +166,15 @@ class Keys:
     async def commit_if(self, expected: Values, writes: Values, ttl_ms: int) -> bool:
         """Let the store compare and write in one commit; return False if nothing was written.
 
-        That does not say why. A transaction finds out, and may yet succeed.
+        False does not prove that the values differ, so the caller retries with a transaction.
         """
         prefix = self.prefix
         equal = {prefix + key: value for key, value in expected.items() if value is not None}
         missing = {prefix + key: 0 for key, value in expected.items() if value is None}
         if not writes or sum(map(len, equal.values())) > self.driver.limits.compared_bytes:
             return False
-        if ttl_ms == KEEP_TTL:  # only for compare_and_set(), whose key is compared
+        # Only compare_and_set() passes KEEP_TTL, so `equal` is empty only if its key must be new.
+        if ttl_ms == KEEP_TTL:
             lease = KEPT_LEASE if equal else 0
         else:
             lease = ttl_ms and await self.lease(ttl_ms)
@@ -182,7 +185,9 @@ class Keys:
         except Busy:
             raise
         except (Conflict, InvalidArgument, ReadOnly, ServerError):
-            return False  # if the values differ, a refusal of the write does not count
+            # Let the caller's transaction decide. If the values differ, nothing is to be written,
+            # and the caller must not get the write's error.
+            return False
         return True
 
     def _ranges(self, ranges: Iterable[Range]) -> list[Range]:
@@ -208,7 +213,7 @@ class Changes:
     def __init__(self, writes: Iterable[Write]) -> None:
         self.puts: dict[bytes, tuple[bytes, int]] = {}
         self._deletes: dict[bytes, None] = {}
-        self._ranges: list[Range] = []  # each may have a later put within it
+        self._ranges: list[Range] = []  # deleted ranges; `puts` may have later keys in them
         for kind, key, value, ttl_ms in writes:
             if kind == DELETE:
                 self.puts.pop(key, None)
@@ -250,7 +255,7 @@ class ReadAt:
 
     @property
     def at(self) -> At:
-        """The position to read at. Raises InvalidArgument once it is closed."""
+        """The position to read at. Raises InvalidArgument if the reader is closed."""
         if self.is_closed:
             raise InvalidArgument("the snapshot is closed")
         return self.position
@@ -292,9 +297,9 @@ class Pages:
     For each page of a reverse scan, etcd reads and sorts the whole range. So once such a scan turns
     out to be long, it is read forwards once, to split the rest into ranges of one page.
 
-    The first page is one chunk. If the driver allows it, later pages have several, as long as the
-    rows are small; that saves round trips. If the driver can't bound a page in bytes, the first has
-    only a few rows, and later ones as many as are likely to fit.
+    The first page is one chunk. If the driver allows it and the rows are small, later pages have
+    several chunks, which saves round trips. If the driver can't limit a page's bytes, the first
+    page has only a few rows, and later pages have as many rows as are likely to fit.
     """
 
     __slots__ = (
@@ -328,8 +333,10 @@ class Pages:
         self._fetched = 0  # pages
         self._chunks_at_once = 1
         self._most_rows = sys.maxsize if keys_only else keys.driver.limits.first_rows
-        self._ahead: list[list[Pair]] = []  # the other chunks of the last page, in reverse
-        self._splits: list[bytes] = []  # ascending keys of the range that is still to be read
+        # The chunks of the last page that fetch() has not returned yet, in reverse order.
+        self._ahead: list[list[Pair]] = []
+        # In a long reverse scan: the keys at which the remaining pages begin, in ascending order.
+        self._splits: list[bytes] = []
         self.changed: dict[bytes, int] = {}
         """With notes_changes: the last page's keys, with the sequence of each one's last change."""
 
@@ -358,7 +365,8 @@ class Pages:
         elif self._splits:
             onward = self._splits.pop()
         slices.taken(Slice(onward, rows))
-        if not slices.done and page.more and not self._notes:  # `changed` is of one chunk
+        # With `notes_changes`, a page stays one chunk, so that `changed` describes that chunk.
+        if not slices.done and page.more and not self._notes:
             self._chunks_at_once = self._chunks_that_fit(rows)
         if rows and self._most_rows < sys.maxsize:
             fitting = _GUESSED_PAGE_BYTES * len(rows) // sum(len(k) + len(v) + 1 for k, v in rows)

@@ -74,10 +74,12 @@ LACKS: Final = {
 
 _PAST_ALL_KEYS: Final = b"\xff" * (sql.MAX_KEY_BYTES + 1)
 _NEWEST: Final = 2**63 - 1
-# Up to here, reading all their changes beats a range's whole history.
+# A scan that is at most this many commits behind searches the history by sequence. That is faster
+# than reading the range's whole history by key.
 _RECENT_COMMITS: Final = knob("foreign.postgres.recent_commits", 256)
 _UPKEEP_NS: Final = 10**9
-_URGENT_NS: Final = 800 * 10**6  # so much sooner, if a feed waits for a key to be removed
+# Upkeep may run this much earlier if a feed waits for an expired key to be removed.
+_URGENT_NS: Final = 800 * 10**6
 _UPKEEP_RETRY_NS: Final = 60 * 10**9
 _SWEEP_NS: Final = 60 * 10**9  # how often upkeep searches from the start of the indexes
 _UPKEEP_ROWS: Final = 2 * PORTION.rows
@@ -120,7 +122,8 @@ class PostgresDriver(Driver):
         self._listener = Listener(self._pool)
         self._now_ns = posix_env().monotonic_ns
         self._upkeep_at_ns = self._sweep_at_ns = self._identify_at_ns = 0
-        self._searched = 0, 0  # upkeep has found nothing before this deadline and this sequence
+        # The deadline and the sequence from which upkeep searches for expired keys and old history.
+        self._searched = 0, 0
         self._marks_from = 0  # this handle has removed the marks before this sequence
 
     async def position(self) -> Position:
@@ -226,7 +229,8 @@ class PostgresDriver(Driver):
         return lease
 
     async def watch(self, within: Range, after: int, seen: Position) -> PostgresFeed:
-        if not all(0 <= number <= _NEWEST for number in seen):  # the feed checks any other
+        # Reject a position that does not fit a bigint. The feed itself checks all other positions.
+        if not all(0 <= number <= _NEWEST for number in seen):
             await self.check_has(seen)
         return PostgresFeed(self._pool, self._listener, self._upkeep, _bounds(within), after, seen)
 
@@ -242,7 +246,8 @@ class PostgresDriver(Driver):
     def another(self) -> PostgresDriver:
         driver = PostgresDriver(self._pool.target, self._pool.timeout_s)
         driver._pool.hosts = self._pool.hosts
-        driver._upkeep_at_ns = _NEWEST  # that is left to this one
+        # The new driver never runs upkeep, because `self` already does.
+        driver._upkeep_at_ns = _NEWEST
         return driver
 
     def check_open(self) -> None:
@@ -273,7 +278,8 @@ class PostgresDriver(Driver):
                 (sql.STILL_MADE, (bigint(newest), bigint(head.made_ms))),
             )
             _, replaced = _with_head(past, at)
-            if rows_of(still_made) != [(True,)]:  # the first query has seen commits that are lost
+            # Start again if a crash has lost commits that the first query saw.
+            if rows_of(still_made) != [(True,)]:
                 return await self._scan(within, limit, reverse, at, columns)
             if replaced:
                 rows = sorted(rows + replaced, key=itemgetter(0), reverse=reverse)
@@ -285,7 +291,7 @@ class PostgresDriver(Driver):
     async def _rows(
         self, query: Statement, at: At, make: Make | None = None
     ) -> tuple[_Head, list[Any]]:
-        """Run a query that has the head among its rows. Raises LogGone."""
+        """Run a query made by sql._with_head(); return its head and its rows. Raises LogGone."""
         (result,) = await self._pool.run(query, make=make)
         head, rows = _with_head(result, at)
         if at is None or (at.epoch == head.position.epoch and at <= head.position):
@@ -300,12 +306,18 @@ class PostgresDriver(Driver):
         puts: Sequence[Put] = (),
         rows: int = 0,
     ) -> PGresult:
-        """puts: if the commit does nothing else. rows: how many keys it puts, if they are many."""
+        """Run upkeep if it is due, and then commit `statement`.
+
+        puts: the commit's puts, if it does nothing else. It can then be merged with other commits.
+        rows: how many keys the commit puts; may be left 0 if they are few.
+        """
         if self._now_ns() >= self._upkeep_at_ns:
-            # To keep up, remove more than this commit adds: for each key a put, and an expiry.
+            # To keep up, upkeep must remove more rows than this commit adds. Each key can add two
+            # rows to the history: one when it is put, and one when it expires.
             size_bytes = sum(map(len, statement[1]))
             for _ in range(1 + max(2 * rows // _UPKEEP_ROWS, size_bytes // sql.PAGE_BYTES)):
-                await self._upkeep(warns=True)  # first: its failure says nothing about this commit
+                # Upkeep runs before the commit, so its errors never hide the commit's outcome.
+                await self._upkeep(warns=True)
         try:
             return await self._commits.run([*map(sql.check, seen)], statement, puts)
         except LogGone:
@@ -314,12 +326,14 @@ class PostgresDriver(Driver):
     async def _upkeep(self, is_urgent: bool = False, *, warns: bool = False) -> None:
         """Remove some expired keys and old history, if it is time to look for them.
 
-        warns: log a failure. A watch does not, because its role may be one that only reads.
+        warns: whether to log a failure. A watch passes False, because its role may be read-only.
         """
         if self._now_ns() + is_urgent * _URGENT_NS < self._upkeep_at_ns:
             return
         self._upkeep_at_ns = self._now_ns() + _UPKEEP_NS
-        if self._now_ns() >= self._sweep_at_ns:  # a restore or a slow commit may put rows there
+        # Search from the start now and then, because a restore or a slow commit may have added rows
+        # before `_searched`.
+        if self._now_ns() >= self._sweep_at_ns:
             self._searched, self._marks_from = (0, 0), 0
             self._sweep_at_ns = self._now_ns() + _SWEEP_NS
         most = bigint(_UPKEEP_ROWS)
@@ -332,7 +346,8 @@ class PostgresDriver(Driver):
                 with suppress(OutcomeUnknown):  # either outcome will do
                     await self._pool.commit((), [(sql.EXPIRE, (deadline, most))])
             if has_old:
-                # By itself, because ROW_LOCK waits for it.
+                # RAISE_OLDEST gets its own transaction, because it locks the row of marram_head
+                # that ROW_LOCK needs.
                 await self._pool.write((sql.RAISE_OLDEST, (sequence, most)))
                 await self._pool.write((sql.TRIM, (sequence, most)))
                 await self._trim_marks(next_sequence, warns)
@@ -345,7 +360,7 @@ class PostgresDriver(Driver):
                 self._upkeep_at_ns = 0  # there may be more
 
     async def _trim_marks(self, sequence: int, warns: bool) -> None:
-        """Remove the old marks. If a publication forbids that, give their table an identity."""
+        """Remove the old marks. If their table is published, give it a replica identity."""
         if self._now_ns() < self._identify_at_ns:
             return
         trim = sql.TRIM_MARKS, [bigint(self._marks_from)]
@@ -387,7 +402,7 @@ def _head(text: bytes | None) -> _Head:
 
 
 def _fitting(rows: list[Any], limit: int) -> int:
-    """Return how many of a query's rows belong to the page. Those past its size have no value."""
+    """Return how many of a query's rows fit the page. Rows beyond PAGE_BYTES have no value."""
     return bisect_left(rows, True, hi=min(limit, len(rows)), key=lambda row: row[1] is None)
 
 
@@ -426,5 +441,5 @@ def _bounds(within: Range) -> tuple[bytes, bytes]:
 
 
 def _number(result: PGresult, column: int) -> int:
-    """Return a bigint of the first row that is not negative."""
+    """Return a column of the first row, which must be a non-negative bigint."""
     return int.from_bytes(result.get_value(0, column) or b"")

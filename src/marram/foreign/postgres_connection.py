@@ -55,8 +55,8 @@ DECODED_ROWS: Final = knob("foreign.postgres_connection.decoded_rows", 256)
 _HAS_CHUNKS: Final = psycopg.capabilities.has_stream_chunked()  # from libpq 17 on
 
 _SETTINGS: Final = {
-    # Every statement is written for an index. A plan is kept, and must still fit when a table that
-    # was empty has grown.
+    # Every statement is written to use an index. Force the planner to use it, because a cached plan
+    # must still be fast after an empty table has grown.
     "plan_cache_mode": "force_generic_plan",
     "enable_seqscan": "off",
     "enable_bitmapscan": "off",
@@ -64,9 +64,10 @@ _SETTINGS: Final = {
     "enable_mergejoin": "off",
     "max_parallel_workers_per_gather": "0",
     "jit": "off",
-    # It would end a long reply that flows over a slow link. See sql.TIME_LIMIT.
+    # A statement timeout would abort a long reply on a slow link. See sql.TIME_LIMIT.
     "statement_timeout": "0",
-    # Parameters that go ahead are kept as text. With `escape`, 205 MiB would exceed a value's size.
+    # script.sent_ahead() stores parameters as text. In the `escape` format, 205 MiB could exceed
+    # PostgreSQL's limit for a value.
     "bytea_output": "hex",
     "client_min_messages": "warning",  # see _results()
 }
@@ -74,18 +75,21 @@ _SETTINGS: Final = {
 _SESSION_SETTINGS: Final = {
     # At a stricter level a commit would not see the commits that it has waited for.
     "default_transaction_isolation": "read committed",
-    # The sessions of a client whose machine has failed count towards max_connections until then.
+    # Detect failed client machines soon, because their sessions count towards max_connections.
     "tcp_keepalives_idle": "10",
     "tcp_keepalives_interval": "2",
     "tcp_keepalives_count": "3",
 }
-"""Further settings for those two, where the connection has a session of its own."""
+"""Further settings for PostgreSQL and YugabyteDB, if no pooler is in between."""
 _COCKROACH_SETTINGS: Final = {"enable_multiple_modifications_of_table": "on"}
-"""A commit both puts and deletes in marram_keys. That is safe there, as no row is changed twice."""
+"""Lets one statement put and delete in marram_keys. That is safe: no row is changed twice."""
 
 _NO_LOG: Final = "this server lacks PostgreSQL's log"
-_GRACE_S: Final = 1.0  # the server's own timeout comes first, because its outcome is known
-_LOOKS: Final = 10  # how often in a timeout the kernel is asked whether a request still flows
+# The client waits this much longer than the server, whose timeout leaves no doubt about the
+# outcome.
+_GRACE_S: Final = 1.0
+# How many times per timeout the client asks the kernel whether a request is still being delivered.
+_LOOKS: Final = 10
 _CREATE_TRIES: Final = 10
 _EPOCHS: Final = 2**31
 
@@ -131,17 +135,19 @@ class Connection:
         Raises ConnectionLost, Unsupported, UnsupportedFormat and ServerError.
         """
         self._session, self.address = session, address
-        self._warned_in = warned_in = set[str | None]()  # functions of the server's source
+        # The names of the functions in PostgreSQL's source that have sent a warning.
+        self._warned_in = warned_in = set[str | None]()
         session.add_notice_handler(lambda notice: warned_in.add(notice.source_function))
         self._wait_s = None if timeout_s is None else timeout_s + _GRACE_S
         self._libpq = self._session.pgconn
         self._socket = Readiness(self._libpq.socket)
-        self._prepared: dict[str, bytes] = {}  # the names, by text
+        self._prepared: dict[str, bytes] = {}  # the names of prepared statements, by their SQL
         self._numbers = count()
         self._target = target
         self._layout = 0
         self._begin = [script.BEGIN_READ_COMMITTED]
-        self._around: tuple[list[Statement], list[Statement]]  # the changes of a commit
+        # The statements that a commit sends before its changes, and after them.
+        self._around: tuple[list[Statement], list[Statement]]
         self.has_session: bool = False
         """Whether the server's session is this connection's alone: no pooler is in between."""
         self.version: str = ""
@@ -158,8 +164,8 @@ class Connection:
     async def run(self, statements: Sequence[Statement], make: Make | None = None) -> list[Any]:
         """Run statements that lock no row as one transaction, and return their results.
 
-        make: if the first is a long query. Its result is then the list of its rows, decoded while
-        the server sends more.
+        make: pass this if the first statement returns many rows. That statement's result is then a
+            list of make(row), which is decoded while the server sends more.
         Raises Refused; or ConnectionLost, and then the transaction may have committed.
         """
         if self.has_session:
@@ -219,12 +225,15 @@ class Connection:
         return self._socket.is_readable()
 
     def hang_up(self) -> None:
-        """From any thread, before close(): make its user's wait end with ConnectionLost."""
+        """Make a call that is waiting on this connection raise ConnectionLost.
+
+        Any thread may call this, but only before close().
+        """
         with suppress(psycopg.OperationalError, OSError):  # it is broken already
             shut_down(self._libpq.socket)
 
     def close(self) -> None:
-        """Close the connection; idempotent. A request that is still in flight is not sent on."""
+        """Close the connection, and discard the unsent part of a request; idempotent."""
         if self._libpq.transaction_status == pq.TransactionStatus.ACTIVE:
             with suppress(OSError), self._borrowed_socket() as sock:
                 abandon(sock)
@@ -244,7 +253,7 @@ class Connection:
         make: Make | None = None,
         to_prepare: Sequence[str] = (),
     ) -> list[Any]:
-        """Send a pipeline, and return its results. Its end prepares its new statements."""
+        """Send a pipeline, and return its results. New statements are prepared at its end."""
         libpq = self._libpq
         new = self._unprepared([*to_prepare, *(text for text, _ in statements)])
         names = {text: b"marram%d" % next(self._numbers) for text in new}
@@ -340,7 +349,8 @@ class Connection:
                 results.append(result)
             else:
                 results[0] += rows_of(result, make)
-        if "SyncRepWaitForLSN" in self._warned_in:  # the server reports success all the same
+        # If the wait for a synchronous standby is cancelled, the server warns but reports success.
+        if "SyncRepWaitForLSN" in self._warned_in:
             raise ConnectionLost("PostgreSQL: the wait for the synchronous standby was cancelled")
         if failure is not None:
             raise failure
@@ -384,7 +394,7 @@ class Connection:
             except Refused as refused:
                 if refused.state == _UNKNOWN_SETTING:
                     raise Unsupported(f"{refused}; marram needs PostgreSQL 12 or newer") from None
-                # IF NOT EXISTS does not wait for another session that creates the same.
+                # Retry, because IF NOT EXISTS fails if another session is creating the same object.
                 if not left or refused.state not in _CREATED_MEANWHILE:
                     raise
         self._around = script.around_changes(
@@ -436,7 +446,7 @@ class Connection:
         return wanted
 
     async def _lack(self, *queries: str) -> str:
-        """Return why these uses of PostgreSQL's own log fail, which layout 2 relies on; or ""."""
+        """Try queries that use PostgreSQL's WAL, as layout 2 does. Return the error, or ""."""
         try:
             await self.run([(text, ()) for text in queries])
         except Refused as refused:

@@ -1,4 +1,4 @@
-"""What PostgreSQL's errors mean: which leave the outcome open, and which pass by themselves.
+"""Classifies PostgreSQL's errors: which leave the outcome unknown, and which are transient.
 
 Not here: the errors of a login (postgres_hosts.py), and retries (postgres_pool.py).
 Threading: constants and pure functions.
@@ -25,7 +25,7 @@ _IN_DOUBT: Final = ("08", "40003", "57P", "58", "XX")
 
 
 class KeyExists(ServerError):
-    """A statement has inserted a key that it took to be new. Nothing has changed."""
+    """A statement tried to insert a key that already exists. Nothing has changed."""
 
 
 class NoIdentity(ServerError):
@@ -65,7 +65,7 @@ class Refused(Exception):
 
 
 def refusal(result: PGresult) -> Refused:
-    """Return the error of a result. Raises ConnectionLost if it leaves the outcome open."""
+    """Return the error of a failed result. Raises ConnectionLost if the outcome is unknown."""
     fields = pq.DiagnosticField
     state, text, severity = (
         (result.error_field(field) or b"").decode(errors="replace")

@@ -1,10 +1,12 @@
 """The change feed of the PostgreSQL driver: it reads the history in the order of the sequences.
 
-It has no gaps, because sequences become visible in order (rule lock-orders-commits). A feed
-polls; a notification only ends the pause between two polls, so a lost one delays and loses nothing.
-A poll waits for a sync only if it has found a change that may not be durable yet. So an idle feed
-costs the writers nothing. A notification wakes all feeds, except those of a lock's waiters: each of
-them waits for one key, and sleeps through the turns of the others.
+The feed has no gaps, because sequences become visible in order (rule lock-orders-commits). A feed
+polls. A notification only ends the pause between two polls, so a lost notification delays changes
+but loses none. A poll waits for a sync only if it has found a change that may not be durable yet.
+So an idle feed costs the writers nothing.
+
+A notification wakes all feeds, except the feeds of clients that wait for a lock. Such a feed
+watches one key, and ignores the notifications that name only other keys.
 
 Threading: a feed's more() by one thread or task at a time, its close() from any thread. One thread
 for each driver receives the notifications, while feeds are waiting.
@@ -61,7 +63,7 @@ class Listener:
         self._lock = RLock()  # a finalizer may call stop() under it
         self._alarms: dict[Future[None], bytes] = {}  # guarded by _lock
         self._thread: Task | None = None  # while it listens; guarded by _lock
-        self._connection: Connection | None = None  # that thread's; cleared under _lock
+        self._connection: Connection | None = None  # of _thread; cleared under _lock
         self._used_ns = self._retry_at_ns = 0
 
     @property
@@ -74,7 +76,7 @@ class Listener:
 
     @contextmanager
     def alarm(self, word: bytes) -> Iterator[Future[None]]:
-        """Yield a future that completes at the next notification that may have this word."""
+        """Yield a future that completes at the next notification that has `word` or is empty."""
         notice_fork()
         alarm: Future[None] = Future()
         with self._lock:
@@ -93,14 +95,15 @@ class Listener:
                 self._thread = posix_env().start("marram-listen", self._listen)
 
     def stop(self) -> None:
-        """After the pool's close(): end the thread, and wait for that."""
+        """End the listener thread, and wait for it. Call this after the pool's close()."""
         notice_fork()
         with self._lock:
             thread = self._thread
             if self._connection is not None:
                 self._connection.hang_up()
         if thread is not None:
-            with suppress(RuntimeError):  # a finalizer has called this on that very thread
+            # join() raises if a finalizer has called stop() on the listener thread itself.
+            with suppress(RuntimeError):
                 thread.join(_END_S)
 
     @contextmanager
@@ -110,7 +113,8 @@ class Listener:
                 self._connection = connection
                 yield connection
             finally:
-                with self._lock:  # so that stop() never meets a closed one
+                # Clear `_connection` before it is closed, so that stop() never uses a closed one.
+                with self._lock:
                     self._connection = None
 
     def _listen(self) -> None:
@@ -121,7 +125,8 @@ class Listener:
                 if not connection.has_session:  # the URL's host leads to a pooler now
                     return
                 block_on(connection.run([(sql.LISTENING, ()), (listen, ())]))
-                self._wake(b"")  # for the commits before LISTEN
+                # Wake all feeds, because commits before the LISTEN were not announced.
+                self._wake(b"")
                 while not pool.is_closed and now_ns() - self._used_ns < _LINGER_NS:
                     for payload in block_on(connection.notifications(_EXPIRY_POLL_S)):
                         self._wake(payload)
@@ -143,7 +148,8 @@ class Listener:
 class PostgresFeed(Feed):
     """The changes in a range after a sequence.
 
-    upkeep: removes expired keys, if it is time to; sooner if its argument says that one is due.
+    upkeep: removes expired keys at intervals. Its argument is True if a key is known to have
+        expired, which shortens the interval.
     """
 
     def __init__(
@@ -171,7 +177,8 @@ class PostgresFeed(Feed):
         timeouts = Timeouts(None)
         until_ns = timeouts.end_of(wait_s)
         while True:
-            with self._listener.alarm(self._word) as self._alarm:  # first, to miss no commit
+            # Register the alarm before reading, so that a commit in between is not missed.
+            with self._listener.alarm(self._word) as self._alarm:
                 if not self._is_open:
                     return []
                 was_due = self._until_expiry() <= 0

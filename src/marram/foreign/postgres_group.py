@@ -6,10 +6,11 @@ only its own commit: that is withdrawn if it is still queued.
 
 * Each commit of a group has its own sequence and its own checks, and sees the commits before it.
   A failed check does not end the transaction.
-* Adjacent commits that only put, each other keys, are merged into one. They share its sequence.
-* Commit delay: the next group waits for the callers of the last one to commit again. It waits at
-  most as long as that group took, and at most 2 ms. Otherwise busy callers would form two groups
-  that alternate, each with its own sync.
+* Adjacent commits that only put keys, and have no key in common, are merged into one commit. They
+  share its sequence.
+* Commit delay: the next group waits for the callers of the previous group to commit again. It waits
+  at most as long as the previous group took, and at most 2 ms. Otherwise busy callers would form
+  two groups that alternate, each with its own sync.
 * If the server refuses a group, each caller sends its commit alone and gets its own answer.
 * If the outcome of a group is unknown, each of its callers gets OutcomeUnknown.
 
@@ -44,9 +45,10 @@ _DELAY_MAX_NS: Final = 2 * 10**6
 
 
 class _Queued(NamedTuple):
-    """A commit. puts: if it does nothing else.
+    """A commit that waits for its group.
 
-    result: None if it was not applied, and its caller has to send it.
+    puts: the commit's puts if it does nothing else; otherwise empty.
+    result: resolves to None if the group was not applied. The caller then sends the commit alone.
     """
 
     checks: Sequence[Statement]
@@ -77,7 +79,7 @@ class GroupCommit:
     ) -> PGresult:
         """Run the statement of one commit, and return its result. Raises as Pool.commit().
 
-        puts: if the statement is putting(puts); then it may be merged with others.
+        puts: empty, unless `statement` is putting(puts). Such a commit may be merged with others.
         """
         notice_fork()
         is_busy = self._is_caller_sending or self._has_thread
@@ -103,7 +105,8 @@ class GroupCommit:
                     self._gathered.notify()
             return await until(queued.result)
         except BaseException:
-            queued.result.cancel()  # has no effect once the thread has taken it
+            # Withdraw the commit. This has no effect if the thread is already sending it.
+            queued.result.cancel()
             raise
 
     def _send_queue(self) -> None:
@@ -151,7 +154,8 @@ class GroupCommit:
 def _merged(group: list[_Queued]) -> list[list[_Queued]]:
     """Split a group into runs that are sent as one commit each. No run puts a key twice."""
     runs: list[list[_Queued]] = []
-    keys: set[bytes] = set()  # of the last run; empty if that does more than put
+    # The keys that the last run puts; empty if that run can't be merged.
+    keys: set[bytes] = set()
     for each in group:
         own = {key for key, _, _ in each.puts}
         if own and keys and keys.isdisjoint(own):

@@ -1,10 +1,11 @@
 """The addresses of a PostgreSQL URL: the order in which they are tried, and the login.
 
-A host that has vanished refuses nothing; it only keeps the client waiting. So each address gets a
-share of the timeout, and one that has failed goes to the end. The last good one thus comes first.
+A host that has vanished does not refuse a connection; it keeps the client waiting. So each address
+gets a share of the timeout, and an address that has failed is tried last from then on.
 
-A pooler answers the login itself, even if its server is down, and tells libpq the role that the
-server once had. So an address serves only once its server has answered a query for its role.
+A pooler answers the login itself, even if its server is down, and may give libpq an outdated role
+(primary or standby). So an address is accepted only after its server has answered a query for its
+role.
 
 Not here: the URL's syntax (postgres_url.py), and all after the login (postgres_connection.py).
 Threading: any thread. A race can only make the order worse.
@@ -29,11 +30,11 @@ from marram.foundation.env import posix_env
 
 _WANTED: Final = "target_session_attrs"
 _UNFIT: Final = {"read-write": ("standby", "read-only"), "primary": ("standby",)}
-"""The values of _WANTED that are not left to libpq, with the states that each refuses."""
+"""The values of target_session_attrs that marram checks itself, and the states they reject."""
 _DEFAULTS: Final = {
     "fallback_application_name": "marram",
     _WANTED: "read-write",  # a standby lacks writes that were acknowledged
-    # So a firewall remembers an idle connection, and one to a vanished host ends.
+    # Keepalives stop a firewall from dropping an idle connection, and detect a vanished host.
     "keepalives_idle": "10",
     "keepalives_interval": "3",
     "keepalives_count": "3",
@@ -51,18 +52,19 @@ _NO_ROOM: Final = (
 
 
 class Hosts:
-    """Logs in at the first address of a URL that serves."""
+    """Logs in at the first usable address of a URL."""
 
     def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
         """Raises InvalidArgument if the URL has an option that libpq does not know."""
         known = {option.keyword.decode(): option.val for option in pq.Conninfo.get_defaults()}
         if any(name not in known for name, _ in target.options):
-            # Not named, because it may be the rest of a password with an "&" in it.
+            # Don't name the option: it may be the rest of a password that contains "&".
             raise InvalidArgument(
                 "the URL has an unknown option; it takes schema, listen, upgrade, "
                 "and those of libpq"
             )
-        # Only libpq knows the hosts in a service file, so it has to choose among them.
+        # Turn libpq's check of the server's role off, because Connection checks the role. The
+        # exception is a service file: only libpq knows its hosts, so libpq must choose among them.
         given = known | target.parameters()
         self._any_role = {} if given["service"] and not any(target.hosts) else {_WANTED: "any"}
         self._target = target
@@ -70,7 +72,7 @@ class Hosts:
         self._failed_ns: dict[Address, int] = {}
 
     def log_in(self, **options: str) -> Connection:
-        """Connect, with these of libpq's options in place of the URL's. This blocks.
+        """Connect and log in; this blocks. options: for libpq; they override the URL's.
 
         Raises as Connection(), ServerError for a refused login, and Refused with TOO_MANY.
         """
@@ -92,7 +94,7 @@ class Hosts:
             except (ConnectionLost, psycopg.Error, UnicodeError) as error:
                 errors[_address(attempt)] = error
                 self.try_last(_address(attempt))
-        # In the URL's order, so that the exception does not depend on earlier failures.
+        # List the errors in the URL's order, so that earlier failures don't affect the exception.
         failure = self._failure([errors[_address(each)] for each in attempts])
         may_read = any(" read-only" in str(each) for each in errors.values())
         if may_read and "read-only" in unfit and not isinstance(failure, Refused):

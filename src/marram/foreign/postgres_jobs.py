@@ -46,7 +46,9 @@ class PostgresJobs(JobSteps):
         parameters = keys.ready + start, *_constants(keys), holder, bigint(lease_ms)
         try:
             claimed = await self._commit((sql.CLAIM, parameters))
-        except KeyExists:  # the job is taken too, as after an old dump was loaded over the queue
+        except KeyExists:
+            # The job is both ready and taken, for example because an old dump was loaded over the
+            # queue.
             return None
         if not claimed.ntuples:
             return None
@@ -54,7 +56,8 @@ class PostgresJobs(JobSteps):
         if data is not None:
             return id_, data
         try:
-            job = await self._row(keys.job + id_)  # it is long
+            # CLAIM leaves out long values, so read the job separately.
+            job = await self._row(keys.job + id_)
         except (ConnectionLost, ServerError) as error:  # the caller has to undo the claim
             raise OutcomeUnknown(f"{error}; a job was taken, but could not be read") from None
         return None if job is None else (id_, job.value)  # None: it was dropped meanwhile

@@ -2,8 +2,8 @@
 
 * A transaction that the server rolled back for a serialization failure or a deadlock is sent again
   until the handle's timeout has passed.
-* If the server has no further connection for this client, calls wait for those that the pool has.
-* While the server is away, a call that has waited for its turn beyond the timeout is not sent.
+* If the server refuses further connections, calls wait for the connections that the pool has.
+* While the server is unreachable, a call that was queued for longer than the timeout is not sent.
 * If a connection breaks, a read is sent once more. A write is not (rule write-sent-once).
 * A connection whose call was cancelled or timed out is closed, because its results are still due.
 
@@ -46,7 +46,7 @@ class Pool:
         """The server's version(), once a connection has been opened."""
         self.is_distributed: bool = True
         self.has_sessions: bool = False
-        """These two are as Connection has them, once a connection has been opened."""
+        """This and is_distributed are copied from the most recently opened Connection."""
         self.timeout_s = timeout_s
         self._is_away = False  # whether the last call has lost its connection, or got none
         self._start_empty()
@@ -56,8 +56,8 @@ class Pool:
         """Forget all connections. psycopg does not close those of another process."""
         self._lock = Lock()
         self._idle: list[Connection] = []  # guarded by _lock
-        self._calls = 0  # that have a place; guarded by _lock
-        self._places = self.target.max_connections  # guarded by _lock
+        self._calls = 0  # the calls that may use a connection now; guarded by _lock
+        self._places = self.target.max_connections  # the limit of _calls; guarded by _lock
         self._waiting: deque[Future[None]] = deque()  # guarded by _lock
 
     async def run(self, *statements: Statement, make: Make | None = None) -> list[Any]:
@@ -82,13 +82,13 @@ class Pool:
         return connection
 
     def check_open(self) -> None:
-        """Raise Closed."""
+        """Raise Closed if the pool is closed. After a fork, drop the parent's connections."""
         if self.is_closed:
             raise Closed("the handle was closed")
         notice_fork()
 
     def check_wait(self, left_s: float) -> None:
-        """Raise ConnectionLost if a queued call has no time left, and the server is away."""
+        """Raise ConnectionLost if a queued call has timed out while the server is unreachable."""
         if self._is_away and left_s <= 0:
             raise ConnectionLost("PostgreSQL has not answered earlier calls; this one was not sent")
 
@@ -139,7 +139,8 @@ class Pool:
                     connection = None if refused.state == READ_ONLY else used
                     raise
                 except ConnectionLost as error:
-                    self._close_idle()  # they lead to the same server
+                    # The idle connections lead to the same server, so don't trust them either.
+                    self._close_idle()
                     self.hosts.try_last(used.address)
                     if writes:
                         raise OutcomeUnknown(
@@ -162,7 +163,8 @@ class Pool:
                 if not self._idle:
                     return None
                 connection = self._idle.pop()
-            if not (writes and connection.is_stale()):  # a read can be sent again
+            # Only a write checks the connection first, because a failed read can be retried.
+            if not (writes and connection.is_stale()):
                 return connection
             connection.close()
 
@@ -186,18 +188,20 @@ class Pool:
         except Refused as refused:
             if refused.state == TOO_MANY:
                 with self._lock:
-                    self._places = max(1, self._calls - 1)  # until the pool is idle
+                    # Lower the limit of connections. _leave() restores it when the pool is idle.
+                    self._places = max(1, self._calls - 1)
             raise
         except BaseException:
             opened.add_done_callback(discard)
             raise
 
     def _leave(self, connection: Connection | None, turn: Future[None] | None) -> None:
-        """End a call: keep its connection, and pass its place to the first waiting call."""
+        """End a call: return its connection to the pool, and let the first waiting call proceed."""
         with self._lock:
             if connection is not None:
                 self._idle.append(connection)
-            if turn is not None and not turn.done():  # it was cancelled before it had a place
+            # A call that was cancelled while it waited was never counted in `_calls`.
+            if turn is not None and not turn.done():
                 self._waiting.remove(turn)
             elif self._waiting and self._calls <= self._places:
                 self._waiting.popleft().set_result(None)

@@ -13,8 +13,8 @@ need. A script is one message of the simple query protocol, which the server rea
 runs any of it. A pipeline would not do, because its COMMIT may be in a packet that never arrives.
 The reply is short enough for the socket's buffer.
 
-A script has its values as literals in hex, which doubles their size. So long parameters go ahead in
-binary, into settings that last for the transaction.
+A script has its values as literals in hex, which doubles their size. So long parameters are sent
+ahead in binary, and stored in settings that last for the transaction.
 
 Not here: the statements (postgres_sql.py), and sending them (postgres_connection.py).
 Threading: constants and pure functions.
@@ -39,7 +39,8 @@ COMMIT: Final[Statement] = "COMMIT", ()
 
 _LITERAL_BYTES: Final = knob("foreign.postgres_script.literal_bytes", 64 << 10)
 
-_TABLE: Final = re.compile(r'(?<!")\bmarram_(head|keys|history|marks|epochs)\b')  # not a schema
+# Matches the names of our tables. The lookbehind skips a quoted schema that has such a name.
+_TABLE: Final = re.compile(r'(?<!")\bmarram_(head|keys|history|marks|epochs)\b')
 _PARAMETER: Final = re.compile(r"\$(\d+)::(\w+(?:\[\])?)")
 _IN_LAYOUT_1: Final = {
     sql.AWAIT: "SELECT $1::bytea, $2::bytea WHERE false",
@@ -48,7 +49,10 @@ _IN_LAYOUT_1: Final = {
     sql.MARKED: "(SELECT max(sequence) FROM marram_history)",
     sql.EPOCHS: "FROM (SELECT 0::bigint AS step, 1::bigint AS first) AS one",
 }
-"""What stands for the parts that need layout 2. Every visible commit is durable, in one epoch."""
+"""Replacements for the SQL that needs layout 2.
+
+In layout 1 every visible commit is durable, and there is only one epoch.
+"""
 
 
 @lru_cache(1024)
@@ -87,7 +91,7 @@ def executing(name: bytes, text: str, values: Sequence[bytes]) -> bytes:
 
 
 def filled_in(text: bytes, values: Sequence[bytes]) -> bytes:
-    """Return a statement with its values. They are subqueries, so that it gets its generic plan."""
+    """Return a statement with its values inlined as subqueries, which keeps its plan generic."""
 
     def literal(parameter: re.Match[str]) -> str:
         number, type_ = parameter.groups()
@@ -125,7 +129,7 @@ def _types(text: str) -> list[str]:
 
 
 def _as_text(value: bytes, type_: str) -> bytes:
-    """Convert a parameter from binary to text format. That has no "$", so $$ can quote it."""
+    """Convert a parameter from binary to text format. The result has no "$", so $$ can quote it."""
     if type_ == "bytea":
         return b"\\x" + hexlify(value)
     if type_ == "bigint":

@@ -9,10 +9,10 @@ until it ends. Sequences therefore become visible in order, and its later statem
 commit, see every earlier commit.
 
 Rule durable-before-shown: in layout 2 that transaction does not wait for the disk, so that writers
-share syncs. The writer then runs MARK, which does wait, and without the lock. The server's log is
-sequential, and shows a transaction only after its sync; so every commit up to the highest visible
-mark is durable. A read that may have seen a later one waits in the same way: by _awaiting(), or
-by AWAIT after it.
+share syncs. After releasing the lock, the writer runs MARK, which inserts the newest sequence into
+marram_marks and does wait for the disk. The server's WAL is sequential, and a mark becomes visible
+only after its sync; so every commit up to the highest visible mark is durable. A read that may have
+seen a later commit waits for a sync too: it includes _awaiting(), or is followed by AWAIT.
 
 All parts of a statement read the tables as they were before it. So a commit finds the rows that it
 replaces, and a read returns a position and rows that are of one point in time.
@@ -41,7 +41,7 @@ Statement = tuple[str, Sequence[bytes]]
 """SQL, and its parameters in binary format."""
 
 PAGE_BYTES: Final = knob("foreign.postgres_sql.page_bytes", 4 << 20)
-"""The values of a page of a scan or a feed, and of a step of upkeep, end once they exceed this."""
+"""A page of a scan or feed, or a step of upkeep, ends once its values exceed this size."""
 
 MAX_KEY_BYTES: Final = 2048  # an entry of a B-tree has at most 2,704
 MAX_COMMIT_BYTES: Final = 256 << 20  # a message has at most 1 GiB
@@ -51,14 +51,20 @@ _NEWEST: Final = "(SELECT sequence FROM marram_history ORDER BY sequence DESC LI
 _TIMELINE: Final = "left(pg_walfile_name(pg_current_wal_lsn()), 8)"
 _PLACE: Final = f"{_TIMELINE} || ' ' || 'marram_history'::regclass::oid || ' '"
 _ORIGIN: Final = f"({_PLACE} || txid_current() % 4294967296)"
-"""The timeline changes when a standby is promoted. A restore from a dump changes the table's OID,
-unless both servers were new; but then the row's xmin is no longer the transaction that it names.
+"""The server's timeline, the history table's OID and the transaction's id, as one text.
+
+BEGIN_EPOCH uses this to detect a failover or a restore. The timeline changes when a standby is
+promoted. A restore from a dump changes the table's OID, unless both servers were new; but then the
+xmin of the row in marram_epochs differs from the transaction id in that row.
 """
 
 # -- the layout ------------------------------------------------------------------------------------
 
 _NO_KEY: Final = f"decode(repeat('ff', {MAX_KEY_BYTES + 1}) || md5(random()::text), 'hex')"
-"""Beyond every range. It is random so that a dump's history can be restored over an empty store."""
+"""A key beyond every range, for the history's first row.
+
+It is random, so that restoring a dump over an empty store does not insert a duplicate.
+"""
 
 CREATE_HEAD: Final = """
 CREATE TABLE IF NOT EXISTS marram_head (
@@ -72,11 +78,17 @@ INSERT_HEAD: Final = (
     "INSERT INTO marram_head VALUES (1, 0, $1::bigint, 1, 3600) ON CONFLICT DO NOTHING"
 )
 IDENTIFY_MARKS: Final = "ALTER TABLE marram_marks REPLICA IDENTITY FULL"
-"""A published table needs an identity for DELETE. Two writers may insert one mark, so no key."""
+"""Gives marram_marks the replica identity that DELETE needs if the table is published.
+
+The table can't have a primary key, because two writers may insert the same mark.
+"""
 NO_IDENTITY: Final = "55000"
-"""The SQLSTATE of that DELETE, in a store that 0.4 has made."""
+"""The SQLSTATE of a DELETE without a replica identity, which stores created by 0.4 lack."""
 BRIEF_LOCKS: Final = "SELECT set_config('lock_timeout', '20ms', true)"
-"""While ALTER TABLE waits for a lock, as for that of pg_dump, all readers wait behind it."""
+"""Makes ALTER TABLE give up quickly.
+
+While it waits for a lock (pg_dump's, for example), all readers queue behind it.
+"""
 MIGRATIONS: Final = (
     (
         """
@@ -148,7 +160,7 @@ LAYOUT: Final = "SELECT layout FROM marram_head WHERE id = 1"
 RAISE_LAYOUT: Final = (
     "UPDATE marram_head SET layout = CASE WHEN layout = $1::bigint THEN $2::bigint END WHERE id = 1"
 )
-"""Go from the layout $1 to $2. It fails with 23502 if another session has done so."""
+"""Change the layout from $1 to $2. Fails with 23502 if another session has changed it."""
 
 # -- parts -----------------------------------------------------------------------------------------
 
@@ -173,7 +185,7 @@ THEN_FLUSH: Final = f"NOT pg_is_in_recovery() THEN {_FLUSH}"
 
 
 def _awaiting(sequence: str, marked: str = MARKED) -> str:
-    """A column that makes the transaction wait for a sync, unless that commit is marked."""
+    """Return a column that makes the transaction wait for a sync if `sequence` is not marked."""
     return f"CASE WHEN {sequence} > {marked} AND {THEN_FLUSH} END"
 
 
@@ -183,7 +195,7 @@ def _epoch_of(sequence: str) -> str:
 
 
 def _bytes_before(value: str, order: str) -> str:
-    """The length of the values of the earlier rows. The server knows it without reading them."""
+    """Return SQL for the total size of the earlier rows' values, which need not be read for it."""
     frame = "ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING"
     return f"coalesce(sum(octet_length({value})) OVER (ORDER BY {order} {frame}), 0)"
 
@@ -216,7 +228,7 @@ def _head(*, awaits: bool) -> str:
 def _with_head(
     rows: str, order: str | None = "", *, is_bare: bool = False, awaits: bool = False
 ) -> str:
-    """Add the head to a query's rows: one with the empty key, and _head() for its value.
+    """Add the head to a query: an extra row whose key is empty and whose value is _head().
 
     order: None to rely on the order of the query.
     """
@@ -225,7 +237,10 @@ def _with_head(
 
 
 def _next_change(key: str, after: str) -> str:
-    """A key's first row in the history after a sequence. Only the index by key fits this form."""
+    """Return the query for a key's first row in the history after the sequence `after`.
+
+    It is written so that the planner can use only the index by key.
+    """
     return f"""SELECT * FROM marram_history WHERE (key, sequence) > ({key}, {after})
         AND key <= {key} ORDER BY key, sequence LIMIT 1"""
 
@@ -240,7 +255,11 @@ _LAST_CHANGE: Final = """coalesce(changed, (SELECT sequence FROM marram_history
     WHERE key BETWEEN name AND name ORDER BY key DESC, sequence DESC LIMIT 1))"""
 GET_VALUES: Final = f"""SELECT name, value, {_awaiting(_LAST_CHANGE)} IS NULL
     FROM unnest($1::bytea[]) AS asked (name) LEFT JOIN {_NAMED_ROW} ON {_ALIVE}"""
-"""Each key with its value or NULL. It has no position, so it waits only for these keys' changes."""
+"""Each key with its value or NULL.
+
+The query returns no position, so it waits for a sync only if the last change of one of these keys
+is not marked.
+"""
 GET_MANY: Final = _with_head(
     f"SELECT {_ROW} FROM marram_keys WHERE key = ANY($1::bytea[]) AND {_ALIVE}", awaits=True
 )
@@ -256,7 +275,7 @@ GET_AT: Final = _with_head(
         LATERAL ({_next_change("name", "$2::bigint")}) AS replaced
         WHERE {_WAS_ALIVE}"""
 )
-"""The rows that these keys had at the sequence $2: those that they still have, and the others."""
+"""The rows of the keys $1 at the sequence $2, from marram_keys or, if replaced, the history."""
 COUNT_AT: Final = _with_head(
     f"""SELECT 'count'::bytea, (
         (SELECT count(*) FROM marram_keys WHERE {_IN_RANGE} AND changed <= $3::bigint AND {_ALIVE})
@@ -287,24 +306,34 @@ CHANGES: Final = f"""WITH
 """The changes in a range after $3: whole commits, of about 1,000 rows or PAGE_BYTES at most.
 
 Each row begins with the oldest sequence, whether later commits exist, and the position up to which
-the commits were examined and are durable. Without changes there is one row, which has only these.
+the commits were examined and are durable. Without changes there is one row with only these columns.
 Rows above the mark don't count towards the 1,000, because the next read can't begin after them.
-The value that a change put is the one that the key's next change replaced, or else its newest.
+
+The history stores only replaced values. So the value of a put comes from the history row of the
+key's next change, or from marram_keys if the key has not changed again.
 """
 STILL_MADE: Final = """SELECT made_ms = $2::bigint FROM marram_history
     WHERE sequence >= $1::bigint ORDER BY sequence LIMIT 1"""
-"""Whether the commit $1 is still the one that was made at $2. A crash may lose an unmarked one."""
+"""Whether the commit $1 still has the timestamp $2. A crash may lose an unmarked commit."""
 
 # -- durability and epochs -------------------------------------------------------------------------
 
 MARK: Final = f"""INSERT INTO marram_marks SELECT * FROM {_NEWEST} AS last WHERE sequence > {MARKED}
     RETURNING set_config('client_min_messages', 'warning', true)"""
-"""Behind a pooler the connection's settings have ended with the first COMMIT, so it repeats one."""
+"""Mark the newest commit, unless it is marked already.
+
+The statement sets client_min_messages again, because behind a pooler the settings have ended with
+the first COMMIT.
+"""
 WROTE: Final = "SELECT WHERE txid_current_if_assigned() IS NOT NULL"
 FLUSH: Final = f"SELECT {_FLUSH}"
-"""For a commit that another session has marked: its synchronous_commit may ask for less."""
+"""Make the transaction wait for a sync.
+
+A writer runs this if another session has marked its commit, because that session's
+synchronous_commit may be weaker.
+"""
 MAY_FLUSH: Final = f"{FLUSH} WHERE false"
-"""Fails unless the server has that function, and the role may call it."""
+"""Fails unless the server has pg_logical_emit_message(), and the role may call it."""
 AWAIT: Final = f"""SELECT {_FLUSH} WHERE NOT pg_is_in_recovery() AND EXISTS
     (SELECT 1 FROM marram_history WHERE sequence > {MARKED} AND {_RECENT_IN_RANGE})"""
 """Make this transaction wait for a sync, if a commit that is not marked has changed the range."""
@@ -314,7 +343,10 @@ BEGIN_EPOCH: Final = f"""INSERT INTO marram_epochs
     SELECT step + 1 + (random() * 65535)::bigint, {_NEWEST} + 1, {_ORIGIN}
     FROM (SELECT *, xmin AS writer FROM marram_epochs ORDER BY step DESC LIMIT 1) AS last
     WHERE origin <> ({_PLACE} || writer::text)"""
-"""Begin an epoch if the origin has changed. It is random, as two standbys may get one timeline."""
+"""Begin an epoch if _ORIGIN has changed.
+
+The epoch grows by a random amount, because two promoted standbys may get the same timeline.
+"""
 _HAS: Final = f"""coalesce((SELECT $2::bigint <= {_NEWEST}
     AND {_epoch_of("$2::bigint")} <= $1::bigint
     AND EXISTS (SELECT 1 {EPOCHS} WHERE epoch + step = $1::bigint) {_HEAD}), false)"""
@@ -326,7 +358,7 @@ LOST: Final = "22012"
 
 
 def check(position: Position) -> Statement:
-    """Return the statement that fails its transaction with LOST unless the store HAS a position."""
+    """Return a statement that fails with LOST unless `position` is in the store's history."""
     return _CHECK, (bigint(position.epoch), bigint(position.sequence))
 
 
@@ -382,7 +414,7 @@ LOCK: Final = f"SELECT pg_advisory_xact_lock({_ADVISORY}, 1)"
 LOCK_UNSYNCED: Final = f"{LOCK}, set_config('synchronous_commit', 'off', true)"
 START: Final = f"""{TIME_LIMIT}, set_config('marram.reply_bytes', '0', true),
     set_config('marram.now_ms', {_CLOCK.replace("statement_", "clock_")}::text, true)"""
-"""It follows the lock. Its settings are for CLAIM and under_lock()."""
+"""Runs right after the lock is taken. It makes the settings that CLAIM and under_lock() read."""
 _ANNOUNCED_ROWS: Final = 16
 NOTIFY: Final = f"""SELECT pg_notify(encode($1::bytea, 'escape'),
         CASE WHEN count(*) < {_ANNOUNCED_ROWS} THEN string_agg(
@@ -394,19 +426,26 @@ NOTIFY: Final = f"""SELECT pg_notify(encode($1::bytea, 'escape'),
     HAVING count(*) > 0"""
 """If a session is LISTENING, announce the changes since this script arrived, if there are any.
 
-The payload has a word for each key: the digest() of a lock's key, and otherwise "-", because any
-role may listen. It is empty if the keys are many.
+The payload has a word for each changed key: digest(key) for a lock's key, and "-" for other keys,
+which must stay secret because any role may listen. With _ANNOUNCED_ROWS or more changes the payload
+is empty.
 
-The transactions that notify end one after the other, in all databases of a server. So this runs in
-a transaction of its own, which writes nothing and waits for no sync.
+PostgreSQL serializes the commits of all transactions that notify, across its databases. So NOTIFY
+runs in a transaction of its own, which writes nothing and waits for no sync.
 """
 LISTENING: Final = f"SELECT pg_advisory_lock_shared({_ADVISORY}, 2)"
 ROW_LOCK: Final = "UPDATE marram_head SET layout = layout WHERE id = 1"
-"""LOCK where there are no advisory locks. It writes, so that a stale snapshot fails with 40001."""
+"""Replaces LOCK on servers without advisory locks.
+
+It writes the row, so that a transaction with a stale snapshot fails with 40001.
+"""
 
 FEW_PUTS: Final = 8
 FEW_CHECKS: Final = 4
-"""The most keys that put() takes one by one. Each pair of counts is a statement of its own."""
+"""The most puts and checks that put() takes as separate parameters.
+
+Each combination of the two counts needs its own statement.
+"""
 
 _NEXT: Final = f"{_NEWEST} + 1"
 _PUTS: Final = "unnest($1::bytea[], $2::bytea[], $3::bigint[])"
@@ -427,7 +466,7 @@ def digest(key: bytes) -> bytes:
 
 @cache
 def under_lock(text: str) -> str:
-    """Return a commit's statement with START's time, in place of that of the script's arrival.
+    """Make a commit's statement use the time at which it got the lock, not that of its arrival.
 
     Otherwise a commit that has waited for the lock could renew a key that has expired meanwhile.
     """
@@ -435,7 +474,7 @@ def under_lock(text: str) -> str:
 
 
 def _put(given: str, condition: str) -> str:
-    """The part `put` of a statement. A negative lease is a time to live, which starts now."""
+    """Return the WITH query `put`. A negative lease is a time to live, which starts now."""
     return f"""put AS (INSERT INTO marram_keys
         SELECT name, data, {_NEXT}, CASE WHEN lease < 0 THEN {_CLOCK} - lease ELSE lease END
         FROM {given} AS given (name, data, lease) WHERE {condition} ON CONFLICT (key) DO UPDATE
@@ -543,8 +582,8 @@ CLAIM: Final = f"""WITH
         THEN data END FROM claimed"""
 """Take the first job from $1 to $2, if its state is $3. Return its id and its value, or no row.
 
-The value is NULL if it is long, or those of the whole script are. Otherwise the server would hold
-the lock until the client has read them.
+The value is NULL if it exceeds 4 KiB, or if the values claimed by the whole script exceed 8 KiB.
+With a longer reply, the server could hold the lock while it waits for the client to read.
 
 $4 is the length of the prefix of ready/, and $5, $6 and $7 are the prefixes of job/, taken/ and
 held/. $8 is the new state. $9, $10 and $11 are the lease's suffix, holder and time to live.
@@ -554,7 +593,7 @@ held/. $8 is the new state. $9, $10 and $11 are the lease's suffix, holder and t
 
 # $1 is the deadline or sequence at which a search begins. While any session holds a snapshot, as
 # pg_dump does, the indexes keep all deleted rows, and a search from their start reads each of them.
-# $2 is the most rows to remove, which have about PAGE_BYTES at most.
+# $2 is the most rows to remove. A step also stops after about PAGE_BYTES of values.
 
 _EXPIRED: Final = f"""FROM marram_keys
     WHERE deadline_ms > 0 AND deadline_ms >= $1::bigint AND deadline_ms <= {_NOW}"""
@@ -578,7 +617,7 @@ old, because a clock that was wrong must not keep the history for ever.
 DUE_IN: Final = f"""SELECT deadline_ms + 200 - {_NOW} FROM marram_keys
     WHERE deadline_ms > 0 AND deadline_ms BETWEEN {_NOW} - 2000 AND {_NOW} + 1000
     ORDER BY deadline_ms LIMIT 1"""
-"""In how many ms DUE will find a key; no row unless that is about now."""
+"""The ms until DUE will find an expired key; no row unless a deadline is close to now."""
 EXPIRE: Final = f"""WITH removed AS (DELETE FROM marram_keys WHERE key = ANY(ARRAY(
         SELECT key FROM (SELECT key, {_bytes_before("value", "deadline_ms")} AS size
             {_EXPIRED} ORDER BY deadline_ms LIMIT $2::bigint) AS due WHERE size < {PAGE_BYTES}))
@@ -594,9 +633,10 @@ TRIM: Final = f"""DELETE FROM marram_history WHERE ctid = ANY(ARRAY(
             WHERE sequence BETWEEN $1::bigint AND least((SELECT oldest {_HEAD}), {_NEWEST} - 1)
             ORDER BY sequence LIMIT $2::bigint) AS earliest
         WHERE size < {PAGE_BYTES}))"""
-"""The last commit stays, because the next one counts on from its sequence.
+"""Delete old history, except the last commit, from which the next sequence is computed.
 
-With a join the planner may search for each row among all of its commit, or of the history.
+Rows are selected by ctid. With a join, the planner might scan a whole commit or the whole history
+for each row.
 """
 TRIM_MARKS: Final = f"""DELETE FROM marram_marks WHERE sequence >= $1::bigint
     AND sequence < {MARKED}
@@ -653,7 +693,10 @@ def columns(puts: Sequence[tuple[bytes, bytes, int]]) -> tuple[bytes, bytes, byt
 def putting(
     puts: Sequence[tuple[bytes, bytes, int]], unchanged: Collection[tuple[bytes, int]] = ()
 ) -> Statement:
-    """Return put() and its parameters. unchanged: at most FEW_CHECKS, and only beside FEW_PUTS."""
+    """Return the statement put() with its parameters.
+
+    unchanged: at most FEW_CHECKS keys. It must be empty if there are more than FEW_PUTS puts.
+    """
     if len(puts) > FEW_PUTS:
         assert not unchanged
         return put(0), columns(puts)

@@ -23,7 +23,7 @@ from marram.foundation.coding.position import Position
 
 
 class ForeignReader(AsyncReader):
-    """A reader that lasts as long as the store keeps its state. Then reads raise LogGone."""
+    """Reads at one position. Once the store has dropped that state, reads raise LogGone."""
 
     __slots__ = ("_fetched", "_keys", "_position", "_read_at")
 
@@ -60,7 +60,7 @@ class ForeignReader(AsyncReader):
 
 
 class ForeignTransactionReader(ForeignReader):
-    """A reader that records the revisions of what it shows, and checks them in its commit."""
+    """A reader that records the revision of each key that it returns, for commit() to check."""
 
     __slots__ = ("_shown",)
 
@@ -83,7 +83,7 @@ class ForeignTransactionReader(ForeignReader):
     async def commit(self, done: ReadsAndWrites) -> None:
         if not done.writes:
             return
-        # A key that keeps its ttl counts as read, although it was not shown.
+        # A put that keeps its key's ttl counts as a read, so get these keys' revisions too.
         if kept := [key for key in done.keys if key not in self._shown]:
             try:
                 found = await self._keys.read(kept, self._position)

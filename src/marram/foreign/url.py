@@ -32,7 +32,7 @@ _URL = re.compile(
 class ForeignTarget:
     """A parsed URL of a foreign store. hosts: host:port of each node that it names.
 
-    max_connections: the handle's, for a driver that needs a connection for each call in flight.
+    max_connections: the size of the pool, if the driver needs a connection for each call in flight.
     """
 
     scheme: str
