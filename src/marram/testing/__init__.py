@@ -8,9 +8,9 @@
 
 With `pytest_plugins = ["marram.testing"]` in conftest.py, pytest gets the fixtures.
 
-That Redis has no socket, no thread and no file. Its commands are run by the code of marram's
-server. The names are those of fakeredis, so a suite changes only its import. It needs redis-py,
-lupa for scripts, and nothing that macOS or Windows lack. The clock needs no other package.
+FakeRedis uses no socket, no thread and no file. The code of marram's server runs its commands. The
+classes are named as in fakeredis, so a suite changes only its import. FakeRedis needs redis-py, and
+lupa for scripts, and uses nothing that macOS or Windows lack. The clock needs no other package.
 
     fixtures.py   the fixtures for pytest
     clock.py      FakeClock

@@ -3,7 +3,8 @@
 A connection is redis-py's own, with a Link in place of its socket. So the handshake, the parser,
 retries, timeouts and errors are those that the program has with a real server.
 
-Clients that name the same address and no server share one, which lasts as long as the process.
+Clients that name the same address and pass no `server` share a FakeServer, which lasts as long as
+the process.
 
 Not here: what a link does (link.py).
 Threading: as redis-py's classes.
@@ -55,7 +56,7 @@ def open_stream(connection: Any, server: FakeServer) -> None:
 
 
 def can_read(connection: Any, timeout: float | None = 0) -> bool:
-    """A connection's can_read() on a link. With hiredis, its own would poll a descriptor."""
+    """Replaces redis-py's can_read(), which with hiredis would poll a file descriptor."""
     if not connection._sock:
         connection.connect()
     link = connection._sock
@@ -75,7 +76,10 @@ def server_at(options: dict[str, Any]) -> FakeServer:
 
 
 class _OnServer:
-    """The constructor of both connections. It takes the arguments of any kind of connection."""
+    """The constructor of FakeConnection and FakeAsyncConnection.
+
+    It also accepts the arguments of redis-py's TLS and Unix socket connections.
+    """
 
     def __init__(self, *, server: FakeServer | None = None, **options: Any) -> None:
         self.server: FakeServer = server or server_at(options)
@@ -89,7 +93,10 @@ class _OnServer:
 
 
 class FakeConnection(_OnServer, redis.Connection):
-    """A `connection_class` for redis-py's pools. server: by default that of the address."""
+    """A `connection_class` for redis-py's pools.
+
+    server: a FakeServer. Without one, connections that name the same address share a server.
+    """
 
     can_read = can_read
 
@@ -105,7 +112,7 @@ class FakeConnection(_OnServer, redis.Connection):
             super().connect()  # type: ignore[no-untyped-call]
 
     def send_command(self, *args: Any, **options: Any) -> None:
-        """See redis-py. The request is not encoded, only to be parsed again."""
+        """As in redis-py, but pass the arguments to the server without encoding them as RESP."""
         link, name = self._sock, args[0]
         if (
             link is None
@@ -125,7 +132,7 @@ class FakeConnection(_OnServer, redis.Connection):
         link.send_request(request)
 
     def read_response(self, *args: Any, **options: Any) -> Any:
-        """See redis-py. OK, an integer or a bulk string that has arrived needs no parser."""
+        """As in redis-py, but bypass the parser for a queued OK, integer or bulk string."""
         link = self._sock
         if (
             link is not None
@@ -149,12 +156,13 @@ class FakeAsyncConnection(_OnServer, redis.asyncio.Connection):
         open_stream(self, self.server)
 
     def __del__(self, _warnings: Any = None) -> None:
-        if getattr(self, "_writer", None):  # without a ResourceWarning: it holds no resource
+        # Close without redis-py's ResourceWarning, because a Stream holds no real socket.
+        if getattr(self, "_writer", None):
             self._close()  # type: ignore[no-untyped-call]
 
 
 class _Fake:
-    """The constructor of both clients."""
+    """The constructor of FakeRedis and FakeAsyncRedis."""
 
     _connection_class: ClassVar[type]
 
@@ -165,14 +173,15 @@ class _Fake:
             options.pop(name, None)
         if server is None and not args and not any(map(options.get, _ADDRESSES)):
             server = FakeServer()
-        # Not yet with a single connection, which would be made before the pool is ours.
+        # Postpone single_connection_client: it would connect before the pool is redirected below.
         super().__init__(*args, **{**options, "single_connection_client": False})
         client: Any = self
         pool, owns_pool = client.connection_pool, client.auto_close_connection_pool
         arguments = pool.connection_kwargs
         if not issubclass(pool.connection_class, self._connection_class):
             pool.connection_class = self._connection_class
-            pool.reset()  # a given pool may have connections to a real server
+            # A pool that the caller has passed may already have connections to a real server.
+            pool.reset()
         arguments["server"] = server = server or arguments.get("server") or server_at(arguments)
         if owns_pool and "retry" not in options:
             arguments["retry"] = None  # during an outage, a test wants its error at once

@@ -1,6 +1,6 @@
 """FakeClock: the time of a store for the Python API, which a test advances.
 
-Not here: what goes by that time, and what does not (foundation/env/skipping.py).
+Not here: which timers follow this clock (foundation/env/skipping.py).
 Threading: any thread.
 """
 
@@ -23,9 +23,9 @@ class FakeClock:
     def __init__(self) -> None:
         """Make a clock that shows the present time."""
         self._ahead_ns = 0
-        self._lock = threading.Lock()  # held to change that
+        self._lock = threading.Lock()  # held to change _ahead_ns
         self.env: Env = SkippingEnv(new_env(), lambda: self._ahead_ns)
-        """What puts a store on this clock: `env=clock.env` for marram.open() or open_async()."""
+        """Pass `env=clock.env` to marram.open() or open_async() to put a store on this clock."""
 
     def advance(self, seconds: float | timedelta) -> None:
         """Let time pass: keys and leases expire, jobs and schedules become due, and calls time out.
@@ -39,7 +39,10 @@ class FakeClock:
 
 
 def checked_advance_ns(seconds: float | timedelta, ahead_ns: int) -> int:
-    """Convert the argument of advance() for a clock that is so far ahead. Raises as that does."""
+    """Check the argument of advance(), and return it in ns. Raises InvalidArgument.
+
+    ahead_ns: how far the clock has been advanced already.
+    """
     if isinstance(seconds, timedelta):
         seconds = seconds.total_seconds()
     if not isinstance(seconds, int | float) or not 0 <= seconds <= _AHEAD_MAX_S - ahead_ns / 1e9:

@@ -6,9 +6,10 @@ does not grow with the number of writes.
 The wall clock is time.time(), so freezegun, time-machine and mocks move it. The monotonic clock is
 the real one, so a timeout also ends while time is frozen. advance() moves both.
 
-It is also the node's Loop. Timers and background work run when a client's thread calls run_due().
+FakeEnv is also the node's Loop. Timers and background work run when a client's thread calls
+run_due().
 
-Not here: the lock, and when that call is made (instance.py).
+Not here: the lock, and when run_due() is called (instance.py).
 Threading: under the instance's lock, except for call_soon_threadsafe().
 """
 
@@ -27,7 +28,7 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 real_seconds: Final[Callable[[], float]] = partial(getattr(threading, "_time", time.monotonic))
-"""time.monotonic(). freezegun replaces it everywhere, except in `threading` and in a partial."""
+"""The real time.monotonic(), which freezegun replaces neither in `threading` nor in a partial."""
 
 _FREE_BYTES: Final = 1 << 50
 
@@ -36,7 +37,7 @@ class _Contents:
     __slots__ = ("data", "size")
 
     def __init__(self) -> None:
-        self.data = bytearray()  # what lies beyond it reads as zeros
+        self.data = bytearray()  # may be shorter than `size`; the rest reads as zeros
         self.size = 0
 
 

@@ -26,7 +26,7 @@ def marram_clock() -> testing.FakeClock:
 def marram_db(
     marram_clock: testing.FakeClock, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[marram.DB]:
-    """An empty store on marram_clock, which does not wait for the disk."""
+    """An empty store with durability="none", whose clock is marram_clock."""
     directory = tmp_path_factory.mktemp("marram")
     with marram.open(directory, durability="none", env=marram_clock.env) as db:
         yield db
@@ -54,6 +54,6 @@ def async_redis(redis_server: testing.FakeServer) -> testing.FakeAsyncRedis:
 
 @pytest.fixture
 def redis_everywhere(redis_server: testing.FakeServer) -> Iterator[testing.FakeServer]:
-    """redis_server, which every redis-py client now uses, whatever address it names."""
+    """Redirects every redis-py client to redis_server, whatever its address; yields that server."""
     with testing.redirected(redis_server):
         yield redis_server

@@ -3,14 +3,14 @@
     with instance:   # takes the lock, reads the clock, and runs what is due
         ...
 
-The store's clock is set to the wall clock in each turn, backwards too, as a replica's is set to its
-primary's. So deadlines, TIME and stream IDs agree with the time that a test sees.
+Such a block is a turn. Each turn sets the store's clock to the wall clock, even if that moves it
+backwards. So deadlines, TIME and stream IDs agree with the time that a test sees.
 
 No reply waits for a commit, since nothing could undo a write. The log is written now and then, only
-so that the store forgets its batches.
+so that the store frees its pending batches.
 
-Opening an instance takes ten times as long as clearing one, so used ones are kept for the next
-server. One that may differ from a new one in more than its data is dropped instead.
+Opening an instance takes ten times as long as clearing one, so used instances are kept for the next
+FakeServer. An instance is dropped instead if anything but its data may have changed.
 
 Not here: a client's requests and replies (link.py).
 Threading: any thread, inside `with`.
@@ -34,7 +34,9 @@ from marram.testing.env import FakeEnv
 
 TICK_MS: Final = 100
 _GROUP_BATCHES: Final = 64
-_SKIPPED_MAX_NS: Final = 10**18  # 32 years, which leaves the next server its 200
+# An instance whose monotonic clock has skipped more than this (32 years) is not reused, so that the
+# next FakeServer can still advance by 200 years.
+_SKIPPED_MAX_NS: Final = 10**18
 _OPTIONS: Final = Options(durability="none", checkpoint_log_bytes=0)
 _CLEARING: Final = ([b"FLUSHALL"], [b"SCRIPT", b"FLUSH"], [b"FUNCTION", b"FLUSH"])
 
@@ -42,8 +44,11 @@ ADMIN_COMMANDS: Final = frozenset(
     command.name.encode()
     for command in TABLE.values()
     if any("admin" in each.flags for each in (command, *command.subcommands))
-) - {b"client"}  # every handshake has it, and _clear() ends a CLIENT PAUSE
-"""The commands that may configure a node, in lower case."""
+) - {b"client"}
+"""The commands that may configure a node, in lower case.
+
+CLIENT is left out, because every handshake sends it, and _clear() ends a CLIENT PAUSE.
+"""
 
 _used: deque[Instance] = deque(maxlen=16)
 
@@ -87,7 +92,7 @@ class Instance:
         return instance
 
     def give_back(self) -> None:
-        """Offer it to take(). This takes no turn, so a finalizer may call it."""
+        """Let take() reuse this instance. This takes no lock, so a finalizer may call it."""
         if self.is_reusable:
             _used.append(self)
 
@@ -145,7 +150,8 @@ class Instance:
         """Move both clocks, and run what is due then."""
         with self:
             self.env.ahead_ns += by_ns
-            self.env.skipped_ns += by_ns  # _clear() leaves this: timers rely on it
+            # _clear() does not reset `skipped_ns`, because timers need a monotonic clock.
+            self.env.skipped_ns += by_ns
             if self.env.skipped_ns > _SKIPPED_MAX_NS:
                 self.is_reusable = False
             self._set_time(self.env.wall_ms())
@@ -160,7 +166,7 @@ class Instance:
 
     def _tick(self) -> None:
         self._ticked_ms = self._now_ms
-        # All of them, and not for a slice of time: what a test sees must not depend on the load.
+        # Expire all due keys without a time limit, so that results don't depend on the CPU load.
         while self.node.allows_own_writes() and self.store.expire_due(EXPIRY_KEYS):
             pass
         self.node.tick()

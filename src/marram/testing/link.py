@@ -4,8 +4,8 @@ Sending runs the requests at once, in the sender's thread. Replies are queued as
 server would send, and redis-py's own parser reads them. recv() never returns more than one reply,
 so that parser buffers nothing, and the queue alone says whether there is something to read.
 
-A client that waits for a reply takes a turn at least every TICK_MS. That is what ends the timeout
-of a BLPOP, and what expires keys while all clients wait.
+A client that waits for a reply takes a turn (instance.py) at least every TICK_MS. These turns let a
+BLPOP time out, and expire keys while all clients wait.
 
 Not here: redis-py's classes (clients.py).
 Threading: one thread or task at a time sends and receives. close() may be called from anywhere,
@@ -38,11 +38,11 @@ _LIMITS: Final = RespLimits()
 class Link:
     """One client's connection to an instance, with the methods of a socket that redis-py calls.
 
-    replies: those that the client has not read, encoded.
+    replies: the encoded replies that the client has not read yet.
     """
 
     def __init__(self, instance: Instance, port: int, *, has_credentials: bool) -> None:
-        """port: the client's. has_credentials: its first request will log in."""
+        """port: the client's port. has_credentials: whether its first request will log in."""
         self.replies: deque[bytes] = deque()
         self.is_open = True
         self._instance = instance
@@ -72,7 +72,7 @@ class Link:
             self.close()
 
     def send_request(self, request: list[bytes]) -> None:
-        """Run a request; if the client is blocked, once those before it are done."""
+        """Run a request, or queue it if an earlier command has blocked the client."""
         with self._instance:
             if self._is_blocked:
                 self._requests.append(request)
@@ -96,7 +96,7 @@ class Link:
 
     def _unblock(self, reply: Reply) -> None:
         self._push(reply, 0)
-        # Later: the command that ended the wait may be part of a running EXEC.
+        # Resume later, because the command that ended the wait may be part of a running EXEC.
         self._instance.env.call_soon_threadsafe(self._resume)
 
     def _resume(self) -> None:
@@ -106,7 +106,10 @@ class Link:
         self._notify()
 
     def _log_in(self, request: list[bytes]) -> None:
-        """Run the first request. A server that needs no login accepts credentials it can't know."""
+        """Run the first request of a client that has credentials.
+
+        If the server requires no login, the credentials are ignored unless they name a known user.
+        """
         self._will_log_in = False
         name, is_hello = request[-2:][0], request[2:3] == [b"AUTH"]
         is_known = len(request) > 2 and self._node.users.has(name)
@@ -200,7 +203,7 @@ class Link:
         """Do nothing: close() follows."""
 
     def close(self) -> None:
-        """Close it, from either side. The session ends before the next command runs."""
+        """Close the link, from either side. The session ends before the next command runs."""
         if self.is_open:
             self.is_open = False
             end_session = partial(self._node.close_session, self._session)
@@ -211,7 +214,7 @@ class Link:
 class Stream:
     """A link as the StreamReader, StreamWriter and transport that redis.asyncio calls.
 
-    Unlike those it belongs to no event loop, so a client may be used by tests that each have one.
+    A Stream belongs to no event loop, so tests that each have their own loop can share a client.
     """
 
     def __init__(self, link: Link) -> None:
@@ -262,7 +265,7 @@ class Stream:
         await asyncio.sleep(0)
 
     def is_closing(self) -> bool:
-        """Return False: that the server has closed the link shows at the next read."""
+        """Return False. As with a socket, only the next read notices that the server has closed."""
         return False
 
     def get_extra_info(self, name: str) -> tuple[str, int] | None:

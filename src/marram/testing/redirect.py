@@ -31,7 +31,7 @@ def redirected(server: FakeServer) -> Iterator[FakeServer]:
     """Within this context, all redis-py clients use `server`: also those of marram.redis()."""
     blocking = [getattr(redis.connection, name) for name in _NAMES]
     asynchronous = [getattr(redis.asyncio.connection, name) for name in _NAMES]
-    with suppress(UnsupportedSystem):  # no directory can be shared there
+    with suppress(UnsupportedSystem):  # this system has no shared directories
         from marram.shared.redis_clients import AsyncDirectoryConnection, DirectoryConnection
 
         blocking.append(DirectoryConnection)

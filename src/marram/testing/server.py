@@ -37,8 +37,8 @@ class FakeServer:
         Raises InvalidArgument if CONFIG SET would refuse one.
         """
         self._config = [(_encode(name), _encode(value)) for name, value in (config or {}).items()]
-        self._instance: Instance | None = None  # until it is needed; guarded by _lock
-        self._give_back: Callable[[], object]  # at reset(), or when this server is freed
+        self._instance: Instance | None = None  # created on first use; guarded by _lock
+        self._give_back: Callable[[], object]  # runs at reset(), or when this server is freed
         self._is_connected = True
         self._ports = cycle(range(49152, 65536))
         self._lock = threading.RLock()
@@ -66,7 +66,7 @@ class FakeServer:
         instance.advance(checked_advance_ns(seconds, instance.env.ahead_ns))
 
     def reset(self) -> None:
-        """Make the server as it was new. Its clients lose their connections, as at a restart.
+        """Restore the server's initial state. Its clients lose their connections, as at a restart.
 
         A pool reconnects by itself. With single_connection_client=True the next command raises
         redis-py's ConnectionError, and the one after it reconnects.
@@ -86,7 +86,8 @@ class FakeServer:
             return Link(self._started(), next(self._ports), has_credentials=has_credentials)
 
     def __deepcopy__(self, memo: object) -> Self:
-        return self  # libraries copy a connection's arguments, and mean the same server
+        # Libraries deep-copy a connection's arguments, and the copy must reach the same server.
+        return self
 
     def _started(self) -> Instance:
         with self._lock:
@@ -98,7 +99,8 @@ class FakeServer:
                         instance.node.parameters.set(self._config)
                     except CommandError as error:
                         raise InvalidArgument(f"config: {error}") from None
-                # Not __del__: by then the collector has finalized the instance's parts, too.
+                # Use finalize(), which keeps the instance alive. With __del__, the garbage
+                # collector could already have finalized the instance's parts.
                 self._instance, self._give_back = instance, finalize(self, instance.give_back)
             return self._instance
 
