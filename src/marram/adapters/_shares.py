@@ -1,11 +1,13 @@
 """The handles of this process's adapters, and when they are closed.
 
 Rule one-counted-handle: adapters with the same place and options have one handle for all threads,
-and one for each event loop. Each adapter has a share of it, and so has each call while it runs.
-The handle is closed when its last share ends, or its loop.
+and one for each event loop. Handles are reference-counted: each adapter holds a reference, called a
+share, and so does each call while it runs. A handle is closed when its last share is released, or
+when its event loop shuts down.
 
-A share is a reference to the handle's Counted object, so Python does the counting. That needs no
-lock, which a forked child could inherit locked, and the share of a dropped adapter ends by itself.
+A share is a plain reference to the handle's Counted object, so Python does the counting. No lock is
+needed, which a forked child could inherit in a locked state. An adapter that is garbage-collected
+releases its share automatically.
 
 Not here: which keys an adapter sees (location.py).
 Threading: any thread; a LoopHandles on its loop.
@@ -28,7 +30,7 @@ H = TypeVar("H", marram.Handle, marram.AsyncHandle)
 
 
 class Counted(Generic[H]):
-    """A handle. eviction: that section of its stats(), once an adapter has asked for it."""
+    """A handle whose references are counted. eviction: caches db.stats()["eviction"]."""
 
     def __init__(self, db: H) -> None:
         self.db: H = db
@@ -36,7 +38,7 @@ class Counted(Generic[H]):
 
 
 def name_of(place: str, options: dict[str, Any]) -> str:
-    """Return a text that is equal for those arguments of marram.open() that can share a handle."""
+    """Return a cache key for marram.open()'s arguments. Calls with equal keys share a handle."""
     where = place if "://" in place else os.path.abspath(place)
     return repr((where, sorted(pair for pair in options.items() if pair[0] != "create")))
 
@@ -76,12 +78,12 @@ class Share:
         self.counted: Counted[marram.Handle] | None = None
 
     def take(self, counted: Counted[marram.Handle]) -> marram.Handle:
-        """Become a share of this handle, and return it."""
+        """Hold a reference to `counted`, and return its handle."""
         self.counted = counted
         return counted.db
 
     def end(self) -> None:
-        """Close the handle if this was its last share. Raises what its close() does."""
+        """Release the share, and close the handle if no other is left. Raises as close() does."""
         counted, self.counted = self.counted, None
         if counted is not None:
             db, others = counted.db, ref(counted)
@@ -98,8 +100,8 @@ _by_loop_id: WeakValueDictionary[int, LoopHandles] = WeakValueDictionary()
 class LoopHandles:
     """The handles of one event loop, and their shares by owner.
 
-    A handle refers to its loop, so an adapter that referred to the handle would keep the loop.
-    Therefore only the loop refers to this object, through a timer that is never due.
+    A handle refers to its loop, so an adapter that referred to the handle would keep the loop
+    alive. Therefore only the loop refers to this object, through a timer that never fires.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -115,7 +117,7 @@ class LoopHandles:
 
     @classmethod
     async def of_running_loop(cls) -> LoopHandles:
-        """Return those of the running loop."""
+        """Return the running loop's LoopHandles; create it if needed."""
         loop = asyncio.get_running_loop()
         found = _by_loop_id.get(id(loop))
         if found is None:
@@ -129,7 +131,7 @@ class LoopHandles:
 
     @staticmethod
     def of_all_loops() -> list[LoopHandles]:
-        """Return those of each loop. Any thread may call this."""
+        """Return the LoopHandles of all loops. Any thread may call this."""
         return [found for each in _by_loop_id.valuerefs() if (found := each()) is not None]
 
     async def counted_handle(
@@ -139,7 +141,9 @@ class LoopHandles:
         name = name_of(place, options)
         found = _find(self._by_name, place, name)
         if found is None:
-            await self._close_quietly()  # one with other options would make the store refuse these
+            # Close unused handles first. If one has this store open with other options, the store
+            # would refuse `options`.
+            await self._close_quietly()
             made = Counted[marram.AsyncHandle](await marram.open_async(place, **options))
             self._unclosed[ref(made, self._on_last_share)] = made.db
             found = self._by_name.setdefault(name, made)  # another task may have been first
@@ -153,7 +157,8 @@ class LoopHandles:
                 try:
                     await db.close()
                 except asyncio.CancelledError:
-                    self._unclosed[unused[0]] = db  # the loop's shutdown has to wait for it
+                    # Put the handle back, so that the loop's shutdown waits until it is closed.
+                    self._unclosed[unused[0]] = db
                     raise
 
     def _unused(self) -> list[ref[Counted[marram.AsyncHandle]]]:
@@ -161,13 +166,15 @@ class LoopHandles:
 
     async def _close_quietly(self) -> None:
         while self._unused() or self._closing.locked():
-            # The first is logged. The second means that Python is exiting, which closes the store.
+            # BackupFailed is already logged. RuntimeError means that Python is exiting, which
+            # closes the store.
             with suppress(marram.BackupFailed, RuntimeError):
                 await self.close_unused()
 
     def _on_last_share(self, _: object) -> None:
         """Have the loop close unused handles. Any thread or finalizer may call this."""
-        # The timer skips a turn. A loop that stops in that turn would leave the task unfinished.
+        # call_later(0) delays the task by one iteration of the loop. A loop that stops in that
+        # iteration would otherwise leave the task unfinished.
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._loop.call_later, 0, self._start_closer)
 
@@ -176,13 +183,20 @@ class LoopHandles:
             self._closer = self._loop.create_task(self._close_quietly())
 
     async def _close_from_outside(self) -> None:
-        """Do on another loop what can be done without this one. The collector frees the sockets."""
+        """Close a closed loop's handles from another loop, as far as that is possible.
+
+        The garbage collector frees their sockets.
+        """
         for db in self._unclosed.values():
             with suppress(marram.BackupFailed, RuntimeError):
                 await db.close()
 
     async def _until_shutdown(self) -> AsyncIterator[None]:
-        """A loop has no hook for its end, but asyncio.run() finishes its open generators."""
+        """Close the handles when the loop shuts down.
+
+        A loop has no shutdown hook, but asyncio.run() finalizes open async generators such as this
+        one.
+        """
         try:
             yield
         finally:

@@ -158,7 +158,10 @@ class MarramCache(BaseCache):
 
 
 def close_all() -> None:
-    """End the caches' shares of their handles. The next use takes a new one."""
+    """Release the caches' handles, and close those that nothing else uses.
+
+    A cache reopens its handle at its next use.
+    """
     Location._close_lasting(PREFIX)
 
 

@@ -13,14 +13,17 @@ OPTIONS, besides those of marram.open():
     time_limit   seconds that a task may run, as for db.queue() (none)
     schedules    by name, dicts with "task", "args", "kwargs", and the times of Worker.schedule()
 
-A task is a job whose value is its TaskResult, in JSON. The last form of that is the job's result,
-also if the task has raised: it has failed then, and does not run again. All else is the Worker's
-business. Each step of priority orders a task as if it had been enqueued an hour earlier.
+A task is a job whose value is its TaskResult, in JSON. The final TaskResult becomes the job's
+result. A task that raises completes its job too: it counts as failed, and does not run again.
+marram.Worker does everything else. Each step of priority orders a task as if it had been enqueued
+an hour earlier.
 
-Up to 0.5 the job was empty, and the TaskResult was at PREFIX + its id. Those workers complete a job
-that has no such key, so today's queues have other names. Workers serve the former queues, too.
+Up to 0.5 the job was empty, and the TaskResult was at the key PREFIX + its id. Workers of those
+releases would discard a job without such a key, so the queues now have other names. Current workers
+serve the former queues, too.
 
-Threading: any thread. main() and work() run tasks on the caller's, and worker() on its own.
+Threading: any thread. main() and work() run tasks on the calling thread; the result of worker()
+runs them on its own threads.
 """
 
 from __future__ import annotations
@@ -64,7 +67,9 @@ _WEEK_S = 7 * 86400.0
 _PRIORITY_STEP_S = 3600
 _GRACE_S = 25.0
 _UNLOADED = "cannot be loaded"
-_BACKOFF_S = 60.0  # so that the attempts of a task that cannot be imported outlast a deployment
+# The backoff is long, so that a task that can't be imported is retried after a deployment has
+# ended.
+_BACKOFF_S = 60.0
 
 
 class MarramBackend(BaseTaskBackend):
@@ -88,7 +93,8 @@ class MarramBackend(BaseTaskBackend):
         self._terms = {
             "lease": options.pop("lease", 30.0),
             "time_limit": options.pop("time_limit", None),
-            "attempts": self._attempts + 1,  # the last one only records that its workers died
+            # The extra attempt does not run the task. It only records that the workers died.
+            "attempts": self._attempts + 1,
             "backoff": _BACKOFF_S,
         }
         self._location = Location._lasting(options.pop("location"), PREFIX, **options)
@@ -110,9 +116,12 @@ class MarramBackend(BaseTaskBackend):
         for name in self.queues or self._stored_queues():
             if found := hosting.find(self._jobs(name), id_):
                 result = _read(id_, found.data)
-                if found.status == "READY":  # also if an attempt has begun, and was lost
+                # The job's state overrides the stored status, which a lost attempt may have left as
+                # RUNNING.
+                if found.status == "READY":
                     _set(result, status=_Status.READY)
-                elif found.status == "RUNNING":  # also if a full store has not recorded the start
+                elif found.status == "RUNNING":
+                    # `started_at` is missing if the store was too full to record the start.
                     started_at = result.started_at or timezone.now()
                     _set(result, status=_Status.RUNNING, started_at=started_at)
                 elif found.status == "FAILED":
@@ -122,7 +131,7 @@ class MarramBackend(BaseTaskBackend):
                     _set(result, status=_Status.FAILED, finished_at=finished_at)
                 return result
         data = None
-        with suppress(marram.InvalidArgument):  # no key is like that
+        with suppress(marram.InvalidArgument):  # the id is not a valid key
             data = self._location.view.get(id_)
         if data is None:
             raise _errors.TaskResultDoesNotExist(result_id)
@@ -133,7 +142,10 @@ class MarramBackend(BaseTaskBackend):
         return self._location.db.queue(self._queue_prefix + name, "json", **self._terms)
 
     def work(self, name: str, timeout: Any = None, *, timeout_s: Any = None) -> bool:
-        """Run the next task of a queue; False if there was none within `timeout` (timeout_s)."""
+        """Run the next task of a queue; return False if there was none within `timeout`.
+
+        `timeout_s` is an alias of `timeout`.
+        """
         timeout = timeout_s if timeout is None else timeout
         job = hosting.take(self._former_jobs(name), self._jobs(name), timeout)
         if job is None:
@@ -188,7 +200,8 @@ class MarramBackend(BaseTaskBackend):
             return
         try:
             result = _read(job.id, data)
-        except Exception as error:  # a newer worker may have its function
+        except Exception as error:
+            # Retry later, because a worker with newer code may be able to import the task.
             _logger.error("task %s cannot be loaded: %s", job.id, error)
             job.retry(reason=f"{_UNLOADED}: {error}")
             return
@@ -198,16 +211,18 @@ class MarramBackend(BaseTaskBackend):
         if not gives_up:
             self._start(job, result)
         try:
-            close_old_connections()  # before the signals, whose receivers may use the database
+            # Do this before sending signals, because their receivers may use the database.
+            close_old_connections()
             if gives_up:
                 raise RuntimeError("its workers died")
             _signals.task_started.send(type(self), task_result=result)
             _set(result, _return_value=_call(result))
         except BaseException as error:
-            if isinstance(error, KeyboardInterrupt) or _pid() != pid:  # or a forked child's
+            # An exception in a child that the task has forked is not the task's result.
+            if isinstance(error, KeyboardInterrupt) or _pid() != pid:
                 raise
             result.errors.append(_error(error))
-            # In this block, because receivers of task_finished log the exception being handled.
+            # Finish inside `except`, because receivers of task_finished log the current exception.
             self._finish(job, result, _Status.FAILED)
         else:
             if _pid() == pid:
@@ -239,7 +254,7 @@ class MarramBackend(BaseTaskBackend):
             _signals.task_finished.send(type(self), task_result=result)
 
     def _is_stored(self, result: Any) -> bool:
-        """Whether the store has this end of a task. The reply to its commit may have been lost."""
+        """Whether this final result was stored, although the commit's reply may have been lost."""
         with suppress(marram.Error, _errors.TaskResultDoesNotExist):
             stored = self.get_result(result.id)
             return (stored.status, stored.finished_at) == (result.status, result.finished_at)
@@ -253,7 +268,8 @@ def _is_former(job: marram.Job[bytes]) -> bool:
 def _call(result: Any) -> Any:
     """Call the task's function, and return its value as it will be stored."""
     context = [_base.TaskContext(task_result=result)] if result.task.takes_context else []
-    args, kwargs = deepcopy((result.args, result.kwargs))  # the result stores them once more
+    # Pass copies, because the arguments are stored again and the task may modify them.
+    args, kwargs = deepcopy((result.args, result.kwargs))
     try:
         value = result.task.call(*context, *args, **kwargs)
         return json.loads(json.dumps(_base.normalize_json(value)))
@@ -280,7 +296,7 @@ def _error(error: BaseException) -> Any:
 
 
 def _written(result: Any, path_member: str = "task") -> bytes:
-    """Return a TaskResult in JSON. It begins as the job of marram's own tasks does."""
+    """Return a TaskResult in JSON. Its first members are those of a job of Queue.task()."""
     task = result.task
     times = {name: getattr(result, name) for name in _TIMES} | {"run_after": task.run_after}
     record = {
@@ -302,7 +318,8 @@ def _written(result: Any, path_member: str = "task") -> bytes:
 def _read(id_: str, data: bytes) -> Any:
     record = json.loads(data)
     times = {name: time and datetime.fromisoformat(time) for name, time in record["times"].items()}
-    if times["enqueued_at"] is None:  # a schedule has put it, at the time that begins its id
+    # A job from a schedule has no enqueued_at. Use the timestamp at the start of its id.
+    if times["enqueued_at"] is None:
         times["enqueued_at"] = datetime.fromtimestamp(int(id_[:15]) / 1000, timezone.now().tzinfo)
     task = import_string(record.get("task") or record["function"]).using(
         priority=record.get("priority", 0),  # 0.4 stored none

@@ -30,7 +30,7 @@ class MarramBackend(BytesBackend):
     """A region's values, in a directory that processes share or on a server."""
 
     def __init__(self, arguments: dict[str, Any]) -> None:
-        """arguments: the region's, see above."""
+        """arguments: those of the region's configure(); this module's docstring lists them."""
         options = dict(arguments)
         place = options.pop("url", None) or options.pop("directory")
         self._ttl = options.pop("expiration_time", None)
@@ -69,7 +69,8 @@ class MarramMutex(CacheMutex):
         self._location = location
         self._name = PREFIX + key
         self._ttl = ttl
-        self._held: deque[Lock] = deque()  # several if a holder has lost its lock unawares
+        # This has several locks if one has expired unnoticed and another thread acquired the mutex.
+        self._held: deque[Lock] = deque()
 
     def acquire(self, wait: bool = True) -> bool:
         lock = self._location.db.lock(self._name, self._ttl)
@@ -79,7 +80,8 @@ class MarramMutex(CacheMutex):
         return True
 
     def release(self) -> None:
-        self._held.popleft().release()  # the lost one first, whichever holder is calling
+        # Release the oldest lock, whichever thread calls. The valid lock is thus released last.
+        self._held.popleft().release()
 
     def locked(self) -> bool:
         if self._held:

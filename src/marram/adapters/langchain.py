@@ -55,9 +55,9 @@ class MarramStore(BaseStore[str, bytes]):
                 yield key
 
     def close(self) -> None:
-        """End the share of the handle that the blocking methods use."""
+        """Release the handle of the blocking methods. It is closed if nothing else uses it."""
         self._location.close()
 
     async def aclose(self) -> None:
-        """End the share of the running event loop's handle."""
+        """Release the running event loop's handle. It is closed if nothing else uses it."""
         await self._async.close()

@@ -105,7 +105,7 @@ class MarramSaver(BaseCheckpointSaver[str]):
         _finished(self._delete_runs(self._now, run_ids))
 
     def close(self) -> None:
-        """End the share of the handle that the blocking methods use."""
+        """Release the handle of the blocking methods. It is closed if nothing else uses it."""
         self._now.location.close()
 
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
@@ -146,7 +146,7 @@ class MarramSaver(BaseCheckpointSaver[str]):
         await self._delete_runs(self._later, run_ids)
 
     async def aclose(self) -> None:
-        """End the share of the running event loop's handle."""
+        """Release the running event loop's handle. It is closed if nothing else uses it."""
         await self._later.location.close()
 
     def get_next_version(self, current: str | None, channel: None) -> str:

@@ -8,8 +8,8 @@ The host is the library that uses an adapter.
 * The store is opened on first use, because hosts create their adapters while they read settings.
 * Each adapter sees only the keys below its own prefix, so all of them can share a directory. A
   prefix ends with "/".
-* close() ends only the location's own share of a handle (rule one-counted-handle). A call inside
-  `_use()` is not disturbed by it.
+* close() releases only the location's own reference to a handle (rule one-counted-handle). A call
+  inside `_use()` keeps the handle open.
 * A location may be used on both sides of fork().
 * The adapters of this package also call the methods that begin with "_".
 
@@ -36,7 +36,8 @@ Place = str | os.PathLike[str]
 
 _AFTER_SLASH: Final = chr(ord("/") + 1)
 _OF_SHARING: Final = ("shared", "linger", "linger_s", "near_bytes")
-_LASTING_MAX: Final = 32  # more than a site has; its tests may make a directory for each test
+# The most locations that _lasting() keeps. A site needs few, but its tests may each make a new one.
+_LASTING_MAX: Final = 32
 
 _lasting_by_name: dict[str, Location] = {}
 
@@ -47,7 +48,7 @@ class Location:
     def __init__(self, place: Place, prefix: str, **options: Any) -> None:
         """options: for marram.open(), where shared defaults to True; or for marram.connect().
 
-        Those of _Settings that begin with "_" describe the adapter.
+        Options that begin with "_" describe the adapter instead; see _Settings.
         """
         self._settings = _Settings(place, prefix, **options)
         self._share = Share()
@@ -75,27 +76,28 @@ class Location:
 
     @property
     def db(self) -> marram.Handle:
-        """The handle, until close(). Raises what marram.open() does."""
+        """The handle, which is valid until close(). Raises what marram.open() does."""
         return self._counted().db
 
     @property
     def view(self) -> marram.TypedDB[str, bytes]:
-        """The keys below the prefix, until close()."""
+        """A view of the keys below the prefix, which is valid until close()."""
         return self._view_of(self.db)
 
     @contextmanager
     def _use_db(self) -> Iterator[marram.Handle]:
-        """Give the handle, and keep it open until the block ends."""
+        """Yield the handle, and keep it open until the block ends."""
         share = Share()
         try:
             yield share.take(self._counted())
         finally:
-            with suppress(marram.BackupFailed):  # it is logged, and this call has not failed
+            # BackupFailed is already logged, and does not mean that the caller's operation failed.
+            with suppress(marram.BackupFailed):
                 share.end()
 
     @contextmanager
     def _use(self) -> Iterator[marram.TypedDB[str, bytes]]:
-        """As _use_db(), but give the keys below the prefix."""
+        """As _use_db(), but yield a view of the keys below the prefix."""
         with self._use_db() as db:
             yield self._view_of(db)
 
@@ -113,7 +115,7 @@ class Location:
                 batch.delete_range(*self._settings.range_of(folder))
 
     def close(self) -> None:
-        """End this location's share of the handle. The next use takes a new one."""
+        """Release the handle, and close it if nothing else uses it. The next use reopens it."""
         self._share.end()
 
     def _view_of(self, db: marram.Handle) -> marram.TypedDB[str, bytes]:
@@ -132,13 +134,14 @@ class Location:
 
 
 class AsyncLocation:
-    """A Location for event loops. It can be pickled; the copy takes its own shares."""
+    """A Location for event loops. It can be pickled; the copy acquires its handles itself."""
 
     def __init__(self, place: Place, prefix: str, **options: Any) -> None:
         """As Location."""
         self._made = os.fspath(place), prefix, options
         self._settings = _Settings(place, prefix, **options)
-        # Where each call has a new loop, each would otherwise read the store from disk again.
+        # A blocking handle keeps a shared store open between loops. Without it, a host that runs
+        # each call in a new loop would read the store from disk for each call.
         self._between_loops = Share()
         self._variants: dict[object, AsyncLocation] = {}
 
@@ -148,7 +151,10 @@ class AsyncLocation:
         return self._settings.place
 
     def _variant(self, **traits: Any) -> AsyncLocation:
-        """Return this location with these arguments of _Settings. close_soon() closes it too."""
+        """Return a cached copy of this location with `traits` as further arguments of _Settings.
+
+        close_soon() closes the copies too.
+        """
         name = tuple(traits.items())
         if name not in self._variants:
             place, prefix, options = self._made
@@ -156,11 +162,11 @@ class AsyncLocation:
         return self._variants[name]
 
     async def db(self) -> marram.AsyncHandle:
-        """Return the running loop's handle, until close(). Raises what marram.open() does."""
+        """Return the running loop's handle, valid until close(). Raises as marram.open() does."""
         return (await self._counted()).db
 
     async def view(self) -> marram.AsyncTypedDB[str, bytes]:
-        """Return the keys below the prefix, until close()."""
+        """Return a view of the keys below the prefix, which is valid until close()."""
         return self._view_of(await self.db())
 
     def _use_db(self) -> _Use[marram.AsyncHandle]:
@@ -198,7 +204,10 @@ class AsyncLocation:
                 batch.delete_range(*self._settings.range_of(folder))
 
     async def close(self) -> None:
-        """End this location's share of the running loop's handle. The next use takes a new one."""
+        """Release the running loop's handle, and close it if nothing else uses it.
+
+        The next use reopens it.
+        """
         handles = await LoopHandles.of_running_loop()
         handles.shares.pop(self, None)
         try:
@@ -208,7 +217,7 @@ class AsyncLocation:
                 await asyncio.to_thread(self._between_loops.end)
 
     def close_soon(self) -> None:
-        """End the shares on all loops; for hosts whose close() is not a coroutine."""
+        """Release the handles of all loops; for hosts whose close() is not a coroutine."""
         for handles in LoopHandles.of_all_loops():
             handles.shares.pop(self, None)
         self._between_loops.end()
@@ -243,11 +252,15 @@ class AsyncLocation:
 
     def __setstate__(self, made: Any) -> None:
         place, prefix, options = made
-        self.__init__(place, prefix, **options)  # type: ignore[misc]  # as pickle does without it
+        self.__init__(place, prefix, **options)  # type: ignore[misc]
 
 
 class _Use(Generic[T]):
-    """A call's share. Not a generator, which a loop's shutdown could end before the call."""
+    """Keeps a handle open during one call.
+
+    This is not an async generator, because a loop's shutdown could finalize that while the call is
+    still running.
+    """
 
     def __init__(self, location: AsyncLocation, part: Callable[[marram.AsyncHandle], T]) -> None:
         self._location = location
@@ -274,9 +287,11 @@ class _Settings:
         _only_reads: bool = False,
         **options: Any,
     ) -> None:
-        """_holds: what the adapter's data is called, unless it is a cache.
-        _has_ttl: that data has a time to live.
-        _only_reads: the adapter refuses writes, so no store is created, and it may be read-only.
+        """The arguments that begin with "_" describe the adapter.
+
+        _holds: a name for its data in the warning about eviction; "" for a cache, which needs none.
+        _has_ttl: whether its data has a time to live.
+        _only_reads: it refuses writes. No store is created, and the directory may be read-only.
         """
         self.place = os.fspath(place)
         self.prefix = prefix
@@ -291,7 +306,8 @@ class _Settings:
         if not self._only_reads or "://" in self.place or options.get("restore_from"):
             return options
         if os.access(os.path.expanduser(self.place), os.W_OK):
-            return {**options, "create": False}  # beside the processes that write
+            # Don't use read_only=True here, because other processes may be writing to the store.
+            return {**options, "create": False}
         of_store = {name: value for name, value in options.items() if name not in _OF_SHARING}
         return {**of_store, "shared": False, "read_only": True}
 
@@ -301,7 +317,7 @@ class _Settings:
         return start.encode(), (start[:-1] + _AFTER_SLASH).encode()
 
     def warn_of(self, eviction: dict[str, Any] | None) -> None:
-        """Warn if the data is no cache, and a store with this section of stats() may evict it."""
+        """Warn if the store may evict data that is not a cache. eviction: stats()["eviction"]."""
         if not self.holds or not eviction or not eviction["max_bytes"]:
             return
         policy = eviction["policy"]

@@ -26,7 +26,7 @@ class MarramCache(BaseCache):
     def __init__(
         self, cache_name: Place = "http_cache", serializer: Any = None, **kwargs: Any
     ) -> None:
-        """cache_name: the directory, or marram://host:port. options={...}: marram.open()'s."""
+        """cache_name: a directory, or marram://host:port. Pass options={...} for marram.open()."""
         super().__init__(cache_name=str(cache_name), **kwargs)
         kept = {"serializer": serializer} if serializer else {}
         self.responses: MarramDict = MarramDict(cache_name, "responses", **{**kwargs, **kept})

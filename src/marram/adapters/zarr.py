@@ -63,7 +63,8 @@ class MarramStore(Store):
 
     @property
     def _keys(self) -> AsyncLocation:
-        # _location stays plain: read-only copies share it, and 0.5.0 may receive it in a pickle.
+        # Keep these settings out of `_location` itself: read-only copies share that object, and
+        # marram 0.5.0 may receive it in a pickle.
         return self._location._variant(_holds="arrays", _only_reads=self.read_only)
 
     async def _open(self) -> None:
@@ -71,7 +72,8 @@ class MarramStore(Store):
         if self.read_only:
             try:
                 await self._keys.db()
-            except marram.NotAStore as error:  # zarr's own stores raise this for a missing path
+            except marram.NotAStore as error:
+                # zarr's own stores raise FileNotFoundError for a missing path.
                 self._is_open = False
                 raise FileNotFoundError(str(error)) from error
 
