@@ -23,7 +23,7 @@ The files, from the top down:
     rows.py         the store: reads, commits and transactions
     culling.py      expiry and eviction
     ends.py         the first and the last item, of a queue or of the cache
-    cleaned.py      starts a cache again that has lost files
+    cleaned.py      resets a cache that has lost files
     checking.py     check()
     importing.py    the first open of a directory that diskcache has used
     old_files.py    reads diskcache's files
@@ -104,7 +104,8 @@ __all__ = [
     "throttle",
 ]
 
-_LAZY: Final = {"AsyncCache": "aio", "DjangoCache": "djangocache"}  # they import asyncio, Django
+# These classes are imported on first use, because they import asyncio and Django.
+_LAZY: Final = {"AsyncCache": "aio", "DjangoCache": "djangocache"}
 
 
 def install(
@@ -112,10 +113,11 @@ def install(
 ) -> None:
     """Make `import diskcache` give this module, in the whole process, for libraries that use it.
 
-    The arguments are those of Cache. They hold for every cache that is opened from now on without
-    any of the three, and a later call replaces them.
+    The arguments are those of Cache. They become the defaults for every cache that is opened from
+    now on with none of these three arguments. A later call replaces them.
 
-    Raises Unsupported if diskcache itself was imported before: its users would keep it.
+    Raises Unsupported if the real diskcache is already imported, because the modules that imported
+    it would keep using it.
     """
     this = sys.modules[__name__]
     if sys.modules.get("diskcache") not in (None, this):

@@ -35,7 +35,10 @@ _threads: ContextVar[tuple[_TransactionThread, ...]] = ContextVar("marram_thread
 
 
 class _TransactionThread(ThreadPoolExecutor):
-    """cache: None once the transaction has ended, which a task that it started may outlive."""
+    """The thread on which all calls of one transaction run.
+
+    cache: None once the transaction has ended. Tasks that outlive it then stop using this thread.
+    """
 
     def __init__(self, cache: Cache) -> None:
         super().__init__(1, "marram-transact")
@@ -47,7 +50,8 @@ def _awaited(
 ) -> Callable[Concatenate[AsyncCache, P], Coroutine[Any, Any, R]]:
     @wraps(method, assigned=("__name__", "__doc__"))
     async def call(self: AsyncCache, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        bound: Callable[P, R] = getattr(self.cache, method.__name__)  # perhaps a subclass's
+        # Look the method up by name, because a subclass of Cache may override it.
+        bound: Callable[P, R] = getattr(self.cache, method.__name__)
         return await self._run(partial(bound, *args, **kwargs))
 
     return call
@@ -63,7 +67,8 @@ class AsyncCache:
         """Raises InvalidType."""
         if not isinstance(cache, Cache):
             raise InvalidType(f"AsyncCache takes a Cache, as in AsyncCache(Cache({cache!r}))")
-        load_client()  # for the threads that run its calls
+        # Import the client now, for the worker threads (rule threads-import-nothing).
+        load_client()
         self.cache: Cache = cache
 
     get = _awaited(Cache.get)
@@ -122,11 +127,12 @@ class AsyncCache:
             failure = type(error), error, None
             raise
         finally:
-            # Queued before anything is awaited, so that it also runs after another cancellation.
+            # Submit the exit before any await, so that a second cancellation can't prevent it.
             ended, thread.cache = thread.submit(stack.__exit__, *failure), None
             thread.shutdown(wait=False)
             _threads.reset(token)
-            if not isinstance(failure[1], asyncio.CancelledError):  # it may still wait to begin
+            # A cancelled task does not wait, because the thread may still be waiting for the lock.
+            if not isinstance(failure[1], asyncio.CancelledError):
                 await asyncio.shield(asyncio.wrap_future(ended))
 
     async def __aiter__(self) -> AsyncIterator[Any]:

@@ -1,9 +1,10 @@
 """Cache: diskcache's methods on items.
 
-`retry` says what a write does while another thread has a transaction: it waits without a limit, or
-raises Timeout after the cache's timeout. Operators such as cache[key] = value always wait. A read
-waits for no transaction, unless it has to record the use: with statistics, or with eviction by use.
-The timeout also limits the wait for a process that has the store and does not react.
+`retry` says what a write does while another thread has a transaction. With True it waits without a
+limit; with False it raises Timeout after the cache's timeout. Operators such as cache[key] = value
+always wait. A read waits for a transaction only if it has to record the access, for statistics or
+for LRU or LFU eviction. The timeout also limits the wait for an unresponsive process that owns the
+store.
 
 An item that is damaged, or that the cache does not allow (policy.py), is a miss for get(), with a
 warning, so that the program computes it again. pop() and pull() raise instead, and keep it.
@@ -61,12 +62,13 @@ from marram.errors import InvalidType
 if TYPE_CHECKING:
     from marram.diskcache.memo import Decorator
 
-_PAGE_ITEMS: Final = 100  # that clear(), evict() and expire() delete in one transaction
+# How many items clear(), evict() and expire() delete in one transaction.
+_PAGE_ITEMS: Final = 100
 _CULL_ITEMS: Final = 10
 
 
 class Info(NamedTuple):
-    """A cache's figures, for all processes. hits and misses count while stats() is enabled."""
+    """A cache's statistics, for all processes. hits and misses count while stats() is enabled."""
 
     items: int
     volume: int
@@ -89,7 +91,7 @@ class Cache(KeyMethods):
     # -- reading -----------------------------------------------------------------------------------
 
     def get_many(self, keys: Iterable[Any], default: Any = None, retry: bool = False) -> list[Any]:
-        """Like get() for each key, in one call. The values need not be of one point in time."""
+        """Like get() for each key, in one call. The values may not be a consistent snapshot."""
         ats, values = self._keys_of(keys), []
         found: list[tuple[bytes, Item | None]] = []
         for at, row in zip(ats, self._rows.get_many(ats), strict=True):
@@ -196,9 +198,11 @@ class Cache(KeyMethods):
         tag: Any = None,
         ignore: Iterable[int | str] = (),
     ) -> Decorator:
-        """`@cache.memoize()` keeps the results of a function. A coroutine's is computed only once.
+        """`@cache.memoize()` caches the results of a function.
 
-        name: how the keys begin; by default the function's full name.
+        Concurrent calls of a coroutine function compute a missing result only once.
+
+        name: the first part of each key; by default the function's full name.
         typed: make the types of the arguments part of the key.
         expire, tag: as for set(). ignore: the positions and names of arguments to leave out.
         """
@@ -260,7 +264,10 @@ class Cache(KeyMethods):
         return int(rows.repeat(attempt, retry))
 
     def clear(self, retry: bool = False) -> int:
-        """Delete all items, a hundred at a time; return how many. So does Timeout.args[0]."""
+        """Delete all items, a hundred at a time, and return their number.
+
+        If this raises Timeout, its args[0] is the number of items deleted so far.
+        """
         return self._delete_listed(ORDER, after(ORDER), KEY_AT, retry)
 
     def evict(self, tag: Any, retry: bool = False) -> int:
@@ -364,7 +371,11 @@ class Cache(KeyMethods):
     # -- the whole cache ---------------------------------------------------------------------------
 
     def stats(self, enable: bool = True, reset: bool = False) -> tuple[int, int]:
-        """Return (hits, misses). enable: whether get() counts them from now on. reset: to 0."""
+        """Return (hits, misses).
+
+        enable: whether get() counts hits and misses from now on.
+        reset: set both counts to 0 after reading them.
+        """
         counts = self.reset("hits"), self.reset("misses")
         if reset:
             self.reset("hits", 0)
@@ -373,7 +384,7 @@ class Cache(KeyMethods):
         return counts
 
     def info(self) -> Info:
-        """Return the cache's figures. Unlike stats(), this changes nothing."""
+        """Return the cache's statistics. Unlike stats(), this changes nothing."""
         counts = map(self._rows.number, (HITS, MISSES, EXPIRED, EVICTED))
         return Info(len(self), self.volume(), *counts)
 
@@ -384,7 +395,7 @@ class Cache(KeyMethods):
     def check(self, fix: bool = False, retry: bool = False) -> list[warnings.WarningMessage]:
         """Return a warning for each missing, damaged or unknown file, and for a wrong counter.
 
-        fix: also correct that. The file of a set() that is in flight looks unknown.
+        fix: also repair these faults. The file of a set() that is in flight counts as unknown.
         """
         from marram.diskcache.checking import faults
 
@@ -436,7 +447,10 @@ class Cache(KeyMethods):
     def _delete_listed(
         self, start: bytes, stop: bytes, key_at: int, retry: bool, counter: bytes | None = None
     ) -> int:
-        """Delete the items whose keys are in the rows of a range, from the byte key_at on."""
+        """Delete the items that the index rows in [start, stop) list; return their number.
+
+        key_at: the offset of the item's key within an index row's key.
+        """
         rows, count = self._rows, 0
         try:
             while True:
@@ -459,7 +473,10 @@ class Cache(KeyMethods):
     def _end(
         self, end: Queue | Order, retry: bool, *, takes: bool
     ) -> tuple[bytes, Item | None, Any]:
-        """Return the key, item and value at an end. Expired items there are deleted."""
+        """Return the key, item and value at `end`, after deleting the expired items there.
+
+        takes: also delete the returned item.
+        """
         rows = self._rows
 
         def attempt(_: bool) -> Any:

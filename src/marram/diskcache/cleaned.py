@@ -1,10 +1,10 @@
-"""Starts a cache again after a cleaner of old files, such as tmpreaper, has removed some of them.
+"""Resets a cache after a cleaner of old files, such as tmpreaper, has removed some of its files.
 
-That loses all items, so it is done only to a cache that may evict them anyway. Its settings are in
-the store that no longer opens, so a mark beside the store says so:
+A reset loses all items, so it is done only to a cache that may evict them anyway. The eviction
+settings are in the store that no longer opens, so such a cache has a mark beside its store:
 
-    marram.evicts/          the mark. A folder outlasts `find -type f`, and each open renews it
-    marram.damaged-RANDOM/  the files that were left of a store
+    marram.evicts/          the mark: a folder, which `find -type f` skips. Each open touches it
+    marram.damaged-RANDOM/  the remaining files of a store that was reset
 
 A cache without the mark raises Corruption, and so does one whose files are damaged but not missing.
 
@@ -33,7 +33,8 @@ _DAMAGED: Final = "marram.damaged-"
 def mark(directory: str, *, evicts: bool) -> None:
     """Set, renew or remove a cache's mark."""
     path = os.path.join(directory, _MARK)
-    with suppress(OSError):  # the cache must open all the same, as on a full disk
+    # Ignore errors such as a full disk, because the cache must still open.
+    with suppress(OSError):
         if evicts:
             posix_env().make_dir(path)
             os.utime(path)
@@ -42,16 +43,20 @@ def mark(directory: str, *, evicts: bool) -> None:
 
 
 def has_started_again(directory: str) -> bool:
-    """Return whether a store of this cache was set aside."""
+    """Return whether set_aside_if_cleaned() has reset this cache."""
     return any(name.startswith(_DAMAGED) for name in posix_env().list_dir(directory))
 
 
 def set_aside_if_cleaned(directory: str, store: str) -> None:
-    """Empty a marked cache's store, if that lacks a file and no process has it. Raises OSError."""
+    """Move a store's files to marram.damaged-RANDOM/ if one is missing. Raises OSError.
+
+    Does nothing if the cache has no mark, or if a process owns the store.
+    """
     env = posix_env()
     if not env.exists(os.path.join(directory, _MARK)):
         return
-    with OwnerConnector(store, {}, LINGER_S, 0).locked():  # another process may have been first
+    # Check under the lock, because another process may have reset the store already.
+    with OwnerConnector(store, {}, LINGER_S, 0).locked():
         if holder_of(store) is None and (missing := _missing_file(store)):
             env.make_dir(aside := os.path.join(directory, _DAMAGED + env.random_bytes(4).hex()))
             for name in env.list_dir(store):

@@ -1,15 +1,16 @@
 """Culling: deleting expired items, and evicting items while a cache is above its size_limit.
 
-The order of eviction is kept lazily, so that replacing or using an item moves no row. An item's
-rank only grows, and a row says where the rank was at some time: at first the ORDER row, later a
-RANKS row. Two hands go through those rows, lowest rank first. An item that still has that rank is
-evicted, and any other gets a RANKS row with its present rank. For example, by least recent use:
+An item's rank is its place in the order of eviction. The order is updated lazily, so that replacing
+or reading an item moves no index row. A rank only grows, and an index row records an earlier rank:
+at first the item's ORDER row, later a RANKS row. Two cursors, called hands as in the CLOCK
+algorithm, scan these two kinds of row, lowest rank first. An item that still has the recorded rank
+is evicted. Any other item gets a RANKS row with its present rank. For example, with LRU:
 
     a, b and c are stored at the times 1, 2 and 3, and a is read at 4.
     The hand passes a, which gets a RANKS row at 4, and evicts b. Next come c, and then a.
 
-A rank can be below a hand after all: a slow writer commits an older number, or a replaced item
-loses its uses. So the hands start again once as many items were evicted as the cache has.
+A rank can still end up behind a hand: a slow writer commits an older number, or a replaced item's
+use count is reset. So the hands restart after as many evictions as the cache has items.
 
 Each step is one conditional batch, and is given up if it meets another writer. The next write tries
 again. Scans begin where the last one ended, because deleted rows slow a scan until a compaction.
@@ -47,8 +48,10 @@ EVICTED: Final = b"#evicted"
 _RANKS: Final = b"r"
 _RANK_BYTES: Final = 16  # the number of uses, and a time
 _NO_USES: Final = bytes(8)
-_MAX_PASSED: Final = 200  # items that one step passes over, which bounds the pause of a write
-_LOOK_AGAIN_S: Final = 1.0  # for items that other processes have written
+# The most items that one step examines without evicting them. This bounds the delay of a write.
+_MAX_PASSED: Final = 200
+# Look for expired items at least this often, because other processes may have added some.
+_LOOK_AGAIN_S: Final = 1.0
 
 
 class Culler:
@@ -58,7 +61,7 @@ class Culler:
         self._rows = rows
 
     def step(self, limit: int, policy: str, max_bytes: float) -> None:
-        """Delete up to `limit` items, expired ones first, unless a transaction is in the way."""
+        """Delete up to `limit` items, expired ones first. Does not wait for another transaction."""
         rows, now_s = self._rows, now()
         if limit and now_s > rows.next_expiry_s:
             limit -= self._expire(now_s, limit)
@@ -106,7 +109,7 @@ class Culler:
     def _candidates(
         self, order_hand: bytes, rank_hand: bytes, page: int, policy: str
     ) -> Iterator[tuple[bytes, bytes, bytes, bytes | None, bytes]]:
-        """Yield (listed rank, the row that lists it, item's key, its row, its present rank)."""
+        """Yield (recorded rank, index row's key, item's key, item's row, present rank), by rank."""
         rows, page = self._rows, min(page, _MAX_PASSED) + 1
         by_order = ((_NO_USES + at[1:], at) for at, _ in rows.walk(order_hand, after(ORDER), page))
         by_rank = ((at[1:], at) for at, _ in rows.walk(rank_hand, after(_RANKS), page))
@@ -140,7 +143,8 @@ class Culler:
         if count and not rows.offer(change):
             return 0
         rows.next_expiry_s = until_s
-        if not rows.has_own_writes():  # which may be rolled back
+        # Don't move the start of the next scan past deletions that may still be rolled back.
+        if not rows.has_own_writes():
             rows.expired_until_s = min(until_s, now_s)
         return count
 

@@ -34,7 +34,8 @@ _OPEN_ATTEMPTS: Final = 10
 class Disk:
     """Converts keys and values. A subclass may override put(), get(), store() and fetch()."""
 
-    __module__ = "marram.diskcache.core"  # a pickled cache names its disk, also to earlier releases
+    # A pickled cache names its Disk class, which earlier releases look for in this module.
+    __module__ = "marram.diskcache.core"
     # The cache sets this after construction, because a subclass need not pass arguments on.
     _policy = Policy()
 
@@ -54,7 +55,7 @@ class Disk:
         return zlib.adler32(stored.encode() if isinstance(stored, str) else stored)
 
     def put(self, key: Any) -> tuple[Any, bool]:
-        """Return a key as text, bytes or a number, and whether it was that already ("raw")."""
+        """Return (the key as text, bytes or a number, raw). raw: the key needed no encoding."""
         kind = type(key)
         if kind is str or kind is bytes or kind is float:
             return key, True
@@ -69,7 +70,7 @@ class Disk:
         return self._policy.decode_key(key)
 
     def store(self, value: Any, read: bool, key: Any = UNKNOWN) -> tuple[int, int, str | None, Any]:
-        """Return (size of the file, mode, name of the file or None, what the item itself holds).
+        """Return (file size, mode, file name or None, the stored value if there is no file).
 
         read: the value is a binary file, whose content is to be stored.
         Raises TypeError if the cache does not allow the value.
@@ -141,15 +142,20 @@ class Disk:
     def _write(
         self, full_path: str, iterator: Iterable[Any], mode: str, encoding: str | None = None
     ) -> int:
-        """Write a new file and return its size. Subclasses call this, so it is diskcache's."""
+        """Write a new file, and return its size.
+
+        The signature is diskcache's, because subclasses call this method.
+        """
         env, folder = posix_env(), os.path.dirname(full_path)
-        newline = None if "b" in mode else ""  # fetch() does not undo what Windows would add
+        # Turn off Windows' newline translation, because fetch() reads the file as bytes.
+        newline = None if "b" in mode else ""
         for attempts_left in reversed(range(_OPEN_ATTEMPTS)):
             try:
                 env.make_dir(folder)
                 file = open(full_path, mode, -1, encoding, newline=newline, opener=_private)  # noqa: SIM115
                 break
-            except FileNotFoundError:  # remove() in another process has found the folder empty
+            except FileNotFoundError:
+                # Retry, because remove() in another process may have deleted the empty folder.
                 if not attempts_left:
                     raise
         try:

@@ -33,14 +33,15 @@ _MIDDLE: Final = 500_000_000_000_000
 _END: Final = 999_999_999_999_999
 
 Found = tuple[bytes, bytes | None] | None
-"""An item's key and its row, which is None if it was deleted just now; None if there is no item."""
+"""(key, row) of an item, or None if there is no item. row is None if it was just deleted."""
 
 
 class Queue:
     """One side of the items that push() has added with one prefix.
 
-    Two rows bound the queue's keys, and are committed with each push and pull. Only set() and the
-    like can add a key outside of them. So they hold while the counter NOT_PUSHED is unchanged.
+    Two rows store the lower and the upper bound of the queue's keys, and are updated with each push
+    and pull. Only calls such as set() can add a key outside these bounds, and they increment the
+    counter NOT_PUSHED. So a bound is valid while that counter is unchanged.
     """
 
     def __init__(self, rows: Rows, prefix: str | None, side: str) -> None:
@@ -78,12 +79,12 @@ class Queue:
                 return None
 
     def delete(self, change: Change, key: bytes, row: bytes) -> None:
-        """Add to a change that the item which find() has returned is deleted."""
+        """Add the deletion of the item that find() has returned to `change`."""
         change.delete(key, row)
         self._move(change, self._is_back, key if self._is_back else key + b"\0")
 
     def push(self, change: Change, item: Item) -> Any:
-        """Add an item at this side to a change; return its key for the program."""
+        """Add the push of `item` at this side to `change`; return the key that the program sees."""
         found, number = self.find(), _MIDDLE
         if found is not None and found[1] is not None:
             change.expected[found[0]] = found[1]
@@ -99,8 +100,10 @@ class Queue:
 
     def _read_bounds(self) -> None:
         rows = self._rows
-        if rows.has_own_writes():  # then the rows are likely to need no message
-            count = rows.number(NOT_PUSHED)  # unlike get(), with what the transaction has added
+        # Read the rows one by one: the transaction probably has them, which saves a round trip.
+        if rows.has_own_writes():
+            # Unlike get(), number() includes the transaction's own increments.
+            count = rows.number(NOT_PUSHED)
             self._not_pushed = b"%d" % count if count else None
             self._bounds = list(map(rows.get, self._names))
         else:
@@ -119,27 +122,28 @@ class Queue:
 class Order:
     """One end of the order of insertion.
 
-    It remembers a range in which it has found only deleted rows. New rows are above that, except
-    those of a writer that was overtaken, which are found when nothing else is left.
+    `_gap` is a range in which only deleted rows were found, so find() searches it last. New rows
+    lie above the gap, unless a slow writer commits an older number.
     """
 
     def __init__(self, rows: Rows, *, is_last: bool) -> None:
         self._rows, self._is_last = rows, is_last
         self._gap = ORDER, ORDER
-        self._newest = ORDER  # of the rows that it has found
+        self._newest = ORDER  # the highest ORDER key that find() has seen
 
     def find(self) -> Found:
         """Return the item at this end."""
         rows, (low, high), end = self._rows, self._gap, after(ORDER)
         for start, stop in (high, end), (ORDER, low), (low, high):
             for listed, _ in rows.scan(start, stop, 1, self._is_last):
-                if not rows.has_own_writes():  # which may be rolled back
+                # Don't extend the gap over deletions that may still be rolled back.
+                if not rows.has_own_writes():
                     self._narrow(listed)
                 return listed[KEY_AT:], rows.get(listed[KEY_AT:])
         return None
 
     def delete(self, change: Change, key: bytes, row: bytes) -> None:
-        """Add to a change that the item which find() has returned is deleted."""
+        """Add the deletion of the item that find() has returned to `change`."""
         change.delete(key, row)
 
     def _narrow(self, listed: bytes) -> None:

@@ -43,7 +43,8 @@ class FanoutCache:
         if not isinstance(shards, int) or shards < 1:
             raise InvalidArgument(f"shards must be a positive integer, not {shards!r}")
         size_limit = settings.pop("size_limit", DEFAULT_SETTINGS["size_limit"])
-        if isinstance(size_limit, int | float):  # Cache takes None, and refuses all else
+        # Leave other types to Cache, which accepts None and refuses the rest.
+        if isinstance(size_limit, int | float):
             size_limit /= shards
         self.__setstate__(
             Cache(directory, timeout, disk, size_limit=size_limit, shards=shards, **settings)
@@ -53,7 +54,8 @@ class FanoutCache:
         return self._shards[0]
 
     def __setstate__(self, cache: Cache) -> None:
-        self._shards = (cache,)  # diskcache's name, which programs reach for
+        # Programs use this private attribute of diskcache, so it keeps its name.
+        self._shards = (cache,)
         self._named: dict[tuple[str, str], Any] = {}
 
     @property
@@ -267,7 +269,10 @@ class FanoutCache:
     def cache(
         self, name: str, timeout: float = 60, disk: type[Disk] | None = None, **settings: Any
     ) -> Cache:
-        """Return the Cache in the folder cache/NAME. It allows what this cache allows."""
+        """Return the Cache in the folder cache/NAME.
+
+        By default it has this cache's types, allow_pickle and pickle_key.
+        """
         return self._child("cache", name, lambda cache: cache, timeout, disk, **settings)
 
     def deque(self, name: str, maxlen: int | None = None) -> Deque:

@@ -50,7 +50,7 @@ class ImportReport(NamedTuple):
 
 
 def begin_import(change: Change) -> None:
-    """Make a new cache's first commit say that diskcache's items are still to be copied."""
+    """Record in `change`, a new cache's first commit, that an import is pending."""
     change.writes[_PROGRESS] = to_row(((0, 0), 0, 0, {}))
 
 
@@ -84,7 +84,7 @@ class Importer:
         self._rows = rows
         self._folders = folders
         self._eviction_policy = eviction_policy
-        # A subclass has encoded the old rows already, so only the base class converts them.
+        # Use a plain Disk, because the program's subclass has already encoded the old rows.
         self._disk = Disk(rows.directory, getattr(disk, "min_file_size", 0))
         self._policy = self._disk._policy = disk._policy
         self._has_own_fetch = type(disk).fetch is not Disk.fetch
@@ -142,7 +142,8 @@ class Importer:
         rows, change = self._rows, Change()
         stored, raw = (old.key, True) if old.raw else self._disk.put(self._key(old.key))
         key, number = item_key(stored, raw), max(0, old.rowid)
-        stamp = max(number, int(old.store_time * 1e9))  # a rank only grows (culling.py)
+        # The stamp must not be below the number, because a rank only grows (culling.py).
+        stamp = max(number, int(old.store_time * 1e9))
         spelling, value = spelling_of(key, stored, raw), self._value(folder, old)
         item = Item(
             number.to_bytes(8), stamp.to_bytes(8), old.expire_time, old.tag, spelling, *value
@@ -166,14 +167,16 @@ class Importer:
             raise ValueError(f"its key cannot be unpickled: {error}") from error
 
     def _value(self, folder: str, old: OldRow) -> tuple[int, int, str | None, Any]:
-        """Return what Disk.store() would."""
+        """Convert an old row's value, and return it in the form of Disk.store()'s result."""
         source = None if old.filename is None else old_file(folder, old.filename)
         if old.mode == MODE_PICKLE and not self._policy.loads_any_pickle:
             try:
                 with io.BytesIO(old.value) if source is None else open(source, "rb") as file:
                     return self._disk.store(unpickle_plain(file.read()), False)
             except ValueError:
-                if not self._has_own_fetch:  # which may have a safe way to load it, as DSPy's has
+                # Keep the pickle if the Disk overrides fetch(), which may load it safely (DSPy's
+                # does).
+                if not self._has_own_fetch:
                     raise
         if source is None:
             return 0, old.mode, None, old.value

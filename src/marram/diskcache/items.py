@@ -34,17 +34,18 @@ USES: Final = b"u"
 SETTINGS: Final = b"s"
 COUNT: Final = b"#count"
 SIZE: Final = b"#size"
-NOT_PUSHED: Final = b"#not-pushed"  # new keys that look like those of a queue (ends.py)
+# Counts the inserted keys that look like a queue's keys but did not come from push() (ends.py).
+NOT_PUSHED: Final = b"#not-pushed"
 
 KEY_AT: Final = 9
 """Where the item's key begins in the key of an ORDER or EXPIRY row."""
 
 STAMP_AT: Final = 8
 FORM_AT: Final = 16
-"""Where the stamp and the form begin in an item's row."""
+"""The offsets, in an item's row, of its stamp and of the byte that says how the rest is encoded."""
 
 MAX_KEY_BYTES: Final = 512
-"""An item's key of this length ends with a hash of the rest."""
+"""The maximum length of an item's key. A key that reaches it is cut, and ends with its SHA-256."""
 
 _NUMBER, _TEXT, _BYTES, _ENCODED, _OTHER = b"i\x10", b"i\x20", b"i\x30", b"i\x40", b"i\x50"
 _SHORT_MODES: Final = {mode: bytes([mode]) for mode in range(MODE_RAW, MODE_SIGNED + 1)}
@@ -57,12 +58,12 @@ _MAX_ROW_BYTES: Final = 1 << 32
 
 
 class Item:
-    """What the cache has for a key.
+    """The stored value of a key, with its metadata.
 
     number, stamp: when it was inserted, and last stored: nanoseconds since 1970, in eight bytes.
     expires_s: the seconds since 1970 at which it expires, or None.
     size, mode, filename, value: what Disk.store() has returned.
-    spelling: what Disk.put() has returned, if the item's key does not show that; else None.
+    spelling: the result of Disk.put(), if it can't be recovered from the item's key; else None.
     """
 
     __slots__ = (
@@ -123,9 +124,9 @@ class Item:
 
 
 class Change:
-    """Changes of items, for one conditional batch. It commits only if their rows are as expected.
+    """Changes to items, which commit as one batch if the rows in `expected` are unchanged.
 
-    unused_files: to be removed after the commit.
+    unused_files: the files to remove after the commit.
     first_expiry_s: the earliest time at which one of the new items expires.
     """
 
@@ -172,7 +173,7 @@ class Change:
             self.add[counter] = self.add.get(counter, 0) + amount
 
     def _drop(self, key: bytes, row: bytes, old: Item, kept_file: str | None) -> int:
-        """Delete what belongs to an item's old value; return the size that it had."""
+        """Delete the expiry row, tag row and file of an item's old value; return its size."""
         self.expected[key] = row
         if old.expires_s is not None:
             self.writes[expiry_key(old.expires_s) + key] = None
@@ -260,7 +261,7 @@ def item_key(stored: Any, raw: bool) -> bytes:
 
 
 def spelling_of(key: bytes, stored: Any, raw: bool) -> Any:
-    """Return an Item's spelling."""
+    """Return (stored, raw) for Item.spelling; None if both can be recovered from `key`."""
     if len(key) < MAX_KEY_BYTES and type(stored) is not float and not key.startswith(_OTHER):
         return None
     return bytes(stored) if type(stored) is memoryview else stored, bool(raw)
@@ -284,17 +285,17 @@ def order_key(number: bytes, key: bytes) -> bytes:
 
 
 def order_value(item: Item) -> bytes:
-    """Return the value of that row. It is empty unless the item's own row spells its key."""
+    """Return the value of an item's ORDER row: b"1" if the item has a spelling, else b""."""
     return b"" if item.spelling is None else b"1"
 
 
 def expiry_key(time_s: float) -> bytes:
-    """Return how the EXPIRY rows of this time begin."""
+    """Return the key prefix of the EXPIRY rows for this time."""
     return EXPIRY + _sortable(time_s)
 
 
 def tag_prefix(tag: Any) -> bytes:
-    """Return how the rows of a tag begin. Raises InvalidType."""
+    """Return the key prefix of a tag's rows. Raises InvalidType."""
     if type(tag) not in (str, bytes, int, bool, float):
         raise InvalidType(f"a tag must be text, bytes or a number, not {type(tag).__name__}")
     key = item_key(tag, type(tag) is not int or -_BIAS <= tag < _BIAS)

@@ -115,7 +115,7 @@ class KeyMethods(Settings):
         warnings.warn(message, SkippedItemWarning, stacklevel=3)
 
     def _record_uses(self, found: list[tuple[bytes, Item | None]], retry: bool) -> None:
-        """Count hits and misses, and note the uses, as far as the settings ask for that."""
+        """Update the hit and miss counters and the items' USES rows, if the settings need them."""
         rows, change = self._rows, Change()
         if rows.is_read_only:
             return
@@ -132,7 +132,8 @@ class KeyMethods(Settings):
                 counts.count(MISSES if item is None else HITS, 1)
         change.add.update(counts.add)
         if (change.writes or change.add) and not rows.commit(change, retry):
-            rows.commit(counts, retry)  # an item was deleted meanwhile
+            # An item was deleted meanwhile, so commit only the hits and misses.
+            rows.commit(counts, retry)
 
 
 def load(
@@ -179,7 +180,7 @@ def new_item(
 
 
 def replace(cache: Settings, change: Change, at: bytes, row: bytes | None, new: Item) -> None:
-    """Add to a change that an item is set, which also forgets how often it was used."""
+    """Add the storing of `new` to `change`, and reset the item's use count."""
     change.put(at, row, new)
     if row is not None and cache.eviction_policy == BY_FREQUENCY:
         change.writes[USES + at] = None
@@ -280,7 +281,8 @@ def _try_put(
     rows: Rows = cache._rows
     row, change = rows.guess(at) if is_first else rows.get(at), Change()
     if not is_first:
-        new.number = new.stamp = rows.stamp()  # it may have got the number of an item that is gone
+        # Reset the number: the last attempt may have copied it from an item that is now deleted.
+        new.number = new.stamp = rows.stamp()
     if not replaces and live_item(row) is not None:
         return False
     replace(cache, change, at, row, new)

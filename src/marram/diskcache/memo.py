@@ -58,10 +58,11 @@ def memoizer(
     save: Callable[[Any, Any], object] | None,
     place: Callable[[Any], tuple[Rows, bytes]],
 ) -> Decorator:
-    """Return a decorator. Its other arguments take a key.
+    """Return a memoizing decorator. The three callbacks take the cache key of a call.
 
-    load: returns the result, or ENOVAL. save: stores a result; None if results are not kept.
-    place: returns the store that has its claim, and the key of its row.
+    load: returns the cached result, or ENOVAL.
+    save: stores a result; None if results are not kept.
+    place: returns the store in which to claim the computation, and the item's key in that store.
     """
     if callable(name):
         raise TypeError("name cannot be callable")
@@ -109,7 +110,11 @@ def args_to_key(
     typed: bool,
     ignore: Any,
 ) -> tuple[Any, ...]:
-    """Return diskcache's key for a call: base, args, None, names and values by name, types."""
+    """Return diskcache's key for a call.
+
+    It consists of `base`, the positional arguments, None, the names and values of the keyword
+    arguments sorted by name, and with `typed` the arguments' types.
+    """
     if ignore:
         args = tuple(arg for index, arg in enumerate(args) if index not in ignore)
     if not kwargs and not typed:
@@ -130,7 +135,8 @@ async def _once(
     from marram.api.memo.claims import Claims, on_thread
     from marram.api.memo.forms import digest_of
 
-    load_client()  # for those threads
+    # Import the client now, for on_thread()'s threads (rule threads-import-nothing).
+    load_client()
     result, has_begun = await on_thread(load, key), False
 
     async def load_or_compute() -> None:
@@ -146,7 +152,8 @@ async def _once(
         try:
             await Claims(handle.db, _HOLD_S, for_tasks=True).once(claim, load_or_compute)
         except Error as error:
-            # A claim waits for a transaction of any length. One that cannot be released expires.
+            # Two errors are ignored. Locked while taking the claim means that a transaction is
+            # running, so try again. A failure to release the claim is harmless, because it expires.
             if result is ENOVAL and (has_begun or not isinstance(error, Locked)):
                 raise
     return result

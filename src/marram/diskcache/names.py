@@ -81,5 +81,5 @@ class SkippedItemWarning(UserWarning):
 
 
 def now() -> float:
-    """Return the seconds since 1970, from the function that programs replace in their tests."""
+    """Return time.time(). It is called directly, because programs patch it in their tests."""
     return time.time()  # noqa: TID251

@@ -48,7 +48,7 @@ class OldRow(NamedTuple):
 def old_folders(directory: str, *, prefers_shards: bool = False) -> list[str]:
     """Return the folders with diskcache's databases: none, the directory itself, or its shards.
 
-    prefers_shards: which of the two to return if a Cache and a FanoutCache have used the directory.
+    prefers_shards: return the shards if both a Cache and a FanoutCache have used the directory.
     """
     numbered = (os.path.join(directory, f"{number:03d}") for number in count())
     shards = list(takewhile(_has_database, numbered))
@@ -93,7 +93,7 @@ def _query(folder: str, query: str, *arguments: Any) -> list[Any]:
     from pathlib import Path
 
     path = Path(folder, DBNAME).absolute()
-    # Even a reader creates the -wal and -shm files, unless it is promised that there is no writer.
+    # Even a read-only connection creates the -wal and -shm files, unless it has immutable=1.
     how = "mode=ro" if os.path.exists(f"{path}-wal") else "immutable=1"
     try:
         with closing(sqlite3.connect(f"{path.as_uri()}?{how}", uri=True)) as database:

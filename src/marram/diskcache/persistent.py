@@ -86,7 +86,7 @@ class Deque(Sequence[Any]):
 
     @property
     def maxlen(self) -> float:
-        """The most items that it keeps; infinity for no limit. Lowering it drops the first ones."""
+        """The maximum length; infinity for no limit. Lowering it drops values from the front."""
         return self._maxlen
 
     @maxlen.setter
@@ -341,7 +341,7 @@ class Index(MutableMapping[Any, Any]):
         return self._cache.memoize(name, typed, ignore=ignore)
 
     def __eq__(self, other: object) -> bool:
-        """The order counts if the other mapping has one: an Index or an OrderedDict."""
+        """Compare the items. Their order matters only if `other` is an Index or an OrderedDict."""
         if not isinstance(other, Mapping):
             return NotImplemented
         if len(self) != len(other):
@@ -363,6 +363,7 @@ def _value(pair: tuple[Any, Any], verb: str) -> Any:
 
 
 def _kept(cache: Cache) -> Cache:
-    if hasattr(cache, "_keep_items"):  # a program may pass its own stand-in
+    # A program may pass its own cache-like object, which lacks this method.
+    if hasattr(cache, "_keep_items"):
         cache._keep_items()
     return cache

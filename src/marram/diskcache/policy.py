@@ -6,10 +6,10 @@
     Policy(allow_pickle=True)    and any pickle, as diskcache does
 
 Rule policy-from-program: a Policy is made from the arguments of a constructor, or of install().
-Neither it nor the key is stored, so nothing in a cache's directory can widen it.
+Neither the Policy nor pickle_key is stored, so nothing in a cache's directory can widen the Policy.
 
-A signature shows that the program wrote the pickle, but not for which key. So write access to the
-directory still allows exchanging the program's own values for each other.
+A signature shows that the program wrote the pickle, but not for which cache key. So write access to
+the directory still allows swapping the program's own values between keys.
 
 Not here: where the bytes are kept (disk.py).
 Threading: any thread.
@@ -33,9 +33,12 @@ from marram.errors import InvalidArgument, InvalidType
 
 _MIN_KEY_BYTES: Final = 16
 _SIGNATURE_BYTES: Final = 32
-_SIGNED_AS: Final = b"marram.diskcache pickle\0"  # the key may sign other things, as Django's does
+# A prefix of the signed bytes, because pickle_key may also sign other data, as Django's SECRET_KEY
+# does.
+_SIGNED_AS: Final = b"marram.diskcache pickle\0"
 _KEY_PROTOCOL: Final = 4  # fixed, so that a key is found again under any Python and any setting
-_NAME: Final = 0  # in a key, in place of a mode
+# In an encoded part of a key, this byte takes the place of the mode and says that a Name follows.
+_NAME: Final = 0
 
 # Classes written in C: a pickle can call them, but can neither change them nor reach other code.
 _HARMLESS: Final = {
@@ -54,7 +57,7 @@ class Damaged(NotAllowed):
 
 
 class Name(str):
-    """The name of a class or function that is part of a key. It is the same key as the original."""
+    """Stands for a class or function in a key, and encodes to the same bytes as the original."""
 
     __slots__ = ()
 
@@ -179,7 +182,8 @@ def unpickle_plain(data: bytes, *, is_key: bool = False) -> Any:
         if is_key:
             try:
                 return _WithoutCode(data, Name).load()
-            except TypeError:  # it calls a class: datetime.date, for example
+            except TypeError:
+                # The pickle calls a class, such as datetime.date, so it needs the real one.
                 pass
         return _WithoutCode(data, None).load()
     except Exception as error:  # a malformed pickle can raise any exception
@@ -187,7 +191,7 @@ def unpickle_plain(data: bytes, *, is_key: bool = False) -> Any:
 
 
 class _WithoutCode(pickle.Unpickler):
-    """Finds only the harmless classes; or, with `named`, nothing but names."""
+    """An unpickler that resolves only _HARMLESS classes. With `named`, each global is a Name."""
 
     def __init__(self, data: bytes, named: type[Name] | None) -> None:
         super().__init__(io.BytesIO(data))
@@ -211,10 +215,11 @@ def _decoded(codec: PlainCodec, data: bytes) -> Any:
 
 
 def _importable_name(part: Any) -> str | None:
-    """Return the name of a class or function, if it is the only one of that name."""
+    """Return the full name of a class or function, if that name resolves to it; else None."""
     if not isinstance(part, type | FunctionType | BuiltinFunctionType):
         return None
-    if isinstance(part, type) and part.__module__ == "builtins":  # NoneType is no attribute of it
+    # Skip the lookup for built-in types, because some (NoneType) are not attributes of `builtins`.
+    if isinstance(part, type) and part.__module__ == "builtins":
         return name_of(part)
     module = sys.modules.get(part.__module__)
     found = reduce(_attribute, part.__qualname__.split("."), module)

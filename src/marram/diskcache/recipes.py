@@ -176,7 +176,7 @@ def throttle(
         bucket._set((time_func(), count))
 
         def take_token() -> float:
-            """Return 0 if there was one, or else the seconds until there is."""
+            """Take a token and return 0, or return the seconds until a token is available."""
             with cache.transact(retry=True):
                 now_s = time_func()
                 filled_s, tokens = bucket._get((now_s, count))
@@ -255,7 +255,8 @@ def memoize_stampede(
             is_due = expires_s is not None and took_s * beta * _exponential() >= expires_s - now()
             if is_due and cache.add((*key, Name(_RECOMPUTING)), None, took_s, retry=True):
                 load_client()  # rule threads-import-nothing
-                # A new env, so that an exception of the function counts as no failure of a store.
+                # Use a new Env, so that stats() does not list the function's exception as a failed
+                # thread of a store.
                 new_env().start("marram-recompute", lambda: compute(key, args, kwargs))
             return result
 

@@ -38,7 +38,7 @@ _CREATED: Final = b"#format"
 _KEPT: Final = b"#kept"
 _FORMAT: Final = b"1"
 _MAX_SETTINGS: Final = 1000
-_ALL: Final = 1 << 20  # items to cull after one write
+_ALL: Final = 1 << 20  # replaces a negative cull_limit, which means no limit
 _NOT_SETTINGS: Final = ("types", "allow_pickle", "pickle_key", "durability", "read_only")
 
 
@@ -85,7 +85,8 @@ class Settings:
 
     def __getstate__(self) -> tuple[Any, ...]:
         state = self.directory, self.timeout, type(self._disk), self._policy, self._durability
-        return (*state, True) if self.read_only else state  # 0.3 reads five items
+        # Add the sixth item only if it is needed, because marram 0.3 can unpickle only five.
+        return (*state, True) if self.read_only else state
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
         directory, timeout, disk, *ours = state  # diskcache's state has only the first three
@@ -109,7 +110,7 @@ class Settings:
 
     @property
     def disk(self) -> Disk:
-        """What converts keys and values."""
+        """The Disk that converts keys and values."""
         return self._disk
 
     @property
@@ -120,7 +121,8 @@ class Settings:
     def reset(self, key: str, value: Any = ENOVAL, update: bool = True) -> Any:
         """Change a setting or a counter; or, without a value, read it again. Return its value.
 
-        update: False changes it for this object only. Other objects see it after their reset(key).
+        update: False changes only this object. With True the value is stored, and other objects see
+            it once they call reset(key).
         """
         rows, counter = self._rows, b"#" + key.encode()
         if value is not ENOVAL:
@@ -230,21 +232,22 @@ class Settings:
             raise
 
     def _create(self, folders: list[str]) -> None:
-        """Mark a new store as a cache's, with diskcache's settings if that has used the place."""
+        """Initialize a new store. If diskcache has used the directory, begin importing its data."""
         rows, change = self._rows, Change()
         found = rows.get(_CREATED)
         if found not in (None, _FORMAT):
             raise InvalidArgument(f"{self._directory} was written by a newer marram: upgrade")
         if found is None:
             change.expected[_CREATED], change.writes[_CREATED] = None, _FORMAT
-            if folders and not cleaned.has_started_again(rows.directory):  # else they are stale
+            # After a reset (cleaned.py), diskcache's old items are stale, so don't import them.
+            if folders and not cleaned.has_started_again(rows.directory):
                 importing.begin_import(change)
                 for name, value in importing.imported_settings(folders).items():
                     change.writes[SETTINGS + name.encode()] = to_row(value)
             rows.commit(change, retry=True)
 
     def _stored(self) -> dict[str, Any]:
-        """Return the stored settings, without those that the program could not have given."""
+        """Return the stored settings, skipping invalid ones."""
         found = {}
         for key, row in self._rows.scan(SETTINGS, after(SETTINGS), _MAX_SETTINGS):
             try:
@@ -261,14 +264,18 @@ class Settings:
             key, row = SETTINGS + name.encode(), to_row(value)
             if rows.get(key) != row:
                 change.writes[key] = row
-        if SETTINGS + b"eviction_policy" in change.writes:  # the ranks were of another policy
+        # A new eviction policy invalidates the recorded uses and the hands (culling.py).
+        if SETTINGS + b"eviction_policy" in change.writes:
             stale = (key for key, _ in rows.walk(USES, after(USES)))
             change.writes.update(dict.fromkeys([HANDS, *stale]))
         if change.writes:
             rows.commit(change, retry=True)
 
     def _save_limit(self, settings: dict[str, Any]) -> None:
-        """Tell the store what to size its files for. During a transaction, a later open does."""
+        """Store the size limit, by which the store sizes its files, and update cleaned.py's mark.
+
+        If another thread has a transaction, storing the limit is left to a later open.
+        """
         limit = settings["size_limit"] * settings.get("shards", 1)
         is_limited = limit < math.inf and settings["eviction_policy"] != NO_EVICTION
         row = b"%d" % max(1, limit) if is_limited else None
@@ -277,7 +284,7 @@ class Settings:
         self._offer(LIMIT_KEY, row)
 
     def _keep_items(self) -> None:
-        """Record that a Deque or an Index has these items, so that the cache never starts again."""
+        """Record that a Deque or an Index uses this cache, so that cleaned.py never resets it."""
         self._offer(_KEPT, b"1")
         cleaned.mark(self._rows.directory, evicts=False)
 
@@ -312,9 +319,11 @@ def _checked(name: str, value: Any) -> Any:
     """Return the value that a setting gets. Raises InvalidArgument, InvalidType."""
     is_negative = isinstance(value, int | float) and value < 0
     if name == "size_limit" and (value is None or is_negative):
-        return math.inf  # diskcache takes these beside a policy that evicts nothing
+        # diskcache accepts these values if its policy evicts nothing.
+        return math.inf
     if name == "cull_limit" and is_negative:
-        return _ALL  # as in SQL's LIMIT
+        # diskcache passes cull_limit to SQLite's LIMIT, where a negative number means no limit.
+        return _ALL
     if name == "cull_limit" and isinstance(value, float) and value.is_integer():
         return int(value)
     if name in _NOT_SETTINGS:
@@ -346,7 +355,10 @@ def _made(directory: Directory) -> str:
     while system.HAS_FILE_MODES and not os.path.exists(above):
         above = os.path.dirname(above)
     if system.HAS_FILE_MODES and (system.this_user() or not owner_of(above)):
-        os.makedirs(path, 0o700, exist_ok=True)  # other users may need to pass through its parents
+        # makedirs() makes only the last folder private. Other users may need to pass through its
+        # parents.
+        os.makedirs(path, 0o700, exist_ok=True)
     else:
-        posix_env().make_dir(path)  # what root makes in a user's directory belongs to that user
+        # When root creates a folder in a user's directory, make_dir() gives it to that user.
+        posix_env().make_dir(path)
     return path
