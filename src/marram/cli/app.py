@@ -44,7 +44,8 @@ class _Commands(click.Group):
         if cmd_name in ("bench", "cluster", "prove"):
             system.require(f"`marram {cmd_name}`", "run it on Linux, as in WSL 2")
         names = vars(import_module(f"marram.{COMMANDS[cmd_name].module}"))
-        found = names.get(f"{cmd_name}_") or names[cmd_name]  # with "_" if the name is taken
+        # A command's function ends with "_" if its name is taken, as for `import` and `run`.
+        found = names.get(f"{cmd_name}_") or names[cmd_name]
         assert isinstance(found, click.Command)
         return found
 
@@ -122,7 +123,8 @@ def describe(error: Exception) -> str:
         path = served.get("resp", "").partition("unix:")[2]
         if path and not system.HAS_UNIX_SOCKETS:
             return str(error)
-        if path:  # --connect takes a host and port
+        # Suggest redis-cli, because --connect does not accept a Unix socket.
+        if path:
             return f"{error}; or talk to its owner with redis-cli -s {path}"
         if "resp" in served:
             return f"{error}; talk to its owner with --connect {served['resp']}"
@@ -134,7 +136,8 @@ def describe(error: Exception) -> str:
 
 
 def _print_error(message: str, code: int, arguments: Sequence[str]) -> int:
-    for word in arguments:  # click and the system repeat an argument that is in the wrong place
+    # Mask passwords, because errors from click or the OS may quote a misplaced argument.
+    for word in arguments:
         if is_url(word) or "password=" in word:
             message = message.replace(word, without_password(word))
     line = " ".join(message.split())

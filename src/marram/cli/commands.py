@@ -88,7 +88,7 @@ _EXTRAS: Final = {
     "postgres": ("psycopg", "connections to PostgreSQL"),
     "s3": ("obstore", "backups to a bucket"),
 }
-"""The extras that the help offers, each with a package that shows it is there, and what it adds."""
+"""The extras that the help lists: (a package to detect the extra by, the features it adds)."""
 
 _ABOUT: Final = """Usage: marram COMMAND [OPTIONS]
 

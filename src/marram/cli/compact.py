@@ -129,7 +129,7 @@ def _with_progress(
     send: Callable[[Call[dict[str, Any]]], dict[str, Any]],
     on_progress: Callback | None,
 ) -> None:
-    """Run a compaction on a server, and report its progress. send: makes a call there."""
+    """Run a compaction on a server, and report its progress. send: sends that server a call."""
     if on_progress is None:
         compaction()
         return

@@ -1,6 +1,7 @@
 """Rows from and to PostgreSQL and etcd, with their deadlines: for dump, load, import and migrate.
 
-They have one keyspace, and only strings. Any other row is refused before its batch is written.
+These stores have one keyspace, and no collections. A row of another keyspace or with a collection
+is refused before its batch is written.
 
 Not here: the commands (transfer.py, load.py, imports/), and the drivers (foreign/).
 Threading: one thread.
@@ -36,7 +37,7 @@ def keys_of(db: RemoteDB) -> Keys | None:
 
 
 def foreign_rows(keys: Keys) -> Generator[list[Row], None, None]:
-    """Yield all rows, as of one position. Raises LogGone if the history ends before the scan."""
+    """Yield all rows, as of one position. Raises LogGone if the store drops that state first."""
     driver, bare, at = keys.driver, len(keys.prefix), None
     start, stop = keys.within(b"", None)
     while True:
@@ -107,7 +108,7 @@ class ForeignSink:
         return self._halved(list({row[1]: row for row in rows}.values()))
 
     def _halved(self, rows: list[Row]) -> list[list[Row]]:
-        # A key that has to be new is sent twice.
+        # Count each key twice, because apply_new() also sends it as a precondition.
         size_bytes = sum(2 * len(self._keys.prefix + row[1]) + len(row[2]) for row in rows)
         fits = size_bytes <= self.max_value_bytes and len(rows) <= self._driver.limits.portion.rows
         half = len(rows) // 2

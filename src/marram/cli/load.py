@@ -65,7 +65,7 @@ _TABLE = "A table needs --key, and a first row with the names of its columns"
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
-    """How records become rows. key: None for the names of an object's members."""
+    """How records become rows. key: the field that is the key; None with --by-name."""
 
     key: str | None
     within: str | None
@@ -80,7 +80,7 @@ class _Report:
     def __init__(self) -> None:
         self.expired = self.skipped = 0
         self.skips: list[tuple[int, str]] = []
-        self.batches: Batches | None = None  # from when the writing begins
+        self.batches: Batches | None = None  # None until the writing begins
 
     @property
     def loaded(self) -> int:
@@ -210,7 +210,8 @@ def load(
 
         source = sys.stdin.buffer if file == "-" else stack.enter_context(open(file, "rb"))
         pieces = _pieces(source, stack.enter_context(progress.show("load", size=True)))
-        # Rows have no cycles, and with the usual threshold the collector takes a fifth of the time.
+        # Run the garbage collector less often. Rows have no reference cycles, and with the default
+        # threshold it takes a fifth of the time.
         stack.callback(gc.set_threshold, *gc.get_threshold())
         gc.set_threshold(_GC_THRESHOLD)
         try:
@@ -225,7 +226,8 @@ def load(
         except MemoryError:
             raise InvalidArgument("there is not enough memory for one of the records") from None
         if not report.skipped:
-            opened()  # the dump of an empty store gives an empty store
+            # Create the store even if there were no rows, as in the dump of an empty store.
+            opened()
     report.end(as_json=as_json)
 
 
@@ -245,7 +247,7 @@ def _pieces(source: BinaryIO, on_progress: Callback | None) -> Iterator[bytes]:
 
 
 def _advice(options: list[str]) -> str:
-    """Return a sentence with the running command, with `options` in place of its --key."""
+    """Return a hint that repeats the current command with `options` in place of its --key."""
     if not options or not "".join(options).isprintable():
         return ""
     given = click.get_current_context().params
@@ -306,7 +308,8 @@ def _load_records(
         records = csv_records(text, head, plan.key, report, plan.quotes)
     slices = unique_slices(records, report)
     try:
-        first = list(islice(slices, 1))  # a refusal does not wait for a large store to open
+        # Read first, so that a bad file is refused without waiting for a large store to open.
+        first = list(islice(slices, 1))
         sink = open_sink()
         batches = report.batches = Batches(sink)
         for found in chain(first, slices):
@@ -331,7 +334,8 @@ def _load_dump(stream: BinaryIO, head: str, open_sink: Callable[[], Sink], repor
     """Raises InvalidArgument for a bad line, and NeedsOptions if that is the first one."""
     slices = read_rows(stream)
     try:
-        # A whole JSON file may be on one line, which read_rows() would read to its end.
+        # Reject JSON that is not a dump early. A large file may be a single line, which read_rows()
+        # would read to its end.
         if "\n" not in head.strip() and (names := first_fields(head)) and names[0] not in FIELDS:
             raise InvalidArgument(f"line 1: unknown field {listed(names[:1])}")
         first = list(islice(slices, 1))
@@ -349,7 +353,8 @@ def _write_dump(slices: Iterable[tuple[int, list[Row]]], sink: Sink, report: _Re
     last_line = 0
     try:
         for first, rows in slices:
-            if _are_all_fine(rows, sink, now_ms):  # HOT: the usual case, without a call for each
+            # HOT: usually all rows are fine, and are added without a call for each row.
+            if _are_all_fine(rows, sink, now_ms):
                 if batches.extend(rows):
                     last_line = first + len(rows) - 1 - batches.waiting
             else:

@@ -66,7 +66,7 @@ def main() -> None:
 
 
 def _run(arguments: list[str]) -> int:
-    """Answer what the table of commands can, and leave the rest to click."""
+    """Handle the help, `version` and unknown commands without click; pass it all the others."""
     from marram.cli import commands
 
     if arguments in ([], ["-h"], ["--help"]):
@@ -94,7 +94,8 @@ def _open_closed_streams() -> None:
     closes one of those.
     """
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
-        if getattr(sys, name) is None:  # open() takes the lowest free descriptor: this stream's
+        # open() takes the lowest free descriptor, which is that of the closed stream.
+        if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - for good
 
 
@@ -103,7 +104,7 @@ def _end_output(code: int) -> int:
     try:
         sys.stdout.flush()
     except OSError as error:
-        # It must not fail again at exit.
+        # Redirect stdout to /dev/null, so that Python's flush at exit does not fail again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # noqa: TID251 - no file
         return code or _unwritten(error)
     return code

@@ -148,7 +148,8 @@ def scan(
         high = None if stop is None else coding.read(stop)
         pairs = db.scan(coding.read(prefix), low, high, reverse, limit)
         for count, (key, value) in enumerate(pairs, 1):
-            if count == limit:  # what lies beyond was not asked for
+            # At the limit, narrow the range, so that the note below ignores later keys.
+            if count == limit:
                 low, high = (key, high) if reverse else (low, key)
             if as_json:
                 record = _record(key, value)
@@ -160,7 +161,8 @@ def scan(
                 line = shown(key) if keys_only else f"{shown(key)}\t{shown(value)}"
                 sys.stdout.write(line + "\n")
         sys.stdout.flush()
-        with suppress(Error):  # a user may have the right to scan, and no other
+        # The user's ACL may allow the scan but deny keys_of().
+        with suppress(Error):
             for key in db.keys_of(None, coding.read(prefix), low, high, 0 if limit == 0 else 1):
                 click.echo(
                     f"Note: scan leaves out hashes, lists, sets and streams, such as {shown(key)}; "

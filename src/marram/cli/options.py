@@ -209,7 +209,8 @@ def make_location(
         return Location(expand_home(directory), None, keyspace)
     if directory is not None:
         raise click.UsageError("give --dir or --connect, not both")
-    if re.fullmatch(r"[1-9]\d{0,4}", address):  # it would be taken for a host
+    # A bare port number would be parsed as a host.
+    if re.fullmatch(r"[1-9]\d{0,4}", address):
         raise click.UsageError(f"--connect takes HOST:PORT, such as 127.0.0.1:{address}")
     if ask_password:
         password = click.prompt("Password", hide_input=True, err=True)
@@ -219,7 +220,7 @@ def make_location(
 
 
 def password_from_environment() -> str:
-    """Return MARRAM_PASSWORD, or else that in MARRAM_PASSWORD_FILE."""
+    """Return MARRAM_PASSWORD, or else the password in the file MARRAM_PASSWORD_FILE."""
     password, path = os.environ.get("MARRAM_PASSWORD", ""), os.environ.get("MARRAM_PASSWORD_FILE")
     if password or not path:
         return password
@@ -227,7 +228,8 @@ def password_from_environment() -> str:
 
     try:
         return read_password(expand_home(path), "MARRAM_PASSWORD_FILE")
-    except InvalidArgument as error:  # it may be only for a server, and the URL may have a password
+    except InvalidArgument as error:
+        # Only warn: the variable may be meant for a server, and the URL may have a password.
         click.echo(f"Warning: {error}", err=True)
         return ""
 

@@ -1,7 +1,8 @@
 """`marram serve --probe ROUTE`: the health check of the server that the same options would run.
 
-A container's check has the server's environment and files, so it can follow its address, its ports
-and TLS. It sends no password, and so need not verify the certificate, which rarely names loopback.
+A container's health check has the server's environment and files, so the probe reads the address,
+ports and TLS settings from the same options. It sends no password, and so need not verify the
+certificate, which rarely names the loopback address.
 
 Not here: what the routes check (server/listeners/http/admin.py).
 Threading: the main thread.
@@ -22,7 +23,7 @@ _LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 def probe(config: ServerConfig, route: str) -> str:
-    """Ask the server for a route; return why that has failed, or "". Raises InvalidArgument."""
+    """Request a route; return "" on success, or else the reason. Raises InvalidArgument."""
     asks_liveness = route == "/livez"
     port, request, success = config.http_port, f"GET {route} HTTP/1.0\r\n\r\n", "HTTP/1.1 200 "
     if port == OFF and asks_liveness:
@@ -40,7 +41,8 @@ def probe(config: ServerConfig, route: str) -> str:
         return "" if answer.startswith(success) else body or answer
     if not config.tls_client_ca:
         return f"{host}, port {port}: the connection was closed without an answer"
-    if asks_liveness:  # the server has done its part of the handshake
+    # The server has refused the client certificate, but its TLS handshake shows that it is alive.
+    if asks_liveness:
         return ""
     return "the server does not accept its own certificate from a client: see its log"
 
@@ -60,6 +62,6 @@ def _exchange(sock: socket.socket, request: str) -> str:
             answer += more
     except TimeoutError:
         raise
-    except OSError:  # a reset or an alert of TLS is an end too
+    except OSError:  # a reset or a TLS alert also ends the answer
         pass
     return answer.decode(errors="replace")

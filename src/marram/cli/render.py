@@ -116,7 +116,7 @@ def error_line(text: str) -> str:
 
 
 def _block(data: bytes) -> Iterator[str]:
-    """Text of several lines; each is shown as it is where it can be."""
+    """Yield the lines of a text, with unprintable characters replaced."""
     for line in data.decode("utf-8", "replace").splitlines():
         yield line_text(line.replace("\t", "  "))
 

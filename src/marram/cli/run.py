@@ -54,7 +54,7 @@ def run_program(arguments: Sequence[str]) -> int:
     at = [*arguments, "--"].index("--")
     try:
         flags, unknown = _parser().parse_known_args(arguments[:at])
-    except SystemExit as end:  # it has printed the help, or what is wrong
+    except SystemExit as end:  # argparse has printed the help or an error
         return _EXIT_USAGE if end.code else 0
     command = list(arguments[at + 1 :])
     if not command:
@@ -73,7 +73,8 @@ def run_program(arguments: Sequence[str]) -> int:
         path, options, linger_s = prepare(flags.directory, store)
         environment = _environment(os.environ, path, flags.db)
         keep_for(posix_env().pid(), path, options, linger_s)
-        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and exec keeps that
+        # Python ignores these signals, and the program would inherit that through exec.
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):
             signal.signal(number, signal.SIG_DFL)
         os.execve(program, command, environment)
     except InvalidArgument as error:

@@ -49,8 +49,8 @@ def directly_or_shared(
 
     path = absolute(directory)
     tries = 0
-    # The socket comes first. The store is unlocked while it moves from one process to another, and
-    # a command that opened it just then would lock the programs out.
+    # Check the socket before opening the store. The store is unlocked while it moves from one
+    # process to another, and a command that opened it just then would lock the programs out.
     while not _is_listening(path):
         try:
             return directly()
@@ -80,7 +80,7 @@ def connect_to_owner(target: Target) -> RemoteDB:
 
 @contextmanager
 def needing_the_store(directory: str, advice: str) -> Iterator[None]:
-    """For work that an owner can't do: if programs share the directory, say what to do instead."""
+    """Wrap work that must open the store itself. If programs share it, the error has `advice`."""
     from marram.foundation.env.lock import is_shared
 
     try:
@@ -114,8 +114,11 @@ def _owner_target(directory: str, engine: str | None) -> Target:
     from marram.shared.connect import OwnerConnector
 
     connector = OwnerConnector(directory, {}, _LINGER_S, 0)
-    connector.options = connector.held_options()  # in case it has to start the next owner
-    if not system.REMOVES_OPEN_DIRECTORIES:  # or the last program's close() would end the owner
+    # Use the options that the programs have agreed on, in case the connector has to start the next
+    # owner.
+    connector.options = connector.held_options()
+    # Register as a user of the directory, or the last program's close() would end the owner.
+    if not system.REMOVES_OPEN_DIRECTORIES:
         connector.presence.show()
     target = Target(directory, connector=connector)
     if engine is not None:

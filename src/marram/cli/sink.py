@@ -131,7 +131,8 @@ class StoreSink:
 
     def apply(self, rows: list[Row]) -> None:
         """Write the rows as one batch. Here they may belong to several keyspaces."""
-        if survey(rows)[0]:  # HOT: marram load
+        # HOT: `marram load` usually has plain values of one keyspace, without deadlines.
+        if survey(rows)[0]:
             plain = puts_of(None, rows[0][0], column_of(rows, 1), column_of(rows, 2))
             self._store.wait(self._store.write(plain))
             return
@@ -173,7 +174,8 @@ class ServerSink:
         found = server._send(_limits())
         self.max_key_bytes: int = found.get(b"max-key-bytes", MAX_KEY_BYTES)
         self.max_value_bytes: int = found.get(b"max-value-bytes", MAX_VALUE_BYTES)
-        self.max_collection_bytes: int = self.max_value_bytes  # it is sent as one RESTORE argument
+        # A collection has the same limit as a value, because it is one argument of RESTORE.
+        self.max_collection_bytes: int = self.max_value_bytes
 
     def now_ms(self) -> int:
         """The server's time."""

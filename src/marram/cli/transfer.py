@@ -48,10 +48,10 @@ _OTHER_FORMATS = (
     *(".csv", ".tsv", ".xlsx", ".json", ".xml", ".yaml", ".parquet", ".sql", ".sqlite", ".rdb"),
     *(".bz2", ".xz", ".zst", ".lz4", ".zip", ".7z", ".tar", ".tgz"),
 )
-_GZIP_LEVEL = 6  # that of the program gzip; Python's default is several times slower
+_GZIP_LEVEL = 6  # the gzip program's default; Python's is several times slower
 _FILE_MODE = 0o600
 _PROGRESS_ROWS = 1000  # rows between two updates of the progress bar
-# Rows that are larger in all are converted to lines one by one.
+# A slice of rows that is larger than this is encoded row by row, and not as one buffer.
 _JOINED_BYTES = knob("cli.transfer.joined_bytes", 4 << 20)
 
 
@@ -111,7 +111,7 @@ def _store_rows(db: DB, only: int | None, on_progress: Callback | None) -> Rows:
         store.wait(snapshot.position)
         ahead_ms = store.clock.ahead_ms
         for rows in store.rows(snapshot, store.now_ms(), on_progress):
-            if rows[0][0] in wanted:  # a slice is of one keyspace
+            if rows[0][0] in wanted:  # all rows of a slice are in the same keyspace
                 yield [_by_wall_clock(row, ahead_ms) for row in rows] if ahead_ms else rows
     finally:
         store.release(snapshot)
@@ -190,17 +190,18 @@ def _new_file(path: str) -> Iterator[BinaryIO]:
     env, part = posix_env(), f"{path}.part"
     if os.path.lexists(part) and (os.path.islink(part) or not os.path.isfile(part)):
         raise click.UsageError(f"{part} is in the way")
-    # Not env.open(), which for root would give the file to the owner of its directory.
+    # Don't use env.open(): run as root, it would give the file to the directory's owner.
     with open(part, "ab", opener=system.opener) as file:
         if not lock(file.fileno()):
             raise click.UsageError(f"{path} is being written by another process")
         if os.path.lexists(path):  # another process has just finished the same dump
             env.remove(part)
             raise click.UsageError(f"{path} exists; name a new file")
-        file.truncate(0)  # a crash may have left it, also one of a release with a wider mode
+        # A crashed dump may have left this file behind, so reset its content and its mode.
+        file.truncate(0)
         file.seek(0)
         if system.HAS_FILE_MODES:
-            with suppress(OSError):  # some file systems have none
+            with suppress(OSError):  # some file systems have no modes
                 os.fchmod(file.fileno(), _FILE_MODE)
         try:
             yield file

@@ -128,11 +128,12 @@ def _batches(env: Env, path: str) -> Iterator[tuple[int, list[Change]]]:
 def _outcome(
     batches: Iterator[tuple[int, list[Change]]],
 ) -> tuple[dict[_KeyId, Change], dict[str, SkippedKeys]]:
-    """Return a PUT or DELETE for each key whose last state is known; and the rest, by reason.
+    """Return a PUT or DELETE for each key whose final state is known, and the skipped changes.
 
     The server's internal keyspace, which holds its users for example, is left out.
     """
-    known: dict[_KeyId, Change | None] = {}  # None: it depends on a value that the file lacks
+    # None means that the key's final state depends on a value that the file lacks.
+    known: dict[_KeyId, Change | None] = {}
     skipped: dict[str, SkippedKeys] = defaultdict(SkippedKeys)
     for change in (change for _, changes in batches for change in changes):
         kind, keyspace, key, stop, number, _ = change

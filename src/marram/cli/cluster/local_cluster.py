@@ -59,7 +59,9 @@ class LocalCluster:
         backups: Mapping[str, str] | None = None,
         closed: Collection[str] = (),
     ) -> None:
-        """backups: by flag, a directory or URL in which each server gets a folder for its backups.
+        """Prepare the cluster; run() starts it.
+
+        backups: maps a backup flag to a directory or URL, in which each server gets its own folder.
         closed: the listeners that are turned off on all servers.
         """
         ports = range(port, port + groups * nodes * PORTS_APART, PORTS_APART)
@@ -87,7 +89,8 @@ class LocalCluster:
                     self._start(number)
                 yield
             finally:
-                signal.signal(signal.SIGINT, signal.SIG_IGN)  # wait for them
+                # Ignore Ctrl-C while waiting for the servers to exit.
+                signal.signal(signal.SIGINT, signal.SIG_IGN)
                 self.send_signal(signal.SIGTERM)
                 for process in self._processes:
                     process.wait()
@@ -134,7 +137,8 @@ class LocalCluster:
     def failed_stop(self) -> str:
         """After run(): a message that names a server whose stop has failed; "" if there is none."""
         for number, process in enumerate(self._processes, 1):
-            if process.returncode not in (0, -signal.SIGTERM):  # the latter if it was starting
+            # SIGTERM kills a server that is still starting, which is not a failure.
+            if process.returncode not in (0, -signal.SIGTERM):
                 return f"server {number} failed to stop: see {self._directory}/node{number}.log"
         return ""
 
@@ -163,7 +167,9 @@ class LocalCluster:
                 found = status_with_notes(self.first)
                 if self._is_whole(found):
                     if is_spread:
-                        return self._ended()  # the replies may be from an earlier run's servers
+                        # Check the processes once more: the replies may have come from an earlier
+                        # run's servers on the same ports.
+                        return self._ended()
                     spread(self.first, found, {})
                     is_spread = True
             env.wait(_POLL_S)
@@ -197,7 +203,7 @@ class LocalCluster:
         for flag, place in self._backups.items():
             command += [flag, f"{place}/node{number + 1}"] if place else []
             if place.startswith("/"):  # a server never creates the directory of a bucket
-                with suppress(OSError):  # it exists, or the server reports what is wrong
+                with suppress(OSError):  # if it can't be created, the server reports why
                     Path(place, f"node{number + 1}").mkdir()
         for offset, name in enumerate(_LISTENERS):
             is_there = name not in self._closed and (

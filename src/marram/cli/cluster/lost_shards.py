@@ -1,8 +1,10 @@
 """The guards of the commands that replace or remove a whole shard: is it really lost, or empty?
 
-`marram cluster recover` and `remove --force` end a shard for good, and its newest writes with it.
+`marram cluster recover` and `remove --force` discard a shard permanently, with its newest writes.
 So a node counts as down only if nothing listens at its address, or a server of another shard does.
-One that listens but cannot be asked, as with a wrong password, counts as running.
+A node that listens but cannot be queried, as with a wrong password, counts as running.
+
+A shard's heir is the shard that has replaced it.
 
 Not here: what the commands then do (server/shard/recover.py, shard_leader.py); their output
 (command.py).
@@ -31,7 +33,7 @@ _CONNECT_S: Final = 3.0
 def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[bytes]) -> bool:
     """Raise InvalidArgument if recovering `found` would replace a running shard, or take its slots.
 
-    peers: HOST:PORT of running nodes. replaces: more ids that it would replace.
+    peers: HOST:PORT of running nodes. replaces: the ids of further shards to be replaced.
     Returns False for a backup whose shard no reachable node knows: it may run at other addresses.
     """
     if peers and not any(_reports(login, peers)):
@@ -42,7 +44,7 @@ def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[
     roster = found.roster
     ids = {each.hex() for each in (roster.shard_id, *replaces)}
     nodes = _addresses(roster.addresses.values())
-    # The shard may have other nodes by now, which the other shards know.
+    # Ask the other shards too, which know if this shard has gained nodes since.
     others = _addresses(at for info in found.known.present.values() for _, at in info.members)
     if not found.is_backup and not replaces:
         _check_leaderless(login, roster.shard_id.hex(), [*peers, *nodes, *others])
@@ -61,7 +63,7 @@ def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[
 
 
 def heir_of(server: Target, found: Json, lost: Json) -> Json:
-    """The shard that is to get the slots of a lost one: that with the fewest.
+    """Return the shard that is to get the slots of `lost`: the shard with the fewest slots.
 
     found: the result of ask_status(). Raises InvalidArgument unless `lost` is down, and all other
     shards answer.
@@ -92,8 +94,9 @@ def check_drained(found: Json, shard: Json) -> None:
 def _check_same_history(login: Target, nodes: list[str], found: Survivor, heir: bytes) -> None:
     """Raise InvalidArgument unless the cluster knows of all slot moves that `found` has recorded.
 
-    heir: the lost shard that had its place. If that was recovered from older data, later moves may
-    have been undone. Their claims would still win, and running shards would delete those slots.
+    heir: the shard that replaced the shard of `found`, and is now lost too. If `heir` was recovered
+        from older data, later slot moves may have been undone. The record of these moves in `found`
+        would still win, and running shards would delete the keys of those slots.
     """
     own_ids = (*found.roster.before, found.roster.shard_id)
     for _, report in _reports(login, nodes):
@@ -116,7 +119,8 @@ def _check_same_history(login: Target, nodes: list[str], found: Survivor, heir: 
 def _check_has_place(report: Json, ids: set[str]) -> None:
     """Raise InvalidArgument if a node knows that the shard with these ids was removed or replaced.
 
-    Recovered, it would serve nothing. The only shard of a cluster would serve beside its heir.
+    If such a shard were recovered, it would serve nothing. In a cluster of one shard it would
+    instead serve alongside its heir (split brain).
     """
     known = map_in(report)
     for shard_id in map(bytes.fromhex, sorted(ids)):
@@ -144,7 +148,7 @@ def _check_leaderless(login: Target, shard_id: str, nodes: list[str]) -> None:
     nodes: where the search begins. The members that they name are asked too.
     """
     nodes = list(dict.fromkeys(nodes))
-    for address in nodes:  # it grows
+    for address in nodes:  # the loop appends to `nodes`
         report = None
         with suppress(InvalidArgument):
             report = _report_at(login, address)
@@ -182,7 +186,7 @@ def _reports(login: Target, nodes: list[str]) -> Iterator[tuple[str, Json]]:
 def _report_at(login: Target, address: str) -> Json | None:
     """The status of the node at an address; None if no node of any cluster is there.
 
-    Raises InvalidArgument if that cannot be told.
+    Raises InvalidArgument if a server listens there but cannot be queried.
     """
     node = target_at(login, address)
     try:
@@ -202,6 +206,6 @@ def _report_at(login: Target, address: str) -> Json | None:
 
 
 def _addresses(announced: Iterable[str]) -> list[str]:
-    """Where to look for each of these nodes."""
+    """Return each node's RESP address, or else the address of its frame port."""
     ports = (read_addresses(text) for text in announced)
     return [address for at in ports if (address := at.get("resp") or at.get("frame"))]

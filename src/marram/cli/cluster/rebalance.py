@@ -70,7 +70,7 @@ def status_at_rest(server: Target, found: Json, on_progress: Callback | None) ->
 
 
 def warnings_for(found: Json, moves: list[Move]) -> Iterator[str]:
-    """What to know before the first move: what programs lose, and which keys are in its way."""
+    """Yield warnings about the features that sharding takes away, and keys that block a move."""
     if moves and sum(bool(shard["slots"]) for shard in found["groups"]) == 1:
         yield _LOSSES
     yield from _keyspaces_in_use(found, moves)
@@ -89,7 +89,7 @@ def check_movable(found: Json, moves: list[Move]) -> None:
 
 
 def cancel_moves(server: Target, found: Json) -> None:
-    """Cancel the imports of all shards. Raises Error if one has no leader, after the others."""
+    """Cancel the slot imports of all shards with a leader. Then raises Error if one has none."""
     for shard in filter(is_led, found["groups"]):
         ask(target_at(server, *leaders(shard)), b"CLUSTER", b"TAKE", b"NOTHING")
     for shard in found["groups"]:
@@ -148,10 +148,12 @@ def spread(
 def _await_arrivals(
     server: Target, found: Json, targets: dict[str, Slots], total: int, on_progress: Callback | None
 ) -> None:
-    """Wait until some shards import no slots. Raises Error if that stalls, or ends too early.
+    """Wait until the target shards have imported their slots.
 
-    targets: by the id of each, the slots that it must have then.
-    total: how many slots they are importing.
+    Raises Error if an import stalls or is cancelled.
+
+    targets: by shard id, the slots that the shard must own at the end.
+    total: how many slots are being imported.
     """
     all_leaders = [at for shard in found["groups"] for at in leaders(shard)]
     env = posix_env()
@@ -161,7 +163,7 @@ def _await_arrivals(
         shards = [shard for shard in now["groups"] if shard["id"] in targets]
         left = sum(map(_count_arriving, shards))
         troubles = [_no_leader(shard) for shard in shards if not is_led(shard)]
-        # A node's view may lag, so missing slots get the same patience as other troubles.
+        # A node's view may lag, so missing slots are an error only after _PATIENCE_S, too.
         troubles += _abandoned(shards, targets)
         if on_progress is not None and not troubles:
             on_progress(total - left, total)

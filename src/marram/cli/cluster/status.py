@@ -26,7 +26,7 @@ from marram.server.replication.address import read_addresses
 
 _REPLY_S: Final = 10.0
 _ONLY_SEEN_BY_ONE: Final = ("wrong_password", "tls_refused")
-"""The problems with other nodes that a follower may have, and its leader not."""
+"""The problems with other nodes that a follower may see although its leader does not."""
 
 Json = dict[str, Any]
 
@@ -68,12 +68,12 @@ def addresses(nodes: Iterable[Json]) -> list[str]:
 
 
 def name_of(node: Json) -> str:
-    """A node in messages."""
+    """Return a node's name for messages: its short id and its address."""
     return " at ".join([f"node {node['node'][:8]}", *addresses([node])])
 
 
 def fragile(shards: Iterable[Json]) -> Iterator[str]:
-    """A sentence for each shard that cannot lose a voter, whether or not all is well."""
+    """Yield a warning for each shard that has too few voters to survive the loss of one."""
     for shard in shards:
         if sum(node["role"] != "learner" for node in shard["members"]) in (1, 2):
             yield f"Shard {shard['id'][:8]} has fewer than three voters: no node may fail."
@@ -148,7 +148,7 @@ def ask_status(server: Target, *, compares: bool = True) -> Json:
 
 
 def summary_of(problems: list[Json]) -> Json:
-    """The fields of a status that are about these problems, with the oldest first."""
+    """Return the fields "healthy", "problems" and "details", with the oldest problem first."""
     details = sorted(problems, key=lambda each: (not each["since_ms"], each["since_ms"]))
     sentences = [sentences_of(each) for each in details]
     return {"healthy": not details, "problems": sentences, "details": details}
@@ -207,7 +207,7 @@ def _with_silent(shard: Json, ids: set[str]) -> Json:
 
 
 def _of_ended(reports: list[Json]) -> Iterator[Json]:
-    """The problems of shards that still run, although another one has recorded their end."""
+    """Yield a problem for each running shard that a slot map lists as removed or replaced."""
     ends: dict[str, str] = {}
     distinct = {report.get("slot_map"): report for report in reports}  # most maps are equal
     for known in map(map_in, distinct.values()):
@@ -271,7 +271,7 @@ def _ask_any(server: Target, shard_id: str = "") -> Json:
 
 
 def _by_leader(server: Target, report: Json) -> tuple[Json, list[Json]]:
-    """The entry and the problems of the shard whose node sent `report`, completed by its leader."""
+    """Return the status and the problems of `report`'s shard, asking its leader if possible."""
     shard, own = report["groups"][0], report.get("node")
     if shard["leader"] == own or not leaders(shard):
         return shard, report["details"]

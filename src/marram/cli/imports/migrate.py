@@ -46,7 +46,8 @@ from marram.errors import Error
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.env import layout
 
-_UNFIT = "not for --value"  # the reasons are keys of the JSON report, which scripts read
+# Don't reword the reasons for skipping: they are keys of the JSON report, which scripts read.
+_UNFIT = "not for --value"
 _PROGRESS_KEYS = 1000  # keys between two updates of the progress bar
 
 
@@ -115,8 +116,8 @@ def migrate(
 ) -> None:
     """Copy the diskcache, sqlitedict, shelve or dbm store at SOURCE.
 
-    SOURCE may also be a marram directory, or a marram://, postgresql:// or etcd:// URL: its strings
-    in keyspace 0 are copied, and other keys are reported.
+    SOURCE may also be a marram directory, or a marram://, postgresql:// or etcd:// URL. Its plain
+    values in keyspace 0 are copied; collections and other keyspaces' keys are reported.
 
     Copies keys, values and times to live. The packages need not be installed, and SOURCE is not
     changed. Existing keys are overwritten. Without --allow-pickle, pickled values are skipped and
@@ -166,12 +167,13 @@ def _own_store(source: str) -> Location | None:
 
 
 def _strings(slices: Rows, tally: _Tally) -> Iterator[Item]:
-    """Yield the strings of keyspace 0, and count the other rows as skipped."""
+    """Yield the plain values of keyspace 0, and count all other rows as skipped."""
     for keyspace, key, value, deadline_ms, type_ in chain.from_iterable(slices):
         if keyspace or type_ != TYPE_STRING:
             reason = "in another keyspace" if keyspace else "with a collection"
             tally.skipped.setdefault(reason, SkippedKeys()).add(keyspace, key)
-        else:  # half a millisecond more, so that rounding down gives the same deadline
+        else:
+            # Add half a millisecond, so that rounding down in _copy() gives the same deadline.
             yield Item(key, value, (deadline_ms + 0.5) / 1000 if deadline_ms else None)
 
 
@@ -240,7 +242,7 @@ def _report(kind: str, tally: _Tally, codec: str | None, as_json: bool, *, has_t
 
 
 def _worded(reason: str) -> str:
-    """Return a reason as it reads after a count."""
+    """Reword a reason for skipping, so that it can follow a number of keys in a message."""
     _, is_unfit, kind = reason.partition(f"{_UNFIT}, ")
     return f"with a value of type {kind} that --value cannot store" if is_unfit else reason
 

@@ -111,7 +111,8 @@ def _diskcache(folder: str) -> Iterator[Item]:
             value = value.decode() if row.mode == MODE_TEXT else value
             value = Pickled(value) if row.mode == MODE_PICKLE else value
         yield Item(key, value, row.expire_time, row.tag)
-    if unread:  # if a row is gone by now, its entry was merely deleted while it was read
+    # Report a missing file only if its row still exists. Otherwise the item was just deleted.
+    if unread:
         yield from (unread[row.filename] for row in all_old_rows(folder) if row.filename in unread)
 
 
@@ -137,7 +138,8 @@ def _sqlitedict(path: str, wanted: str | None) -> Iterator[Item]:
         if not found:
             which = "" if wanted is None else f" that is called {wanted!r}"
             raise InvalidArgument(f"{path} has no table of sqlitedict's{which}: key, value")
-        if len(found) > 1:  # the same keys may be in each
+        # Don't merge several tables, because their keys may collide.
+        if len(found) > 1:
             raise InvalidArgument(
                 f"{path} has the tables {', '.join(found)}: choose one with "
                 "--table, and a --prefix for each"

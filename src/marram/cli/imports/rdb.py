@@ -46,7 +46,8 @@ def begin_file(stream: BinaryIO) -> Iterator[Item]:
     Raises InvalidArgument if it is not an RDB file, or its beginning is damaged.
     """
     items = read_file(stream)
-    first = iter(list(islice(items, 1)))  # an iterator frees its list once it is exhausted
+    # Wrap the list in an iterator, so that the first item is freed once it has been consumed.
+    first = iter(list(islice(items, 1)))
     return chain(first, items)
 
 

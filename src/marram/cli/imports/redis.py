@@ -260,7 +260,7 @@ def _databases(
 
 
 def _count_keyspaces(source: RedisSource, info: dict[str, str]) -> int:
-    """How many keyspaces a marram server has. A cluster of several shards, or of 0.7, has one."""
+    """Return a marram server's number of keyspaces: 1 in a cluster that is sharded or runs 0.7."""
     if info.get("cluster_enabled") == "1":
         try:
             source.select(1)

@@ -127,11 +127,11 @@ class RedisSource:
     """A connection. Every method raises ConnectionLost, ProtocolError and ServerError."""
 
     def __init__(self, url: RedisUrl, tls: Tls) -> None:
-        """Connect, and log in where the URL has a password. Raises InvalidArgument: see Tls."""
+        """Connect, and log in if the URL has a password. Raises InvalidArgument for a bad `tls`."""
         self.address: str = url.address
         self._hint = "" if url.tls else "; if it needs TLS, write rediss://"
         self._heard = False
-        self._reads: dict[str, str] = {}  # the command for each type, once one is to be read
+        self._reads: dict[str, str] = {}  # the command that reads each type; filled on first use
         self._parser = ReplyParser()
         self._socket = self._connected(url, tls)
         try:
@@ -168,7 +168,7 @@ class RedisSource:
         return {name: value for name, colon, value in pairs if colon}
 
     def select(self, database: int) -> int | None:
-        """SELECT; how many keys it has, or None where this user may not ask for that."""
+        """Select a database, and return its number of keys; None if DBSIZE is refused."""
         self._ask(b"SELECT", b"%d" % database)
         (size,) = self._exchange([(b"DBSIZE",)])
         return size if isinstance(size, int) else None
@@ -227,7 +227,8 @@ class RedisSource:
         if not self._reads:
             self._reads = {name: words for name, (_, words) in READS.items()}
             if self._exchange([(b"COMMAND", b"INFO", b"HPEXPIRETIME")]) == [[None]]:
-                self._reads["hash"] = OLD_READS["hash"]  # no field TTLs here; HGETALL costs half
+                # This Redis has no field TTLs, so use HGETALL, which costs half as much as DUMP.
+                self._reads["hash"] = OLD_READS["hash"]
         commands: list[Sequence[bytes]] = []
         for key, name in keys:
             read = command_of(self._reads[name], key)
@@ -335,7 +336,7 @@ class RedisSource:
             return 0
 
     def _receive(self, replies: list[Reply]) -> bool:
-        """Append the replies that have arrived, without blocking; return whether any bytes had."""
+        """Append the replies that have arrived, without blocking; return whether any bytes came."""
         try:
             data = self._socket.recv(_PIECE_BYTES)
         except _WAIT:

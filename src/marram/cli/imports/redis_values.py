@@ -77,7 +77,7 @@ def _stream(reply: Any) -> Iterator[bytes]:
         yield op(ADD, [_id(id_), *fields])
     if not is_whole:
         return
-    added = about.get(b"entries-added", len(entries))  # as Redis 7 has it
+    added = about.get(b"entries-added", len(entries))  # this field is new in Redis 7
     deleted = _id(about.get(b"max-deleted-entry-id", b"0-0"))
     yield op(SET_LAST, [_id(about[b"last-generated-id"]), number(added), deleted])
     for group in map(_by_name, about[b"groups"]):

@@ -38,7 +38,7 @@ class SkippedKeys:
         """The count and the examples, for JSON output."""
         examples = []
         for database, key in self.examples:
-            # An empty key has no dumped form, and one that is too long would be too much to print.
+            # Encode the key as a dump would, but truncate a long key.
             record = json.loads(dump_line((0, key[:_SHOWN_BYTES], b"", 0, TYPE_STRING)))
             cut = {"key_bytes": len(key)} if len(key) > _SHOWN_BYTES else {}
             del record["value"]

@@ -85,7 +85,7 @@ def _import(name: str) -> object:
 
 @contextmanager
 def _supervised(plan: Plan, parent: Supervision) -> Iterator[None]:
-    """The time of the worker's run, in which the parent knows its deadlines and can stop it."""
+    """Wrap a worker's run: report its state and deadlines to the parent, which can stop it."""
     plan.check()
     if not logging.root.handlers:  # otherwise the program has configured logging
         logging.basicConfig(format="%(asctime)s worker %(process)d %(levelname)s %(message)s")
@@ -99,7 +99,9 @@ def _supervised(plan: Plan, parent: Supervision) -> Iterator[None]:
     parent.report(Report.RUNNING, plan.grace_ns)
     try:
         yield
-    except WorkerStuck:  # it is logged. An orderly exit would wait for the handler's task or pool
+    except WorkerStuck:
+        # The error is already logged. Use os._exit(), because an orderly exit would wait for the
+        # stuck handler's task or thread pool.
         logging.shutdown()
         sys.stdout.flush()
         os._exit(1)

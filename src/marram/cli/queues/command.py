@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_ALL: Final = 2**31 - 1  # as a limit
+_ALL: Final = 2**31 - 1  # a limit that means all jobs
 
 
 def _checked_name(context: click.Context, parameter: click.Parameter, name: str) -> str:
@@ -142,7 +142,7 @@ def jobs(
         raise click.UsageError("--longer-than is for jobs that are taken")
 
     def first(t: Ranges) -> list[list[Summary]]:
-        """By state, with one job too many if there are more."""
+        """Return a list of jobs for each state. A list exceeds `limit` if there are more jobs."""
         if longer_than is None:
             states = STATES if state is None else (state,)
             return [queue_figures.jobs(t, name, each, limit + 1) for each in states]
@@ -185,7 +185,7 @@ def show(location: Location, as_json: bool, name: str, id_: str) -> None:
 
 
 def _whole_id(db: Handle, name: str, id_: bytes) -> bytes:
-    """Return the id whose random part is `id_`, or else `id_`. It may read all ids."""
+    """Expand a short id to the job's whole id; return `id_` if none matches. May scan all ids."""
     if b"-" in id_:
         return id_
     keys = (key for chunk in db._key_chunks(QueueKeys(root_of(name)).job) for key, _ in chunk)
@@ -193,7 +193,7 @@ def _whole_id(db: Handle, name: str, id_: bytes) -> bytes:
 
 
 def _read(db: Handle, name: str, look: Callable[[Ranges], T]) -> T:
-    """Return what a function makes of one state of a queue."""
+    """Return the result of look(), run on a consistent snapshot of the queue."""
     return finished(Stepper(db, root_of(name)).in_transaction(look))
 
 

@@ -4,10 +4,11 @@
   name or option, the command ends with that child's exit code.
 * Afterwards a child that ends is restarted, after a pause that grows while it keeps failing.
 * With --until-empty, only a child that has reported its queues empty is not restarted.
-* A child that has run its --max-jobs is replaced at once. If its last jobs keep its other slots
-  idle for longer than the grace period, its successor starts beside it.
-* A child reports the time by which it will have raised WorkerStuck. If it misses that by a margin,
-  it cannot run Python code any more, and is killed. The same holds for a child that is to stop.
+* A child that has run its --max-jobs is replaced at once. If its last jobs leave part of its
+  concurrency unused for longer than the grace period, its successor starts before it exits.
+* A child reports the time by which it will have raised WorkerStuck. If it misses that time by
+  _MARGIN_NS, it cannot run Python code any more, and is killed. A child that does not stop in time
+  is killed likewise.
 
 Not here: the child (child.py), and why none outlives this process (foundation/env/supervised.py).
 Threading: the main thread. A signal is only counted, and is acted on in the next tick.
@@ -28,20 +29,21 @@ from marram.foundation.env.stop_signals import StopSignals
 from marram.foundation.env.supervised import Supervised
 
 _TICK_S: Final = 0.1
-_MARGIN_NS: Final = 5 * 10**9  # for a child to give back its jobs, and exit by itself
+_MARGIN_NS: Final = 5 * 10**9  # time for a child to release its jobs and exit by itself
 _PAUSE_MIN_NS: Final = 250 * 10**6
 _PAUSE_MAX_NS: Final = 10 * 10**9
-_STEADY_NS: Final = 5 * 10**9  # after a life this long, the pause is the shortest again
+# If a child has lived this long, the pause before its restart is reset to _PAUSE_MIN_NS.
+_STEADY_NS: Final = 5 * 10**9
 
 
 class Report(IntEnum):
-    """What a child reports, with a number of nanoseconds."""
+    """The kinds of report from a child. Each carries a number of nanoseconds, described below."""
 
     RUNNING = 0  # its worker's grace period
     DEADLINE = 1  # when a running job will be stuck, by the monotonic clock; 0 for never
     ENDING = 2  # when its worker's run ended
-    EMPTY = 3  # 0: its queues are empty
-    SPENT = 4  # when a slot has become free for good, because it has started its last job
+    EMPTY = 3  # always 0; the worker's queues are empty
+    SPENT = 4  # when the worker first had capacity that --max-jobs kept it from using
 
 
 class _Child:
@@ -53,11 +55,11 @@ class _Child:
         self.grace_ns: int | None = None
         self.is_empty = False
         self.spent_ns: int | None = None
-        self._deadlines_ns: dict[str, int] = {}  # by what it means to miss them
+        self._deadlines_ns: dict[str, int] = {}  # by the text to log if the deadline is missed
         self._is_killed = False
 
     def watch(self, now_ns: int) -> None:
-        """Read its reports, and kill it if it is late."""
+        """Read the child's reports, and kill the child if it has missed a deadline."""
         for kind, number in self.process.reports():
             if kind == Report.RUNNING:
                 self.grace_ns = number
@@ -76,16 +78,18 @@ class _Child:
                 self.process.kill()
 
     def stop(self, now_ns: int, *, at_once: bool) -> None:
-        """Begin its grace period, or end it."""
+        """Ask the child to stop after its grace period, or `at_once`."""
         self.process.stop(at_once=at_once)
-        self.watch(now_ns)  # it may only just have reported its grace period
+        # Read the reports first, because the child may only just have sent its grace period.
+        self.watch(now_ns)
         self._deadlines_ns["does not stop"] = now_ns + (0 if at_once else self.grace_ns or 0)
 
 
 class _Place:
-    """A place for one child at a time.
+    """One of the --processes: it holds a child, and then each restarted successor.
 
-    has_run: whether a worker has ever run in it. is_replaced: another place has its next child.
+    has_run: whether a worker has ever run in this place.
+    is_replaced: the child's successor has got a new place, so this place ends with the child.
     """
 
     def __init__(self, *, has_run: bool = False) -> None:
@@ -102,7 +106,7 @@ class Supervisor:
     def __init__(self, function: str, processes: int, until_empty: bool, max_jobs: int) -> None:
         """max_jobs: 0 for no limit."""
         self._arguments = [function, str(int(until_empty)), str(max_jobs)]
-        self._places = [_Place() for _ in range(processes)]  # until they are needed no more
+        self._places = [_Place() for _ in range(processes)]  # run() returns when this is empty
         self._has_run = False
         self._signals = StopSignals()
         self._has_sent_stop = False
@@ -156,7 +160,9 @@ class Supervisor:
             self._restart_later(place, f"a worker cannot be started: {error}", now_ns)
 
     def _watch(self, place: _Place, child: _Child, now_ns: int) -> None:
-        code = child.process.exit_code()  # first, so that no report of an ended child is missed
+        # Get the exit code before reading the reports, so that a child's last reports are not
+        # missed.
+        code = child.process.exit_code()
         child.watch(now_ns)
         if child.grace_ns is not None:
             self._has_run = place.has_run = True
@@ -194,5 +200,6 @@ class Supervisor:
 
 
 def _log(text: str) -> None:
-    with suppress(OSError):  # the workers must not end because their log's reader has
+    # The workers must keep running if the reader of stderr has exited.
+    with suppress(OSError):
         print(f"marram queue work: {text}", file=sys.stderr, flush=True)

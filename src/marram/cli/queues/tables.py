@@ -18,7 +18,7 @@ _UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"))
 
 
 def of_queues(queues: Sequence[Figures]) -> str:
-    """A table of the queues, one of their schedules, and a note on each that no worker serves."""
+    """Return tables of the queues and their schedules, with notes on unserved queues."""
     rows = [["QUEUE", *map(str.upper, STATES), "OLDEST WAIT", "LONGEST RUN"]]
     schedules = [["QUEUE", "SCHEDULE", "LAST FIRED"]]
     notes = []

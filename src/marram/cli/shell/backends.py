@@ -164,7 +164,8 @@ class Embedded:
         self.on_push: Callable[[Push], None] = lambda push: None
         self._store = open_store(path, env, Options(create=create, engine=engine))
         self._is_member = env.exists(f"{path}/{MEMBER}")
-        if self._is_member:  # a longer log could win the shard's next election
+        # Refuse writes: they would lengthen this node's log, which could then win an election.
+        if self._is_member:
             self._store.writer.refuse(f"{path} belongs to a cluster node: serve it, and connect")
         catch_up(self._store)
         self._loop = _EventLoop(env)
@@ -180,7 +181,8 @@ class Embedded:
     def run(self, args: Sequence[bytes]) -> Reply:
         """Run one command, and wait until what its reply depends on is committed."""
         if self._is_member and args[0].upper() in (b"REPLICAOF", b"SLAVEOF"):
-            return ErrorReply(f"READONLY {self._store.read_only}")  # a promotion would end that
+            # Refuse these commands, because a promotion would make the store writable.
+            return ErrorReply(f"READONLY {self._store.read_only}")
         self._finish_earlier()
         self._loop.turn(0)
         self._node.tick()
@@ -295,13 +297,13 @@ class Remote:
         return self._run(args)
 
     def _is_for_named_node(self, args: Sequence[bytes]) -> bool:
-        """Whether a command concerns one server, and the shell has left the one that was named."""
+        """Whether a command must go to the node of --connect instead of the current connection."""
         name = args[0].upper()
         if name not in (b"ACL", b"CONFIG", b"SHUTDOWN") or self._is_queueing or self._named.others:
             return False
         if self._connect().address == self._named.address:
             return False
-        # Without a users file, the users are data, which the leader has.
+        # Without a users file, the users are replicated data, so ACL goes to the leader.
         return name != b"ACL" or self._ask_named(_GET_USERS_FILE) != {b"aclfile": b""}
 
     def _ask_named(self, args: Sequence[bytes]) -> Reply:

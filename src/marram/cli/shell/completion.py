@@ -132,7 +132,7 @@ def _in_case_of(typed: str, word: str) -> str:
 
 
 def hint(line: str) -> tuple[list[Piece], str]:
-    """The syntax of the command being typed, the next part marked, and its summary."""
+    """Return the typed command's syntax, with the expected part marked, and its summary."""
     typed = _typed(line)
     words = [*typed.words, typed.current] if not typed.words else typed.words
     found = find(words)

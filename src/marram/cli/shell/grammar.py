@@ -22,7 +22,7 @@ from marram.commands.spec import Arg
 
 
 class Leaf(NamedTuple):
-    """One word that may come next: a literal where token is given, else a value for `arg`."""
+    """A word that may come next: the literal `token`, or a value for `arg` if `token` is None."""
 
     arg: Arg
     token: str | None
@@ -56,7 +56,7 @@ class _Builder:
             while stop < len(args) and args[stop].optional:
                 stop += 1
             if stop - at > 1:
-                # A run of options: each leads back to where they all start.
+                # Adjacent options may come in any order, so each one loops back to `start`.
                 for arg in args[at:stop]:
                     self.empty[self.repeated(arg, start)].append(start)
                 at = stop
@@ -190,7 +190,7 @@ def _once(arg: Arg, expected: Sequence[Leaf]) -> list[Piece]:
         for index, part in enumerate(arg.parts):
             pieces += [Piece(" | ")] if index else []
             pieces += _argument(part, expected)
-        # An optional one is in brackets already.
+        # An optional choice needs no parentheses, because _argument() adds brackets.
         return pieces if arg.optional and arg.token is None else [Piece("("), *pieces, Piece(")")]
     if arg.type == "block":
         return pieces + syntax(arg.parts, expected)

@@ -3,7 +3,7 @@
 Owns the line's grammar. Not here: what the words mean (vocabulary.py, the command table).
 
     line    words separated by blanks
-    word    anything without blanks, taken literally: {"a":1} is one word of eight characters
+    word    anything without blanks, taken literally: {"a":1} is one word, with its quotes
     "..."   at the start of a word only; \\n \\r \\t \\b \\a \\xHH \\" and \\\\ inside
     '...'   at the start of a word only; \\' and \\\\ inside, all else literally
     JSON    an object or array, with its blanks, as the value of PUT or SET only
@@ -87,7 +87,9 @@ def split(line: str) -> list[Word]:
         elif line[at] == "'":
             word = _single_quoted(line, at)
         elif line[at] in "{[" and len(words) == 2 and words[0].value.upper() in (b"PUT", b"SET"):
-            word = _json_or_plain(line, at)  # other commands may take its parts as arguments
+            # Only PUT and SET take JSON with blanks as one word. For other commands, the parts may
+            # be separate arguments.
+            word = _json_or_plain(line, at)
         else:
             word = _plain(line, at)
         words.append(word)
@@ -95,7 +97,7 @@ def split(line: str) -> list[Word]:
 
 
 def quote(data: bytes) -> str:
-    """Bytes as one word: as they are where that reads back the same, else in double quotes.
+    """Return bytes as one word, in double quotes if split() would otherwise misread them.
 
     >>> print(quote(b"user:1"), quote(b"a b"), quote(b"\\xff\\n"))
     user:1 "a b" "\\xff\\n"

@@ -145,7 +145,7 @@ class Session:
         try:
             reply = self.backend.run(args)
         except Error:
-            self.in_transaction = False  # it ended with the connection
+            self.in_transaction = False  # the transaction ended with the connection
             if name != "SHUTDOWN":
                 raise
             self._printer.lines(["The server is stopping."])

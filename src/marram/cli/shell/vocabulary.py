@@ -98,7 +98,7 @@ def _topic(command: Command) -> Topic:
 
 
 class Found(NamedTuple):
-    """A topic, and how many of the words its name took."""
+    """A topic, and the number of words in its name: 2 for a subcommand."""
 
     topic: Topic
     words: int
@@ -140,7 +140,7 @@ class Range(NamedTuple):
 
 
 def put_command(args: Sequence[bytes]) -> list[bytes]:
-    """PUT key value [TTL seconds] as SET. Raises InvalidArgument."""
+    """Translate `PUT key value [TTL seconds]` to SET. Raises InvalidArgument."""
     if len(args) < 3:
         raise InvalidArgument("PUT takes a key and a value")
     if len(args) == 3:
@@ -151,7 +151,7 @@ def put_command(args: Sequence[bytes]) -> list[bytes]:
 
 
 def delete_command(args: Sequence[bytes]) -> list[bytes]:
-    """DELETE key ... as DEL. Raises InvalidArgument."""
+    """Translate `DELETE key ...` to DEL. Raises InvalidArgument."""
     if len(args) < 2:
         raise InvalidArgument("DELETE takes a key")
     return [b"DEL", *args[1:]]
