@@ -5,7 +5,7 @@ They use the machine's clocks, files and processes directly, and not through an 
     bench/   `marram bench`: the load generator, and comparisons with other stores
     prove/   `marram prove`: faults in real processes, and the checkers of what clients saw
 
-Threading: each folder says its own.
+Threading: see each folder.
 """
 
 from __future__ import annotations

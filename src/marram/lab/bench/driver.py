@@ -125,7 +125,7 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the protocol's greeting."""
-        # A cast, as uvloop's transports are no subclass.
+        # uvloop's transports don't subclass asyncio.Transport, so isinstance() would fail.
         self._transport = cast(asyncio.Transport, transport)
         greeting, self._greetings = self._wire.greeting()
         self._transport.write(greeting)
@@ -141,7 +141,9 @@ class Connection(asyncio.Protocol):
         if self._greetings:
             count = self._greeted(count)
         waiting = self._waiting
-        answered = []  # completed after the loop, or a new batch could be matched to these replies
+        # Complete the answered batches only after the loop. Completing one may send a new batch,
+        # which must not be matched to these replies.
+        answered = []
         while count and waiting:
             sent = waiting[0]
             kinds = sent.batch.kinds
@@ -252,7 +254,8 @@ class ClosedLoop:
             count = min(count, self._left)
             self._left -= count
         batch = self._stream.next(count) if count else None
-        now_ns = self._clock()  # not earlier: generating the batch is not part of its latency
+        # Read the clock only now, because generating the batch is not part of its latency.
+        now_ns = self._clock()
         if batch and batch.kinds and (self._until_ns is None or now_ns < self._until_ns):
             connection.send(batch, now_ns)
             return

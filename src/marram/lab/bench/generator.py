@@ -142,7 +142,7 @@ class Load:
     def from_json(cls, given: Mapping[str, Any]) -> Load:
         """The inverse of as_json()."""
         target = dict(given["endpoint"]["target"])
-        del target["address"]  # which follows from the rest
+        del target["address"]  # Target computes it from the other fields
         target["others"] = tuple(map(tuple, target["others"]))
         endpoint = Endpoint(given["endpoint"]["protocol"], Target(**target))
         workload = Workload.from_json(given["workload"])
@@ -155,7 +155,7 @@ class Measured:
 
     latencies: one histogram per kind of request, in the order of workload.KINDS.
     unsent: the requests that an open loop gave up on.
-    waited: how long those had waited.
+    waited: how long the unsent requests had waited.
     timeline: samples of (seconds, requests done).
     fill_s: the duration of the fill phase; 0 if it was skipped.
     """
@@ -331,7 +331,7 @@ async def drive(
 ) -> Measured:
     """Run a load in this process. ready: awaited between connecting and beginning.
 
-    Raises ConnectionLost, ServerError: the greeting was refused.
+    Raises ConnectionLost, or ServerError if the server refuses the greeting.
     """
     wire, tally = make_wire(load.endpoint), Tally()
     connections: list[Connection] = []
@@ -347,7 +347,8 @@ async def drive(
             pace = OpenLoop(stream, tally, clock, load.depth, load.rate, load.total, alarms)
         measured = Measured()
         gc.collect()
-        gc.freeze()  # the pool is large, and nothing of it is garbage
+        # Keep the garbage collector away from the large pool of pre-encoded requests.
+        gc.freeze()
         gc.disable()
         started_ns = clock()
         pace.start(connections)

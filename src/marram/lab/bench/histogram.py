@@ -45,7 +45,7 @@ class Histogram:
         self.maximum: int = 0
 
     def record(self, value: int, count: int = 1) -> None:
-        """Count a value `count` times, >= 1. A negative value is taken for 0."""
+        """Record a value `count` times; `count` must be positive. A negative value counts as 0."""
         if value < 0:  # noqa: PLR1730 - hot: max() is a call
             value = 0
         if not self.count or value < self.minimum:
@@ -80,7 +80,7 @@ class Histogram:
     def percentile(self, percent: float) -> int:
         """The smallest value that `percent` % of the values don't exceed, rounded up to its bucket.
 
-        percent: 0 .. 100. 0 where nothing was recorded.
+        percent: from 0 to 100. Returns 0 if nothing was recorded.
         """
         if not 0 <= percent <= 100:
             raise InvalidArgument(f"a percentile is 0 .. 100, not {percent}")
@@ -100,7 +100,7 @@ class Histogram:
                 yield Bucket(low, high, count)
 
     def as_json(self) -> dict[str, Any]:
-        """For a file, or another process; from_json() reads it."""
+        """Return the histogram as JSON, which from_json() reads."""
         return {
             "sub_bits": _SUB_BITS,
             "count": self.count,
@@ -133,7 +133,7 @@ class Histogram:
 
 
 def _bounds(index: int) -> tuple[int, int]:
-    """The values of a bucket, both ends included."""
+    """Return the lowest and the highest value of a bucket."""
     shift = (index >> _SUB_BITS) - 1
     if shift <= 0:
         return index, index

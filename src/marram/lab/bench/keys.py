@@ -36,7 +36,7 @@ class Chooser(Protocol):
 
 
 def make_chooser(name: str, count: int, theta: float, random: Random) -> Chooser:
-    """A chooser among `count` records; name: of DISTRIBUTIONS; theta: how skewed, > 0.
+    """Return a chooser among `count` records. name: one of DISTRIBUTIONS. theta: the skew, > 0.
 
     Raises InvalidArgument.
     """
@@ -65,7 +65,7 @@ class Uniform:
 
 
 class Sequential:
-    """One after the other, and then again from the first."""
+    """Chooses the records in order, and wraps around at the end."""
 
     def __init__(self, count: int) -> None:
         _check_count(count)
@@ -141,7 +141,7 @@ class Zipfian:
 
 
 class Latest:
-    """The newest are asked for most: rank 0 is the record that was inserted last."""
+    """The newest records are the most popular: rank 0 is the record that was inserted last."""
 
     def __init__(self, count: int, theta: float, random: Random) -> None:
         self._ranks = Ranks(count, theta, random)

@@ -23,7 +23,7 @@ from marram.storage.tools.machine import memory_bytes
 def hardware(directory: str, command: str = "") -> dict[str, Any]:
     """The machine, its software, and the file system that `directory` is on.
 
-    command: what was run; this process's own command line where it is left out.
+    command: the command line to record; by default this process's.
     """
     info = _lines("/proc/cpuinfo")
     models = [line.partition(":")[2].strip() for line in info if line.startswith("model name")]
@@ -31,7 +31,8 @@ def hardware(directory: str, command: str = "") -> dict[str, Any]:
         "cpu": models[0] if models else platform.machine(),
         "cpus": len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count(),
         "memory_bytes": memory_bytes(),
-        "load_average": round(os.getloadavg()[0], 2),  # before the run, so this is other work
+        # This is read before the run, so it shows how busy other programs keep the machine.
+        "load_average": round(os.getloadavg()[0], 2),
         "file_system": file_system(directory),
         "kernel": platform.release(),
         "python": platform.python_version(),
@@ -63,7 +64,7 @@ def _lines(path: str) -> list[str]:
 
 
 def commit() -> str:
-    """The commit that is measured, with "+" where its sources were changed; "" if unknown."""
+    """Return marram's git commit, plus "+" if it has uncommitted changes; "" if it is unknown."""
     there = Path(marram.__file__).parent
     asked = ("rev-parse --short HEAD", "--no-optional-locks status --porcelain .")
     try:

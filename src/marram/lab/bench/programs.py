@@ -35,7 +35,7 @@ class Running:
     pid: int
     endpoint: Endpoint
     frame_port: int = 0
-    """Where marram's replicas connect; 0 where that is off."""
+    """The port to which marram's replicas connect; 0 if it is off."""
 
     @property
     def port(self) -> int:
@@ -127,7 +127,7 @@ class Marram:
 
 @contextmanager
 def started(command: Sequence[str], directory: str, name: str) -> Iterator[subprocess.Popen[bytes]]:
-    """A process that is stopped in the end; its error output is kept in `directory`."""
+    """Run a process during a `with` block. Its stderr goes to a file in `directory`."""
     # Drop the user's MARRAM_* settings, which would make comparisons unfair. Keep the variables
     # that select compiled or interpreted code, so the server runs the same code as this process.
     env = {
@@ -146,8 +146,9 @@ def started(command: Sequence[str], directory: str, name: str) -> Iterator[subpr
             stderr=log,
             cwd=directory,
             env=env,
-            # A Ctrl-C is for this process, which then stops the server. A new session would also
-            # have its own share of the processors (autogroup), and ignore the caller's priority.
+            # With its own process group the server does not get Ctrl-C; this process stops it. A
+            # new session would do that too, but would get its own share of the CPUs (autogroup),
+            # and ignore the caller's priority.
             process_group=0,
         )
     try:

@@ -17,7 +17,7 @@ from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
 
-_WIDTH = 200  # where there is no terminal
+_WIDTH = 200  # used if stdout is not a terminal
 _ABOUT = ("cpu", "cpus", "load_average", "file_system", "kernel", "python", "commit", "command")
 
 
@@ -68,7 +68,7 @@ def load_line(result: Mapping[str, Any]) -> str:
 
 
 def print_load(console: Console, result: Mapping[str, Any]) -> None:
-    """The result of a load."""
+    """Print the result of a load on one server."""
     console.print(load_line(result), markup=False, soft_wrap=True)
     if result["fill"]:
         filled = result["fill"]
@@ -95,7 +95,7 @@ def print_load(console: Console, result: Mapping[str, Any]) -> None:
 
 
 def print_beside(console: Console, result: Mapping[str, Any]) -> None:
-    """The same load on several servers."""
+    """Print the result of the same load on several servers."""
     servers = result["servers"]
     console.print(load_line(result), markup=False, soft_wrap=True)
     first = next(iter(servers))

@@ -105,7 +105,7 @@ def load_result(load: Load, measured: Measured, about: Mapping[str, Any]) -> dic
 
 
 def latency_ms(found: Histogram) -> dict[str, float]:
-    """The usual figures of a histogram, milliseconds."""
+    """Return a histogram's minimum, PERCENTILES, maximum and mean, in milliseconds."""
     figures = {f"p{percent:g}": found.percentile(percent) for percent in PERCENTILES}
     figures = {"min": found.minimum, **figures, "max": found.maximum, "mean": found.mean}  # type: ignore[dict-item]
     return {name: round(value / 1e6, 4) for name, value in figures.items()}
@@ -114,7 +114,10 @@ def latency_ms(found: Histogram) -> dict[str, float]:
 def beside_result(
     loads: Sequence[Load], rounds: Sequence[Sequence[Measured]], about: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """The result of one load on several servers. `ratios`: the first server over each other one."""
+    """Return the result of one load on several servers.
+
+    Its `ratios` are the first server's figures divided by each other server's.
+    """
     settings = load_result(loads[0], rounds[0][0], about)["settings"]
     servers = {
         str(load.endpoint): {

@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 
 _CLIENTS = 50
 _JOIN_S = 60.0
-_PATIENT = ("--election-timeout-ms", "10000")  # the nodes compete for one machine
+# The nodes compete for one machine's CPUs, so a long timeout avoids needless elections.
+_PATIENT = ("--election-timeout-ms", "10000")
 
 
 @click.command()
@@ -141,7 +142,8 @@ def _measure(
     used_s = max(cpu_seconds(each.pid) - at for each, at in zip(servers, before_s, strict=True))
     if filled.errors or written.errors:
         raise Error(f"writes were refused: {filled.last_error or written.last_error}")
-    with Watch() as watch:  # the kernel remembers each process's peak
+    # Sampling after the run is enough, because the kernel remembers each process's peak.
+    with Watch() as watch:
         peaks = [sum(watch.peak_bytes.get(pid, 0) for pid in below(each.pid)) for each in servers]
     return {
         "memory_bytes": max(peaks),

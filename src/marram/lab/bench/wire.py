@@ -50,7 +50,7 @@ class Wire(Protocol):
 
     name: str
     scans: bool
-    """Whether it has ranges: scan() may be called."""
+    """Whether the protocol can read ranges, so that scan() may be called."""
 
     def greeting(self) -> tuple[bytes, int]:
         """A connection's first requests, and the number of replies. An error reply ends the run."""

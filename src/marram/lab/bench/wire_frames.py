@@ -15,8 +15,8 @@ from marram.foundation.protocol.frames import MAX_FRAME_BYTES, Op, Status, encod
 from marram.lab.bench.wire import Replies
 
 _HEAD = struct.Struct("<IB")  # frameLen, status
-_LEAST = 5  # status and vlen
-_MESSAGE_AT = 13  # of an error: after frameLen, status, 0, msgLen
+_LEAST = 5  # the smallest frameLen: status and vlen
+_MESSAGE_AT = 13  # the offset of an error's message, after frameLen, status, 0 and msgLen
 _OK = encode_ok()
 _OKS = _OK * 4096
 

@@ -68,7 +68,7 @@ def _framed(method: int, message: Any) -> bytes:
 
 
 class GrpcReplies(Replies):
-    """Counts replies, which come whole."""
+    """Counts replies. _Channel never splits one across calls of feed()."""
 
     __slots__ = ()
 

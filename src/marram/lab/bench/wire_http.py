@@ -57,7 +57,7 @@ class HttpWire:
         )
 
     def scan(self, key: bytes, count: int) -> bytes:
-        """GET /v1/kv?start=KEY. Raises InvalidArgument: a page has no more than 1000."""
+        """GET /v1/kv?start=KEY. Raises InvalidArgument if `count` exceeds _PAGE_MAX."""
         if count > _PAGE_MAX:
             raise InvalidArgument(f"a page has at most {_PAGE_MAX} records, not {count}")
         query = b"start=%b&limit=%d" % (_segment(key), count)
@@ -107,7 +107,7 @@ class HttpReplies(Replies):
 
 
 def _read_head(data: bytes, start: int, stop: int) -> tuple[bytes, int]:
-    """(status, bytes of the body)"""
+    """Return a response's status and the length of its body. Raises ProtocolError."""
     head, length = _HEAD.match(data, start), _LENGTH.search(data, start, stop)
     if head is None or length is None:
         raise ProtocolError(f"{data[start : start + 32]!r} begins no response with a length")

@@ -21,7 +21,8 @@ _OK_BYTES = 5
 _OKS = b"+OK\r\n" * 4096
 _LINE_MAX = 64 << 10
 _DIGITS_MAX = 12
-_RUN_LEAST_BYTES = 512  # below, a pattern gains nothing
+# With fewer bytes left than this, matching a run of values with a regex is no faster.
+_RUN_LEAST_BYTES = 512
 _VALUE, _ARRAY, _ERROR, _MINUS = b"$*--"
 _NULLS = b"$*"  # the first bytes of the null replies $-1 and *-1
 _SCALARS = b"+:"
@@ -73,7 +74,7 @@ class RespReplies(Replies):
 
     def __init__(self) -> None:
         super().__init__()
-        self._open = 0  # values that the open array still lacks; 0 where none is open
+        self._open = 0  # the values still missing from the current array; 0 outside an array
 
     def feed(self, data: bytes) -> int:
         """How many replies `data` completes. Raises ProtocolError."""
@@ -112,17 +113,18 @@ class RespReplies(Replies):
             done += self._delivered()
             if line == before and not self._open and end - at >= _RUN_LEAST_BYTES:
                 found = _run(line).match(data, at)
-                assert found is not None  # it may be empty
+                assert found is not None  # the pattern also matches zero values
                 done += (found.end() - at) // (at - start)
                 at = found.end()
             before = line
         return done
 
     def _line(self, kind: int, text: bytes) -> int:
-        """A reply of one line, or the head of an array; 1 where it completes a reply."""
+        """Handle a one-line value or an array's header; return 1 if a reply is complete, else 0."""
         if kind == _ARRAY and text != b"-1":
             size = _size(text)
-            if size:  # it takes the place of one value where it is inside another
+            # A nested array replaces one missing value of the outer array with `size` values.
+            if size:
                 self._open += size - (self._open > 0)
                 return 0
         elif kind == _ERROR:
@@ -134,7 +136,7 @@ class RespReplies(Replies):
         return self._delivered()
 
     def _delivered(self) -> int:
-        """One value is complete; 1 where that completes a reply."""
+        """Count one complete value; return 1 if that completes a reply, else 0."""
         if self._open:
             self._open -= 1
         return not self._open
@@ -148,5 +150,5 @@ def _size(text: bytes) -> int:
 
 @lru_cache(maxsize=64)
 def _run(line: bytes) -> re.Pattern[bytes]:
-    """Any number of values as long as the one that `line` heads."""
+    """Return a pattern that matches any number of bulk strings with the header `line`."""
     return re.compile(b"(?:%b.{%d}\r\n)*" % (re.escape(line), int(line[1:-2])), re.DOTALL)

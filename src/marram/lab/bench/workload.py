@@ -79,7 +79,7 @@ class Workload:
 
     @property
     def shares(self) -> tuple[float, ...]:
-        """In the order of KINDS."""
+        """The fraction of each kind of request, in the order of KINDS."""
         return (self.read, self.update, self.insert, self.scan, self.modify)
 
     @classmethod
@@ -97,11 +97,11 @@ YCSB: Final[dict[str, dict[str, Any]]] = {
     "f": {"read": 0.5, "update": 0.0, "modify": 0.5, "distribution": "zipfian"},
 }
 """The core workloads by letter. A record is one value, which an update replaces whole."""
-YCSB_BYTES: Final = 1000  # ten fields of a hundred
+YCSB_BYTES: Final = 1000  # a YCSB record has ten fields of 100 bytes
 
 
 def key_of(number: int) -> bytes:
-    """The key of a record, 16 bytes below 10**12; ascending with its number."""
+    """Return a record's key. For numbers below 10**12, keys have 16 bytes and sort by number."""
     return b"key:%012d" % number
 
 
@@ -137,7 +137,7 @@ class Batch:
 
     @property
     def requests(self) -> int:
-        """How many of a load's requests it is; a read-modify-write is one."""
+        """The number of requests in the batch; a read-modify-write counts as one."""
         return len(self.kinds)
 
 
@@ -149,7 +149,7 @@ class Stream(Protocol):
         ...
 
     def answered(self, batch: Batch) -> None:
-        """All of a batch was answered."""
+        """Called when all requests of `batch` have been answered."""
         ...
 
 

@@ -12,7 +12,7 @@ Running a system:
     clients.py      carrying out an operation, through the Python API or RESP
     machine.py      a program that can be killed, with a disk and a clock that can fail (shim.c)
     relay.py        links that can be cut
-    supervisor.py   the process that leaves no program behind
+    supervisor.py   the parent of each program, which kills it when the run ends
     worker.py       the program that opens a directory
     traced.py       the server, writing its steps of Raft to a file
 
@@ -22,8 +22,8 @@ Judging what happened:
     registers.py    linearizability of single keys
     anomalies.py    strict serializability of transactions
     model.py        a shard as a model, whose states can all be explored
-    replay.py       the steps of real nodes, taken in that model
-    coverage.py     how many of the model's states they have seen
+    replay.py       replays the steps of real nodes in that model
+    coverage.py     how many of the model's states real runs have reached
     report.py       the result as text
 
 Like `bench`, this package tests the machine itself, so it uses files, clocks and threads directly.

@@ -30,7 +30,9 @@ from marram.lab.prove.history import Finding, Operation
 Graph = dict[int, dict[int, str]]
 """For each transaction, those that must come after it, with the kind of the dependency."""
 
-_KINDS: Final = ("ww", "wr", "rt", "rw")  # of two edges, the one that makes the worse anomaly first
+# If two transactions have several dependencies, the graph keeps the kind that comes first here,
+# because it shows the worse anomaly.
+_KINDS: Final = ("ww", "wr", "rt", "rw")
 # (name, the kind of one edge of the cycle, the kinds of all others)
 _CYCLES: Final = (
     ("G0", "ww", ("ww",)),
@@ -38,7 +40,9 @@ _CYCLES: Final = (
     ("G-single", "rw", ("ww", "wr")),
     ("G2-item", "rw", ("ww", "wr", "rw")),
 )
-_SEARCHES_MAX: Final = 200  # for each kind of cycle in a component; the last kind needs only one
+# The most edges from which each kind of cycle is searched in a component. For the last kind, one
+# search is enough.
+_SEARCHES_MAX: Final = 200
 
 
 def anomalies(history: Iterable[Operation]) -> list[Finding]:
@@ -54,7 +58,8 @@ class _Lists:
 
     def __init__(self, transactions: list[Operation]) -> None:
         self.transactions = transactions
-        self._writers: defaultdict[str, dict[int, int]] = defaultdict(dict)  # by key and number
+        # The transaction that appended each number, by key and number.
+        self._writers: defaultdict[str, dict[int, int]] = defaultdict(dict)
         self._reads: defaultdict[str, list[tuple[int, list[int]]]] = defaultdict(list)
         self._faults: list[Finding] = []
         self._unordered: set[str] = set()  # keys whose reads agree on no order
@@ -66,7 +71,7 @@ class _Lists:
                 self._note_reads(index, transaction)
 
     def _note_reads(self, index: int, transaction: Operation) -> None:
-        """Record what it read of other transactions, and check that it saw its own appends."""
+        """Record a transaction's reads of others' appends, and check that it saw its own."""
         own: defaultdict[str, list[int]] = defaultdict(list)
         first: dict[str, list[int]] = {}
         for verb, key, value in transaction.steps:
@@ -84,7 +89,10 @@ class _Lists:
                 self._faults.append(self._finding("internal", why, index))
 
     def wrong_reads(self) -> Iterator[Finding]:
-        """Reads that no order of the committed transactions explains. Call it first."""
+        """Yield the reads that no order of the committed transactions explains.
+
+        Call this before dependencies(), which skips the keys that this finds to have no order.
+        """
         yield from self._faults
         for key, reads in self._reads.items():
             newest, longest = max(reads, key=lambda read: len(read[1]))
@@ -122,7 +130,8 @@ class _Lists:
                 index = self._writers[key][number]
                 writer = self.transactions[index]
                 if writer.outcome == "ok" and writer.ended < self.transactions[last].began:
-                    self._unordered.add(key)  # its cycles would only say the same
+                    # Leave the key out of the graph, where cycles would repeat this finding.
+                    self._unordered.add(key)
                     why = f"{key} lacks {number}, whose append was acknowledged"
                     yield self._finding("lost write", why, index, last)
 
@@ -139,7 +148,8 @@ class _Lists:
 
         for key, longest in orders.items():
             writers = self._writers[key]
-            # After each element, its possible successors: appends that no read shows come last.
+            # following[n] lists the transactions that may have appended after the first n elements.
+            # Appends that no read shows come after all others.
             unseen = [writers[number] for number in sorted(writers.keys() - longest)]
             following = [[writers[number]] for number in longest]
             following.append([i for i in unseen if i in graph])
@@ -156,11 +166,12 @@ class _Lists:
         return graph
 
     def _real_time(self, committed: list[int]) -> Iterator[tuple[int, int]]:
-        """Pairs of which the first had ended before the second began, except those that follow."""
+        """Yield (a, b) if a ended before b began, except for pairs that follow by transitivity."""
         transactions = self.transactions
         moments = [(transactions[i].began, False, i) for i in committed]
         moments += [(transactions[i].ended, True, i) for i in committed]
-        newest: set[int] = set()  # have ended, and no transaction that began later has
+        # `newest` has the ended transactions that precede no other ended transaction.
+        newest: set[int] = set()
         earlier: dict[int, list[int]] = {}
         for _, is_end, index in sorted(moments):
             if not is_end:

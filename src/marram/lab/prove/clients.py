@@ -4,10 +4,10 @@
     RespClient     Redis's protocol: GET, SET, and MULTI with GET and APPEND
     WorkerClient   asks a process that has opened a directory (worker.py), and has a HandleClient
 
-A client takes the store at its word. An error means "failed", unless it is the one that is
-documented for a write in doubt. So a store that misreports an outcome is caught by the checkers.
+A client trusts the outcome that the store reports. An error means "failed", unless it is documented
+to leave a write's outcome unknown. So the checkers catch a store that misreports an outcome.
 
-A value is its numbers in decimal, each followed by blanks, so that logs and tables fill up.
+Each number is stored in decimal and padded with blanks, so that logs and tables fill up quickly.
 
 Not here: which operations are made (workload.py).
 Threading: a client belongs to one thread.
@@ -44,7 +44,7 @@ class Client(Protocol):
     """A connection to the store under test, which is renewed whenever it breaks."""
 
     def run(self, steps: list[Step]) -> Result:
-        """Carry out an operation. An exception is a finding: the store may not raise it."""
+        """Carry out an operation. Any exception that escapes is reported as a finding."""
         ...
 
     def close(self) -> None:
@@ -57,13 +57,16 @@ def _encoded(step: Step) -> bytes:
 
 
 def _seen(step: Step, value: bytes | None) -> Step:
-    """A reading step with what it has read."""
+    """Return a get or read step with the decoded `value` filled in."""
     numbers = [int(word) for word in (value or b"").split()]
     return step._replace(value=numbers if step.verb == "read" else sum(numbers))
 
 
 class HandleClient:
-    """opened: returns the handle, and is called again if it raises."""
+    """A client that uses marram's Python API.
+
+    opened: returns the handle. If it raises, the next operation calls it again.
+    """
 
     def __init__(self, opened: Callable[[], Handle]) -> None:
         self._opened = opened
@@ -111,7 +114,9 @@ def exchange(connection: socket.socket, *commands: list[bytes]) -> list[Reply]:
 
 
 class RespClient:
-    """Follows MOVED. Now and then it asks any node, as a client with an old slot map would.
+    """A RESP client that follows MOVED.
+
+    It sometimes asks a random node, as a client with an outdated slot map would.
 
     nodes: returns the names of the nodes that serve clients, by port.
     """
@@ -120,7 +125,7 @@ class RespClient:
         self._nodes = nodes
         self._random = random
         self._connections: dict[int, socket.socket] = {}
-        self._ports: dict[str, int] = {}  # by tag, the node that has served it last
+        self._ports: dict[str, int] = {}  # by hash tag, the port of the node that last served it
 
     def run(self, steps: list[Step]) -> Result:
         """See Client."""
@@ -154,7 +159,8 @@ class RespClient:
         try:
             if port not in self._connections:
                 self._connections[port] = socket.create_connection((RELAY_HOST, port), TIMEOUT_S)
-                exchange(self._connections[port], [b"PING"])  # a relay accepts for a dead node, too
+                # PING first, because a relay accepts connections even if its node is down.
+                exchange(self._connections[port], [b"PING"])
             outcome = "unknown"
             replies = exchange(self._connections[port], *commands)
         except OSError as error:

@@ -31,7 +31,7 @@ class Coverage(NamedTuple):
 
 
 def shape_of(world: World) -> str:
-    """A short name that all states of one shape have."""
+    """Return a short hash of a state's shape, which this module's docstring defines."""
     members, told = world.members, len(world.told)
     epochs = [(each.epoch, each.log[-1] >> 2) for each in members]
     sizes = [

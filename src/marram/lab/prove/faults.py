@@ -2,7 +2,8 @@
 
 A *round* begins during a burst of operations. It injects one to three faults, mostly into a leader,
 lets them last for up to a few seconds, and repairs them all. The next round begins when the clients
-have written again, and the plan's calm has passed. A system that does not recover ends the run.
+have written again, after a pause of Plan.calm_s on average. A system that does not recover ends the
+run.
 
 Each fault is a generator: it injects, yields, and then repairs.
 
@@ -48,9 +49,11 @@ HOW: Final = {
 """How each fault is made, by name."""
 
 _LASTS_S: Final = (0.0, 0.3, 1.5, 2.5, 4.0)
-_HANGS_LONGER: Final = 3  # times; a leader gives way only after several seconds
+# A round with "hang" lasts this many times longer, because a leader whose disk hangs steps down
+# only after several seconds.
+_HANGS_LONGER: Final = 3
 _HANG_MS: Final = 12_000
-_OPERATION_S: Final = 0.0003  # about the least that each operation adds to a burst
+_OPERATION_S: Final = 0.0003  # roughly the least time that one operation adds to a burst
 _STALL_MS: Final = 200  # half of the power cuts first delay every sync by this much
 _AFTER_STALL_S: Final = 0.1  # such a cut comes this long into a burst, during its first syncs
 _CLOCK_STEPS_S: Final = (-86_400, -60, -5, 5, 60, 86_400)
@@ -90,10 +93,11 @@ class Faults:
         system, random = self._system, self._random
         leader = random.choice(system.leaders() or system.machines)
         count = min(random.choice((1, 1, 2, 2, 3)), len(self._names))
-        # The faults that end a process come last, so that the others hit one that runs.
+        # Faults that end a process come last, so that the other faults hit a running process.
         names = sorted(random.sample(self._names, count), key=lambda name: name in _ENDS_A_NODE)
         if "move" in self._names and "move" not in names and random.random() < 0.5:
-            names.insert(0, "move")  # it is no fault by itself, and matters beside the others
+            # Add slot moves often, because they matter mainly in combination with faults.
+            names.insert(0, "move")
         lasts_s = random.choice(_LASTS_S) * (_HANGS_LONGER if "hang" in names else 1)
         injected = []
         for number, name in enumerate(names):
@@ -173,13 +177,14 @@ class Faults:
     # -- disks and clocks --------------------------------------------------------------------------
 
     def _one_or_all(self, machine: Machine) -> list[Machine]:
-        """The machines that share its disk; now and then all."""
+        """Return the machines that share a disk with `machine`, or sometimes all machines."""
         hits_all = self._random.random() < 0.3
         return [each for each in self._system.machines if hits_all or each.data == machine.data]
 
     def _power(self, machine: Machine) -> Iterator[None]:
         hit = self._one_or_all(machine)
-        if self._random.random() < 0.5:  # a quick disk is rarely caught with unsynced writes
+        # Slow the syncs down first, because a fast disk rarely has unsynced writes.
+        if self._random.random() < 0.5:
             for each in hit:
                 each.set_slow(_STALL_MS)
             time.sleep(until_burst_s() + _AFTER_STALL_S)
@@ -213,7 +218,8 @@ class Faults:
             each.set_slow(0)
 
     def _clock(self, machine: Machine) -> Iterator[None]:
-        machine.set_clock(self._random.choice(_CLOCK_STEPS_S))  # it stays so until the next step
+        # The clock is not repaired: it keeps this offset until the next clock fault.
+        machine.set_clock(self._random.choice(_CLOCK_STEPS_S))
         yield
 
     # -- roles -------------------------------------------------------------------------------------

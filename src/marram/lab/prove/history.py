@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Any, Literal, NamedTuple
 
 Outcome = Literal["ok", "failed", "unknown"]
-"""failed: the store said that nothing was changed. unknown: it may take effect, even later."""
+"""failed: the store said that nothing changed. unknown: the write may take effect, even later."""
 
 
 class Step(NamedTuple):
@@ -60,7 +60,7 @@ class Operation(NamedTuple):
 
 
 class Finding(NamedTuple):
-    """A broken promise. name: the anomaly's; evidence: what shows it, one or more lines."""
+    """A broken promise. name: the kind of anomaly. evidence: one or more lines that show it."""
 
     name: str
     evidence: str

@@ -73,7 +73,7 @@ class Machine:
         self.user: int | None = None
         """The user that the program runs as, if root starts it; None for this process's."""
         self.pid: int = 0
-        """Of the program; 0 while it is meant to be down."""
+        """The program's process id; 0 while the program is meant to be down."""
         self._shim = shim
         self._supervisors: list[subprocess.Popen[bytes]] = []
         self._journals = self.data.with_name("shim")
@@ -155,7 +155,7 @@ class Machine:
             self._supervisors.pop().communicate()
 
     def processes(self) -> list[int]:
-        """The pids of the program and of all that it has started, also in an earlier life."""
+        """The pids of the program and its descendants, including those from before a restart."""
         return [pid for each in self._supervisors for pid in supervisor.descendants(each.pid)]
 
     # -- the disk and the clock --------------------------------------------------------------------
@@ -169,7 +169,7 @@ class Machine:
         self._control[_IS_FULL] = is_full
 
     def set_slow(self, sync_ms: int) -> None:
-        """Make every sync take so much longer."""
+        """Delay every sync by `sync_ms`."""
         self._control[_SYNC_MS] = sync_ms
 
     def lose_unsynced(self, random: Random) -> int:
@@ -197,7 +197,7 @@ class _Change(NamedTuple):
 
 
 def _unsynced(journals: Path) -> dict[tuple[int, int], list[_Change]]:
-    """Read and delete the journals. Returns by file the changes since its last sync, in order."""
+    """Read and delete the journals. Return each file's changes since its last sync, in order."""
     changes: defaultdict[tuple[int, int], list[_Change]] = defaultdict(list)
     synced: defaultdict[tuple[int, int], int] = defaultdict(int)
     for path in journals.glob("journal.*"):
@@ -214,7 +214,7 @@ def _unsynced(journals: Path) -> dict[tuple[int, int], list[_Change]]:
 
 
 def _records(journal: bytes) -> Iterator[tuple[tuple[int, ...], bytes]]:
-    """The fields and old bytes of each record. A torn one is left out: its change was not made."""
+    """Yield each record's fields and old bytes. Skip a torn record: its write never happened."""
     at = 0
     with suppress(struct.error):
         while True:

@@ -1,17 +1,21 @@
 """A shard of three as a model: the steps of elections, replication by pull, commitment and reads.
 
 In a step, one node becomes a candidate, votes, becomes leader, appends, syncs, follows a leader and
-rolls back what that lacks, receives a full copy or a batch, crashes, answers a heartbeat, or reads.
-explore() tries all steps in all states, within bounds, and checks these promises in each:
+rolls back the batches that the leader lacks, receives a full copy or a batch, crashes, answers a
+heartbeat, or reads. explore() tries all steps in all states, within bounds, and checks these
+promises in each state:
 
     an epoch has one leader; what was committed, or shown to a reader, is in the log of every later
     leader, and no node that knows of it rolls it back; a confirmed read is not older than any
     result that a client received before it began.
 
-What makes the model small: messages are facts that stay true (a vote, a position on disk), and may
-be used at once, late or never; so loss, delay and another order need no steps of their own. A
-follower learns at once what is committed: that only makes more promises. Members that could be
-exchanged count once. A batch is named by its epoch and its place, because one leader wrote it.
+Four simplifications keep the model small:
+
+* A message is a fact that stays true (a vote, a position on disk), and may be used at once, late or
+  never. So loss, delay and reordering need no steps of their own.
+* A follower knows at once what is committed, which only makes the promises stricter.
+* States that differ only by swapping members count once (symmetry reduction).
+* A batch is identified by its epoch and its index, because an epoch has only one leader.
 
 Not here: taking the steps that real processes took (replay.py).
 Threading: pure functions of immutable values.
@@ -27,44 +31,52 @@ NAMES = "ABC"
 NO_NODE = -1
 FOLLOWER, CANDIDATE, LEADER = range(3)
 MEMBERS = range(3)
-PLAIN, JOINT, FINAL = range(3)  # what a batch says of the members
+# The kinds of batch. JOINT begins a change of the voters (joint consensus), and FINAL ends it.
+PLAIN, JOINT, FINAL = range(3)
 
 Log = tuple[int, ...]
-"""Batches as 4 * epoch + what it says of the members."""
+"""A node's batches, each encoded as 4 * epoch + kind."""
 
 
 class Member(NamedTuple):
     """The state of one node."""
 
-    epoch: int = 0  # on its disk, as `voted` is
-    voted: bool = False  # in that epoch
+    epoch: int = 0  # survives a crash, as `voted` does
+    voted: bool = False  # whether the node has voted in `epoch`
     log: Log = (0,)
-    synced: int = 1  # batches on its disk
-    known: int = 0  # committed, as a leader said since the start
+    synced: int = 1  # how many batches are on disk
+    known: int = 0  # how many batches the node knows to be committed; 0 after a restart
     role: int = FOLLOWER
     upstream: int = NO_NODE
-    heard: tuple[int, ...] = ()  # a candidate's votes, as 1; a leader: what each disk has
+    # For each member: at a candidate, 1 if it has given its vote; at a leader, its synced batches.
+    heard: tuple[int, ...] = ()
 
 
 class World(NamedTuple):
     """A state of the model."""
 
     members: tuple[Member, ...] = (Member(),) * 3
-    told: Log = (0,)  # the longest log that any client was told of
-    told_by: int = 0  # the epoch in which
-    reader: int = NO_NODE  # a leader that was read, and had not all that was told by then, ...
-    answers: tuple[int, ...] = ()  # ... and which members answered its heartbeat since
+    told: Log = (0,)  # the longest committed log, which clients may have seen
+    told_by: int = 0  # the epoch in which `told` was committed
+    reader: int = NO_NODE  # a leader that began a read while its log lacked part of `told`
+    answers: tuple[int, ...] = ()  # for each member, 1 if it has answered `reader` since then
 
 
 class Case(NamedTuple):
-    """Bounds, and the voters: before a change, while it is made, after it."""
+    """The bounds of an exploration.
+
+    voters: the sets that each need a majority, before, during and after a change of the voters.
+    """
 
     epochs: int = 3
-    batches: int = 3  # the first one is common to all
+    batches: int = 3  # the longest log; all logs share their first batch
     voters: tuple[tuple[tuple[int, ...], ...], ...] = (((0, 1, 2),),)
-    syncs_at_once: bool = True  # what is not synced is as if it had not come
-    begins_late: bool = False  # no client's write before the leader's own first batch is committed
-    start: World = World()  # later than the beginning, where the way there is long
+    # Sync each batch when it arrives. Losing an unsynced batch is like never receiving it.
+    syncs_at_once: bool = True
+    # A leader accepts no client's write before the first batch of its epoch is committed.
+    begins_late: bool = False
+    # The initial state. A later state saves the steps that would lead to it.
+    start: World = World()
 
 
 class Broken(NamedTuple):
@@ -74,16 +86,16 @@ class Broken(NamedTuple):
 
 
 Result = World | Broken | None
-"""Of a step; None if the model does not allow it."""
+"""The result of a step; None if the model does not allow the step."""
 
 
 def reached(values: tuple[int, ...], sets: tuple[tuple[int, ...], ...]) -> int:
-    """As replication/quorum.py has it."""
+    """Return the highest value that a majority of each set has, as replication/quorum.py does."""
     return min([sorted([values[i] for i in s], reverse=True)[len(s) // 2] for s in sets])
 
 
 def common(one: Log, other: Log) -> int:
-    """How long the two are the same."""
+    """Return the length of the two logs' common prefix."""
     size = min(len(one), len(other))
     if one[:size] == other[:size]:
         return size
@@ -91,7 +103,7 @@ def common(one: Log, other: Log) -> int:
 
 
 def show(log: Log) -> str:
-    """[0 1 2+]: the epochs of batches; + begins a change of members, ! ends it."""
+    """Format a log as its batches' epochs, such as [0 1 2+]. "+" marks JOINT, and "!" FINAL."""
     return "[" + " ".join([f"{batch >> 2}{('', '+', '!')[batch & 3]}" for batch in log]) + "]"
 
 
@@ -102,7 +114,7 @@ class Model:
         self.case = case
 
     def steps(self, world: World) -> Iterator[tuple[str, World | Broken]]:
-        """All that may happen next, within the case's bounds: in words, and its result."""
+        """Yield (description, result) for each possible next step within the case's bounds."""
         for me in MEMBERS:
             for what, result in self._tries(world, me):
                 if result is not None and result != world:
@@ -142,20 +154,20 @@ class Model:
     # -- rules -------------------------------------------------------------------------------------
 
     def voters(self, log: Log) -> tuple[tuple[int, ...], ...]:
-        """By the newest row in the log, committed or not."""
+        """Return the sets of voters after the log's newest change of members, committed or not."""
         rows = self.case.voters
         return rows[max([batch & 3 for batch in log])] if len(rows) > 1 else rows[0]
 
     def is_up_to_date(self, candidate: Log, voter: Log) -> bool:
-        """Rule up-to-date-log."""
+        """Whether a candidate's log is at least as new as a voter's (rule up-to-date-log)."""
         return (candidate[-1] >> 2, len(candidate)) >= (voter[-1] >> 2, len(voter))
 
     def having_voted(self, voter: Member, epoch: int) -> Member:
-        """Rule step-down-first."""
+        """Return a voter's state after its vote in `epoch` (rule step-down-first)."""
         return left(voter, epoch, voted=True)
 
     def may_commit(self, leader: Member, size: int) -> bool:
-        """Rule commit-own-epoch-first, for the first `size` batches."""
+        """Whether a leader may commit its first `size` batches (rule commit-own-epoch-first)."""
         return size > 0 and leader.log[size - 1] >> 2 == reign(leader)
 
     def may_answer(self, member: Member, leader: Member) -> bool:
@@ -167,20 +179,20 @@ class Model:
         return len(leader.log) if has_committed(leader) else leader.synced
 
     def may_compare(self, member: Member, leader: Member) -> bool:
-        """Rule compare-after-sync."""
+        """Whether the leader has synced all batches that both share (rule compare-after-sync)."""
         return common(member.log, leader.log) <= leader.synced
 
     # -- what a member does ------------------------------------------------------------------------
 
     def crash(self, world: World, me: int, kept: int) -> Result:
-        """It restarts with `kept` batches. Keeping more than it synced is as if it had synced."""
+        """`me` crashes, and restarts with its first `kept` batches, which then count as synced."""
         member = world.members[me]
         if not member.synced <= kept <= len(member.log):
             return None
         return self.then(world, {me: Member(member.epoch, member.voted, member.log[:kept], kept)})
 
     def stand(self, world: World, me: int, epoch: int) -> Result:
-        """It becomes a candidate."""
+        """`me` becomes a candidate in `epoch`."""
         member = world.members[me]
         if epoch <= member.epoch or not any(me in each for each in self.voters(member.log)):
             return None
@@ -188,7 +200,7 @@ class Model:
         return self.then(world, {me: changed})
 
     def vote(self, world: World, me: int, other: int) -> Result:
-        """It votes for another member."""
+        """`me` votes for the candidate `other`."""
         voter, candidate = world.members[me], world.members[other]
         has_vote = (voter.epoch, voter.voted) < (candidate.epoch, True)
         is_fit = candidate.role == CANDIDATE and self.is_up_to_date(candidate.log, voter.log)
@@ -198,7 +210,7 @@ class Model:
         return self.then(world, {other: voted, me: self.having_voted(voter, candidate.epoch)})
 
     def lead(self, world: World, me: int) -> Result:
-        """It is elected: it syncs what it has, and appends an empty batch of its epoch."""
+        """`me` wins its election, syncs its log, and appends an empty batch of its epoch."""
         member, told = world.members[me], world.told
         if member.role != CANDIDATE or reached(member.heard, self.voters(member.log)) != 1:
             return None
@@ -219,7 +231,7 @@ class Model:
         return self.then(world, {me: changed})
 
     def change_members(self, world: World, me: int) -> Result:
-        """A leader appends the next row of members, once the last one is committed."""
+        """A leader appends the next stage of a change of voters, once the last one is committed."""
         member = world.members[me]
         row = max([batch & 3 for batch in member.log])
         is_done = row == PLAIN or row in [batch & 3 for batch in member.log[: member.known]]
@@ -227,14 +239,14 @@ class Model:
         return self.append(world, me, row + 1) if may_change else None
 
     def read(self, world: World, me: int) -> Result:
-        """A read of a leader begins. It is worth a step only where the answer would be too old."""
+        """A leader begins a read. The model tracks the read only if its result would be stale."""
         is_old = common(world.members[me].log, world.told) < len(world.told)
         if world.reader != NO_NODE or not is_old:
             return None
         return world._replace(reader=me, answers=only(me, 1))
 
     def answer(self, world: World, me: int) -> Result:
-        """It answers the heartbeat of the leader that was read."""
+        """`me` answers the heartbeat of `world.reader`."""
         member, leader = world.members[me], world.members[world.reader]
         if world.answers[me] or not self.may_answer(member, leader):
             return None
@@ -250,7 +262,7 @@ class Model:
         return self.then(world, {me: world.members[me]._replace(role=FOLLOWER, heard=())})
 
     def sync(self, world: World, me: int, size: int = 0) -> Result:
-        """It syncs its log, or only the first `size` batches, and its leader counts that."""
+        """`me` syncs its log, or only the first `size` batches, and its leader records that."""
         member = world.members[me]
         size = size or len(member.log)
         changed = {me: member._replace(synced=size)}
@@ -261,7 +273,7 @@ class Model:
         return self.then(world, changed)
 
     def take(self, world: World, me: int) -> Result:
-        """It takes the next batch that its leader may send."""
+        """`me` receives the next batch, if its leader may send it."""
         member = world.members[me]
         leader, size = world.members[member.upstream], len(member.log) + 1
         if member.upstream == NO_NODE or size > self.may_send(leader):
@@ -272,7 +284,7 @@ class Model:
         return self.then(world, changed)
 
     def follow(self, world: World, me: int, other: int, *, copies: bool = False) -> Result:
-        """It begins to follow a leader: it cuts what that does not have, or takes a full copy."""
+        """`me` follows `other`: it rolls back batches that `other` lacks, or gets a full copy."""
         member, leader = world.members[me], world.members[other]
         if member.role == LEADER or not self.may_answer(member, leader):
             return None
@@ -293,7 +305,11 @@ class Model:
     # -- what follows at once ----------------------------------------------------------------------
 
     def then(self, world: World, changed: dict[int, Member]) -> World | Broken:
-        """The world after a step: links and reads of an old leader end; more is committed."""
+        """Return the state with the `changed` members, and with the immediate consequences.
+
+        A former leader loses its followers and its pending read, and each leader commits as far as
+        it can.
+        """
         before, members = world.members, list(world.members)
         for me, member in changed.items():
             members[me] = synced(member, me) if self.case.syncs_at_once else member
@@ -328,24 +344,24 @@ class Model:
 
 
 def left(member: Member, epoch: int, *, voted: bool) -> Member:
-    """It takes over a higher epoch: it stops following or leading (rule step-down-first)."""
+    """Return a member that has entered a higher epoch and stepped down (rule step-down-first)."""
     return member._replace(epoch=epoch, voted=voted, role=FOLLOWER, upstream=NO_NODE, heard=())
 
 
 def synced(member: Member, me: int) -> Member:
-    """With all that it has on its disk."""
+    """Return `member` with its whole log synced."""
     size = len(member.log)
     heard = put(member.heard, me, size) if member.role == LEADER else member.heard
     return member._replace(synced=size, heard=heard)
 
 
 def reign(leader: Member) -> int:
-    """The epoch it leads in: its newest batch is its own."""
+    """Return the epoch in which `leader` leads, which is the epoch of its newest batch."""
     return leader.log[-1] >> 2
 
 
 def has_committed(leader: Member) -> bool:
-    """Whether it has committed a batch of its own epoch."""
+    """Whether `leader` has committed a batch of its own epoch."""
     return leader.known > 0 and leader.log[leader.known - 1] >> 2 == reign(leader)
 
 
@@ -355,12 +371,15 @@ def only(me: int, value: int) -> tuple[int, ...]:
 
 
 def put(values: tuple[int, ...], place: int, value: int) -> tuple[int, ...]:
-    """With one of the values replaced."""
+    """Return `values` with `value` at the index `place`."""
     return (*values[:place], value, *values[place + 1 :])
 
 
 def canonical(world: World, kinds: tuple[int, ...]) -> World:
-    """The same for worlds that differ by an exchange of members of equal `kinds`."""
+    """Return one representative for all states that differ only by swapping members.
+
+    kinds: a number for each member. Only members with the same number are interchangeable.
+    """
     members, answers = world.members, world.answers
     keys = [
         (kinds[i], each[:6], each.upstream == NO_NODE, i == world.reader, answers and answers[i])
@@ -374,7 +393,7 @@ def canonical(world: World, kinds: tuple[int, ...]) -> World:
 
 
 def exchanged(world: World, order: Sequence[int]) -> World:
-    """With the members in that order."""
+    """Return `world` with its members renumbered: member order[i] becomes member i."""
     place = {old: new for new, old in enumerate(order)} | {NO_NODE: NO_NODE}
     members = tuple(
         [
@@ -392,17 +411,18 @@ def exchanged(world: World, order: Sequence[int]) -> World:
 
 
 Ways = dict[World, tuple[World, str] | None]
-"""Of each state the one before it, on the shortest way there, and the step between them."""
+"""For each state, its predecessor on a shortest path from the start, and the step between them."""
 
 
 def explore(model: Model) -> tuple[Ways, list[str]]:
-    """All states of a model, and how a promise is broken: [] where all hold."""
+    """Search the states breadth-first; return them, and the steps that break a promise, or []."""
     case = model.case
     sets = [[i in each for sets in case.voters for each in sets] for i in MEMBERS]
     kinds = tuple(sets.index(each) for each in sets)
     start = canonical(case.start, kinds)
     came_from: Ways = {start: None}
-    passed: set[World] = set()  # as the steps gave them; canonical() takes the most time
+    # The states as the steps returned them. Checking this set first avoids the slow canonical().
+    passed: set[World] = set()
     level = [start]
     while level:
         following = []
@@ -422,7 +442,7 @@ def explore(model: Model) -> tuple[Ways, list[str]]:
 
 
 def story(came_from: Ways, world: World) -> list[str]:
-    """The steps to a state. Members may change their names on the way, as canonical() does."""
+    """Return the steps that lead to a state. canonical() may rename members between two steps."""
     told = []
     while (before := came_from[world]) is not None:
         world, what = before

@@ -174,7 +174,7 @@ def postgres_programs() -> Path:
 def create_postgres(folder: Path, password: str = "") -> dict[str, Any]:
     """Create `data` in the folder, with a user `marram` that needs the password, if there is one.
 
-    Returns the arguments for Popen that run a server as its owner. Raises Unsupported.
+    Returns the arguments for Popen that run a server as the folder's owner. Raises Unsupported.
     """
     owner: dict[str, Any] = {}
     if os.geteuid() == 0:  # PostgreSQL refuses to run as root

@@ -1,11 +1,13 @@
-"""Whether what clients saw of one register could have happened one after the other.
+"""Checks that the history of each register is linearizable.
 
-For histories in which every write has a value of its own. All operations of a value, its write and
-its reads, span a *zone* between the first of them to end and the last of them to begin. Where the
-first end comes before the last beginning, the register held the value all through the zone;
-otherwise it held it at some moment of it. So a history is linearizable exactly if no read ends
-before its write begins, no two zones of the first kind overlap, and none of the first kind covers
-one of the second.
+Every write must have a unique value. The write and the reads of one value span a *zone*, between
+the earliest end and the latest beginning among these operations. There are two kinds of zone:
+
+    held     the earliest end comes first: the register had the value throughout the zone
+    passed   the latest beginning comes first: the register had the value at some time in the zone
+
+A history is linearizable exactly if no read ends before its write begins, no two held zones
+overlap, and no held zone covers a passed zone.
 
 Not here: transactions (anomalies.py).
 Threading: pure functions.
@@ -29,7 +31,7 @@ class Op(NamedTuple):
     """An operation as its client saw it. value: 0 is what the register held at first."""
 
     began: float
-    ended: float  # infinity: it is unknown whether it happened, or when
+    ended: float  # infinity if the outcome is unknown
     value: int
     is_write: bool
 
@@ -62,7 +64,8 @@ def why_not(history: Iterable[Op]) -> str:
         if min(op.ended for op in ops) < writes[0].began:
             return f"{value} was read before it was written"
         if math.isinf(writes[0].ended) and writes[0].ended > 0 and len(ops) == 1:
-            continue  # it may never have happened
+            # A write with an unknown outcome that no read shows may never have happened.
+            continue
         first_end, last_beginning = min(op.ended for op in ops), max(op.began for op in ops)
         zones = held if first_end < last_beginning else passed
         zones.append((min(first_end, last_beginning), max(first_end, last_beginning), value))
@@ -74,7 +77,7 @@ def why_not(history: Iterable[Op]) -> str:
 
 
 def _covered(held: list[_Zone], passed: list[_Zone]) -> str:
-    """Look for a value that had no moment, because another one was there all the time."""
+    """Return an error text if a held zone covers a passed zone, or else ""."""
     at = 0
     for start, stop, value in sorted(passed):
         while at < len(held) and held[at][1] <= start:

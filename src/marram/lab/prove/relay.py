@@ -1,7 +1,7 @@
-"""TCP relays on loopback that can misbehave: the links of a network without root.
+"""TCP relays on loopback that simulate network faults, without needing root.
 
-A Relay stands before one port. A Network puts one before each port of its nodes, and finds out
-which node a connection comes from, so that the link between two nodes can be cut by itself.
+A Relay is a proxy for one port. A Network has a Relay for each port of its nodes, and finds out
+which node a connection comes from, so that it can cut the link between just two nodes.
 
 Not here: when links are cut (faults.py).
 Threading: any thread. A relay has a thread that accepts, and two for each connection.
@@ -27,13 +27,14 @@ CLIENTS: Final = "clients"
 
 
 class _Pair:
-    """A connection that is passed on. near: the socket of its source; far: that of the target."""
+    """A forwarded connection. near: the socket to its source. far: the socket to the target."""
 
     def __init__(self, near: socket.socket, far: socket.socket) -> None:
-        self.source = ""  # looked up when a link is held for the first time, because that is slow
+        # Looking up the source's name is slow, so that is done only once a link is held.
+        self.source = ""
         self.near = near
         self.far = far
-        self.directions = 2  # that are still passed on
+        self.directions = 2  # how many directions are still being forwarded
 
     def end(self) -> None:
         for end in (self.near, self.far):
@@ -42,7 +43,7 @@ class _Pair:
 
 
 class Relay:
-    """Passes connections on to the port `target` of HOST, which may change.
+    """Forwards connections to the port `target` of HOST. The attribute `target` may be changed.
 
     at: where it listens. source_of: names the process that has connected from a port.
     """
@@ -127,7 +128,7 @@ class Relay:
             try:
                 far = socket.create_connection((HOST, self.target), timeout=5)
             except OSError:
-                near.close()  # almost what a closed port does
+                near.close()  # to the client, this is almost like a closed port
                 continue
             far.settimeout(None)
             for end in (near, far):
@@ -141,7 +142,7 @@ class Relay:
                 threading.Thread(target=self._pass, args=(pair, port, way), daemon=True).start()
 
     def _pass(self, pair: _Pair, port: int, way: str) -> None:
-        """Pass on one direction of the connection from `port`. Its end is held back, too."""
+        """Forward one direction of the connection from `port`. hold() delays its EOF, too."""
         source, sink = (pair.near, pair.far) if way == "up" else (pair.far, pair.near)
         while True:
             data = b""
@@ -181,9 +182,9 @@ class Network:
         self._opened = ExitStack()
 
     def port(self, node: str, *, is_for_nodes: bool = False) -> int:
-        """A port of HOST for the node to listen on, with a relay before it on RELAY_HOST.
+        """Return a port of HOST for the node to listen on, with a relay to it on RELAY_HOST.
 
-        is_for_nodes: whether other nodes connect to it, and not only clients.
+        is_for_nodes: whether other nodes connect to the port, and not only clients.
         The port stays bound while the node is down, so the system gives it to no other program.
         """
         while True:
@@ -213,7 +214,7 @@ class Network:
         self._opened.close()
 
     def _source(self, relay_port: int, port: int) -> str:
-        """The node that has connected to a relay from a port, by the kernel's list of sockets."""
+        """Return the node that has connected to `relay_port` from `port`, or else CLIENTS."""
         ends = f":{port:04X} 0200007F:{relay_port:04X} "
         _, _, line = Path("/proc/net/tcp").read_text().partition(ends)
         wanted = f"socket:[{line.split(maxsplit=7)[6]}]" if line else ""

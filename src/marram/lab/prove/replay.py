@@ -85,7 +85,7 @@ def replay_shard(
     names = [path.parent.name for path in traces]
     events: list[Event] = []
     for node, path in enumerate(traces):
-        # SIGKILL may tear a line. No other node has then learned of its event.
+        # Skip a line that SIGKILL has torn. No other node can have seen that event's effects.
         lines = [line for line in path.read_text().splitlines() if line.endswith("]]")]
         events += with_epoch_ends([Event(node, *json.loads(line)) for line in lines])
     for node, name in enumerate(names):
@@ -99,10 +99,11 @@ def replay_shard(
 
 
 def _epochs(node: int, events: list[Event]) -> list[Event]:
-    """A node's wins, newest first, with the time from which it may serve reads; then its start.
+    """Return a node's "win" events, newest first, followed by a fallback for earlier reads.
 
-    That is when a follower has its first batch. The commit may be traced after the replies, so a
-    read between that ack and the leader's own sync would not be found.
+    Each win has the time from which the leader may serve reads: when a follower acknowledged its
+    first batch. The commit's time is not usable, because it may be traced after the replies. So a
+    read that is served too early, between that ack and the leader's own sync, is not detected.
     """
     own = [event for event in events if event.node == node]
     acks = [event for event in events if event.kind == "ack"]
@@ -116,7 +117,9 @@ def _epochs(node: int, events: list[Event]) -> list[Event]:
 
 
 def with_epoch_ends(trace: list[Event]) -> Iterator[Event]:
-    """A node's events. The tip with which it enters an epoch, or restarts, is of the last one.
+    """Yield a node's events, with a "leave" event before each change to a higher epoch.
+
+    The tip with which a node enters an epoch, or restarts, is replayed in its previous epoch.
 
     A node steps down and answers heartbeats before an epoch is on its disk. If it has done no more
     in that epoch, it may restart in an earlier one.
@@ -139,7 +142,7 @@ class Replay:
     """Replays events, up to the first that the model does not allow.
 
     findings: that event, if there is one. steps: how many of each kind were taken.
-    shapes: those of all states on the way (coverage.py).
+    shapes: the shapes of all states that the replay has reached (coverage.py).
     """
 
     def __init__(self, names: Sequence[str], events: list[Event], began: float) -> None:
@@ -149,11 +152,14 @@ class Replay:
         self._model = Model(Case(syncs_at_once=False))
         self._nodes = {event.other: event.node for event in events if event.kind == "start"}
         self._follows: dict[int, tuple[int, int]] = {}  # by node: its newest leader, and the epoch
-        self._sent: dict[tuple[int, int, int], float] = {}  # by leader, epoch and number: when
-        self._answered: dict[tuple[int, int, int], float] = {}  # by leader, epoch, node: likewise
+        # When each heartbeat was sent, by (leader, epoch, heartbeat's number).
+        self._sent: dict[tuple[int, int, int], float] = {}
+        # When the newest heartbeat that a node has answered was sent, by (leader, epoch, node).
+        self._answered: dict[tuple[int, int, int], float] = {}
         wins = [event for event in events if event.kind == "win" and event.time < began]
         first = max(wins, key=lambda event: event.epoch)
-        self._dropped = first.tip[1] - 1  # batches before those in the model's logs
+        # The number of batches that were dropped from the front of the model's logs.
+        self._dropped = first.tip[1] - 1
         log = (4 * first.tip[0],)
         members = [Member(first.epoch, False, log)] * 3
         members[first.node] = Member(first.epoch, True, log, role=CANDIDATE, heard=(1, 1, 1))
@@ -190,7 +196,7 @@ class Replay:
             self._step("vote", self._model.vote(self._world, me, other))
 
     def _win(self, me: int, event: Event) -> None:
-        # The step is only tried: a winner may step down before it has appended its first batch.
+        # Check the step without taking it: a winner may step down before it appends a batch.
         self._allowed("lead", self._model.lead(self._world, me))
 
     def _rest(self, me: int, event: Event) -> None:
@@ -210,7 +216,8 @@ class Replay:
 
     def _commit(self, me: int, event: Event) -> None:
         self._lead(me, event.epoch)
-        self._sync(me, event.numbers[0] - self._dropped)  # it commits only what its own disk has
+        # A leader commits only batches that are on its own disk.
+        self._sync(me, event.numbers[0] - self._dropped)
         if self._world.members[me].known < event.numbers[0] - self._dropped:
             raise _NotAllowed("it commits a batch that no majority has acknowledged")
         self.steps["commit"] += 1
@@ -221,7 +228,8 @@ class Replay:
     def _answer(self, me: int, event: Event) -> None:
         other = self._nodes[event.other]
         sent = self._sent.get((other, event.epoch, event.numbers[0]))
-        if sent is not None:  # otherwise it refuses the heartbeat of an older epoch
+        # If no heartbeat of this epoch matches, the answer refuses an older epoch's heartbeat.
+        if sent is not None:
             self._lead(other, event.epoch)
             if not self._model.may_answer(self._world.members[me], self._world.members[other]):
                 raise _NotAllowed("it answers the heartbeat of a node that does not lead")
@@ -241,7 +249,10 @@ class Replay:
     # -- the steps that events imply ---------------------------------------------------------------
 
     def _reach(self, me: int, tip: Sequence[int], *, may_lose: bool = False) -> int:
-        """Bring a node's log to this tip, and return its size. may_lose: unsynced batches."""
+        """Take the steps that bring a node's log to `tip`; return the log's length at that tip.
+
+        may_lose: the node has crashed, so `tip` may lack unsynced batches.
+        """
         epoch, size = tip[0], tip[1] - self._dropped
 
         def is_there() -> bool:
@@ -263,7 +274,7 @@ class Replay:
         return size
 
     def _lead(self, me: int, epoch: int) -> None:
-        """The winner of an epoch has appended its first batch."""
+        """Make `me` the leader of `epoch` in the model, unless it already is."""
         if self._world.members[me].epoch != epoch:
             raise _NotAllowed(f"it relies on a leader that was not elected in epoch {epoch}")
         if self._world.members[me].role != LEADER:
@@ -274,13 +285,13 @@ class Replay:
             self._step("append", self._model.append(self._world, me))
 
     def _sync(self, me: int, size: int) -> None:
-        """A node has the first `size` batches on its disk, as far as its log has them."""
+        """Sync a node's first `size` batches in the model, or its whole log if that is shorter."""
         member = self._world.members[me]
         if member.synced < (size := min(size, len(member.log))):
             self._step("sync", self._model.sync(self._world, me, size))
 
     def _take(self, me: int, size: int) -> None:
-        """A follower has the first `size` batches of its leader."""
+        """Take the steps by which a follower receives the first `size` batches of its leader."""
         if me not in self._follows:
             raise _NotAllowed("it takes batches, and follows no leader")
         other, epoch = self._follows[me]

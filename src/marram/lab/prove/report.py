@@ -19,7 +19,7 @@ _EXAMPLE_LINES_MAX: Final = 16
 
 
 def describe_run(result: Json, folder: Path | None) -> str:
-    """The part of one run. result: from check(); folder: where its files are kept, if they are."""
+    """Return the report of one run. result: from check(). folder: its kept files, or None."""
     plan, operations = plan_of(result), result["operations"]
     verdict = "FAILED" if result["findings"] else "passed"
     is_lossy = plan.durability != "sync" or plan.system == "redis-failover"

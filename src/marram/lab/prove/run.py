@@ -86,7 +86,8 @@ def run(plan: Plan, folder: Path) -> None:
         elif not findings and not workload.read_all(PATIENCE_S):
             findings.append(Finding("no recovery", f"the last read: {workload.history[-1].note}"))
     finally:
-        workload.stop(2 * TIMEOUT_S)  # no client may connect once the ports are free
+        # Stop the clients first, so that none connects to a port after it has been freed.
+        workload.stop(2 * TIMEOUT_S)
         system.close()
     recorded = {
         "plan": plan._asdict(),

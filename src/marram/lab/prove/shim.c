@@ -169,7 +169,7 @@ int fstatvfs(int fd, struct statvfs *found) {
     return 0;
 }
 
-#ifdef __GLIBC__ /* it has a second name for these */
+#ifdef __GLIBC__ /* glibc has a second name for these functions */
 #define ALIAS(name, of) __asm__(".globl " #name "\n.type " #name ", %function\n.set " #name ", " #of)
 ALIAS(pwrite64, pwrite);
 ALIAS(pwritev64, pwritev);

@@ -1,11 +1,12 @@
 """Runs one program, and kills it with all its descendants when this process's stdin ends.
 
-`marram prove` holds the other end of stdin. However it ends, even by SIGKILL, the kernel closes
-that end. Descendants that have detached themselves are found too, because orphans become children
-of this process. The first line of stdout is the program's pid; its own output goes to stderr.
+`marram prove` holds the other end of stdin. However `marram prove` exits, even by SIGKILL, the
+kernel closes that end. Descendants that have detached themselves are found too, because orphans
+become children of this process. The first line of stdout is the program's pid; the program's output
+goes to stderr.
 
-Its arguments are the user id to run the program as, or "", and the program's command line.
-The program is not waited for until the end, so that no other process can get its pid. It runs as a
+The arguments are the user id to run the program as, or "", and the program's command line. The
+program is not reaped until the end, so that no other process can get its pid. This module runs as a
 script, with only the standard library, and so starts in milliseconds.
 
 Threading: one thread.

@@ -125,7 +125,7 @@ class System:
             return not probe.connect_ex((HOST, self.ports[machine]))
 
     def ask(self, machine: Machine, *words: object) -> Any:
-        """Send one command in RESP, past the relays. Returns None for an error, or no reply."""
+        """Send one RESP command, bypassing the relays. Returns None for an error, or no reply."""
         address = HOST, self.ports[machine]
         with suppress(OSError), socket.create_connection(address, TIMEOUT_S) as connection:
             (reply,) = exchange(connection, [str(word).encode() for word in words])
@@ -134,7 +134,7 @@ class System:
         return None
 
     def until(self, is_done: Callable[[], object], what: str) -> None:
-        """Wait for something. Raises Error if it takes too long, or if a program has ended."""
+        """Poll until is_done(). Raises Error after PATIENCE_S, or if a program has ended."""
         deadline = time.monotonic() + PATIENCE_S
         while not is_done():
             for machine in self.machines:
@@ -154,7 +154,8 @@ def _store_options(plan: Plan) -> dict[str, Any]:
     if plan.engine == "lsm":
         options |= {"memtable_bytes": 1 << 16, "blob_bytes": 1024}
     if plan.durability != "sync":
-        options["mapped_log"] = False  # a power cut could not undo writes through memory
+        # The simulated power cut can't undo writes to mapped memory.
+        options["mapped_log"] = False
     return options
 
 
@@ -189,10 +190,11 @@ class Shared(Embedded):
     _processes = 3
 
     def kill(self, machine: Machine) -> None:
-        machine.kill(spares_children=True)  # the owner that it has started goes on
+        # Spare the background owner that this process may have started.
+        machine.kill(spares_children=True)
 
     def kill_owner(self) -> None:
-        """Kill the background process that has the store, if there is one."""
+        """Kill the background process that owns the store, if there is one."""
         fd = os.open(self.machines[0].data, os.O_RDONLY)
         pid = operating_system.lock_holder(fd)
         os.close(fd)

@@ -38,7 +38,8 @@ from marram.server.shard.membership import Membership
 class _Tracer:
     def __init__(self) -> None:
         self._fd = os.open("trace", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-        self._links: WeakKeyDictionary[UpstreamConnection, int] = WeakKeyDictionary()  # epochs
+        # The epoch in which each connection to a leader was first seen.
+        self._links: WeakKeyDictionary[UpstreamConnection, int] = WeakKeyDictionary()
         self._last: dict[str, tuple[Any, ...]] = {}
 
     def _write(self, member: Membership, kind: str, other: bytes = b"", *numbers: int) -> None:

@@ -34,7 +34,8 @@ def _serve(connection: socket.socket, db: marram.Handle) -> None:
 
 def _main(port: str, directory: str, options: str) -> None:
     while True:
-        with suppress(marram.Locked):  # the process that has the store is paused, or very slow
+        # Retry while the process that owns the store is paused, or very slow.
+        with suppress(marram.Locked):
             db = marram.open(directory, **json.loads(options))
             break
         time.sleep(1)

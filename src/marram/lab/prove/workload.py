@@ -27,8 +27,8 @@ from marram.lab.prove.plan import Plan
 
 TAGS: Final = ("{a}", "{b}")
 CLIENTS: Final = 6
-_REGISTERS: Final = 2  # of each tag
-_LISTS: Final = 3  # of each tag, at a time
+_REGISTERS: Final = 2  # per tag
+_LISTS: Final = 3  # in use at a time, per tag
 _APPENDS_MAX: Final = 32
 _STEPS_MAX: Final = 4
 _RETRY_S: Final = 0.2
@@ -40,7 +40,7 @@ def until_burst_s() -> float:
 
 
 class Workload:
-    """history: the operations that have ended. errors: exceptions that no store may raise."""
+    """Runs the clients. history: the finished operations. errors: unexpected exceptions."""
 
     def __init__(self, plan: Plan, client: Callable[[int], Client]) -> None:
         self.history: list[Operation] = []

@@ -43,7 +43,8 @@ VALUE_BYTES: Final = 100
 SEEK_ROWS: Final = 100
 PUTS_A_SEEK: Final = 10
 THREADS: Final = 16
-SCAN_ROWS: Final = 1000  # rows kept at a time: allocating for all would cost more than reading them
+# A scan keeps only this many rows at a time, because allocating all would cost more than the reads.
+SCAN_ROWS: Final = 1000
 COLD_SHARE_MAX: Final = 0.05
 _WARM_PUTS = 10
 _SHARED_PUTS = 10  # sync16 does this many times more puts than sync1, as its threads share syncs
@@ -99,7 +100,7 @@ class Plan:
             raise InvalidArgument(f"at least one of each, and {THREADS} synced puts")
 
     def quick(self) -> Plan:
-        """A tenth of everything, in one round."""
+        """Return a plan with a tenth of the work, in one round."""
         return replace(
             self,
             keys=max(SEEK_ROWS, self.keys // 10),
@@ -216,7 +217,7 @@ class Work:
         return b"%016d" % (2 * number + 1)
 
     def value(self, number: int, generation: int) -> bytes:
-        """What a row holds after it was put for the `generation`-th time, from 0."""
+        """Return the value of row `number`. generation: 0 for its first put, 1 for the next, ..."""
         at = (number * 7919 + generation * 104729) % (MIB - VALUE_BYTES)
         return self._pool[at : at + VALUE_BYTES]
 
@@ -251,13 +252,13 @@ def frozen() -> Iterator[None]:
 
 
 def same(answer: object, expected: object, what: str) -> None:
-    """Raises WrongAnswer where they differ."""
+    """Raise WrongAnswer(what) unless `answer` equals `expected`."""
     if answer != expected:
         raise WrongAnswer(what)
 
 
 def run(kind: Kind, work: Work, directory: str, note: Note) -> dict[str, float]:
-    """One store through all phases in an empty directory: {phase: figure}."""
+    """Run one store through all phases, in an empty directory; return {phase: figure}."""
     found: dict[str, float] = {}
     store = kind.open(directory, work.settings)
     for phase, order in (("fillrandom", work.fill_order), ("overwrite", work.overwrite_order)):
@@ -293,7 +294,7 @@ def seek_and_write(kind: Kind, store: Store, work: Work) -> float:
 
 
 def read(kind: Kind, store: Store, work: Work, found: dict[str, float]) -> None:
-    """The phases that only read, with whatever is cached by then."""
+    """Run the read-only phases with warm caches, and add their figures to `found`."""
     keys = [work.key(number) for number in work.reads]
     expected = [work.value(number, 1) for number in work.reads]
     same(store.get_all(keys), expected, f"{kind.name}: readrandom, before the clock")
@@ -354,7 +355,7 @@ def reopen(kind: Kind, work: Work, directory: str, found: dict[str, float], note
 
 
 def sync(kind: Kind, work: Work, directory: str, found: dict[str, float]) -> None:
-    """Durable puts, by one thread and by THREADS; then everything is read once more."""
+    """Measure durable puts from one thread and from THREADS threads; then verify all rows."""
     store = kind.open(directory, work.settings._replace(is_synced=True))
     pairs = work.pairs(work.sync_puts, 2)
     for key, value in pairs[:_WARM_PUTS]:

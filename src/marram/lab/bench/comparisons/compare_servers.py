@@ -154,7 +154,7 @@ class Figure(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What to compare. work: rows; pairs: how often; quick: a tenth of everything."""
+    """What to compare. work: rows of WORK. pairs: runs per server. quick: a tenth of the work."""
 
     work: tuple[Work, ...]
     pairs: int = 5
@@ -169,9 +169,9 @@ class Plan:
 
 
 def chosen_work(names: Sequence[str]) -> tuple[Work, ...]:
-    """The rows that match one of some patterns, such as "set-*"; all where there is none.
+    """Return the rows that match any of the patterns, such as "set-*"; all if `names` is empty.
 
-    Raises InvalidArgument: a pattern matches nothing.
+    Raises InvalidArgument if a pattern matches no row.
     """
     for name in names:
         if not any(fnmatch(work.name, name) for work in WORK):
@@ -215,7 +215,7 @@ def compare(plan: Plan, peers: Sequence[Program], command: str, note: Note) -> d
 
 
 def _possible(work: Work, note: Note) -> bool:
-    """Whether it can be measured here."""
+    """Whether the tool that measures this row is installed. If it is not, a note says so."""
     if work.measured != BENCHMARK or work.test in ("set", "get") or peers.has_redis_benchmark():
         return True
     note(f"{work.name} is left out: redis-benchmark is not installed (Debian's redis-tools)")
@@ -223,7 +223,7 @@ def _possible(work: Work, note: Note) -> bool:
 
 
 def _stages(work: Sequence[Work]) -> Iterator[list[Work]]:
-    """Rows that can share their servers: the same durability, the same records."""
+    """Group the rows that can share servers, because their durability and records are equal."""
     stages: dict[tuple[str, int, bool], list[Work]] = {}
     for one in work:
         key = (one.durability, one.records, one.measured == MEMORY)
@@ -257,7 +257,7 @@ def _fill_all(servers: Sequence[Running], records: int, note: Note) -> None:
 def _row(
     plan: Plan, work: Work, servers: Sequence[Running], scratch: str, note: Note
 ) -> dict[str, Any]:
-    """A row: warm-up, pairs, ratios."""
+    """Measure one row: warm the servers up, run the pairs, and compute the ratios."""
     requests = max(100, work.requests // plan.scale)
     records = work.records // plan.scale
     rate: float | None = None
@@ -325,7 +325,7 @@ def _workload(work: Work, records: int) -> Workload:
 
 
 def _latency(server: Running, rate: float, records: int, seconds: float) -> Figure:
-    """p99.9 of durable SETs that come evenly at a rate, from when each was due."""
+    """Measure p99.9 of durable SETs in an open loop at `rate`, from each one's scheduled time."""
     workload = Workload(read=0, update=1, records=records, size_min=SIZE, size_max=SIZE)
     measured = run_load(
         Load(server.endpoint, workload, requests=None, seconds=seconds, rate=rate, fill=False)

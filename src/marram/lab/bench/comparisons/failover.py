@@ -59,7 +59,7 @@ class Failover:
 def fail_over(
     servers: ReplicaSet, level: Level, clients: int, size: int, seconds: float
 ) -> Failover:
-    """Load the primary for so long, kill it, promote the best replica. Raises Error."""
+    """Load the primary for `seconds`, kill it, and promote the best replica. Raises Error."""
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         killed, acknowledged = runner.run(_load_and_kill(servers, clients, size, seconds))
     noticed = time.perf_counter()
@@ -117,7 +117,7 @@ def _write(primary: Member, killed: float, acks: int = 0) -> None:
 
 
 def _found(primary: Member, acknowledged: Sequence[int]) -> int:
-    """How many of the acknowledged writes are there."""
+    """Return how many of the acknowledged writes the new primary has."""
     found = 0
     for writer, count in enumerate(acknowledged):
         for at in range(0, count, _ASKED):
@@ -152,7 +152,7 @@ class _Writer(asyncio.Protocol):
             number += 1
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # A cast, as uvloop's transports are no subclass.
+        # uvloop's transports don't subclass asyncio.Transport, so isinstance() would fail.
         self._transport = cast(asyncio.Transport, transport)
         self._transport.write(next(self._requests))
 
@@ -178,7 +178,7 @@ class _Writer(asyncio.Protocol):
 async def _load_and_kill(
     servers: ReplicaSet, clients: int, size: int, seconds: float
 ) -> tuple[float, list[int]]:
-    """(when it was killed, how many writes each writer knows to be acknowledged)."""
+    """Load and kill the primary; return the kill's time, and each writer's acknowledged writes."""
     loop = asyncio.get_running_loop()
     target = target_of(servers.primary)
     wire, value, writers = RespWire(target), b"x" * size, []

@@ -91,7 +91,7 @@ class Plan:
             raise InvalidArgument(f"there is no part {', '.join(unknown)}; there are {known}")
 
     def quick(self) -> Plan:
-        """A tenth of everything, once: to see that it works."""
+        """Return a plan for a smoke test: a tenth of the work, in one round."""
         return replace(
             self,
             rounds=1,
@@ -194,7 +194,7 @@ def _set_ups(plan: Plan, scratch: str, note: Note) -> list[dict[str, Any]]:
 
 
 def _run(plan: Plan, scratch: str, set_up: SetUp) -> dict[str, float]:
-    """One run of a set-up: its figures."""
+    """Run a set-up once, and return its figures."""
     with _servers(plan, scratch, *set_up) as servers:
         endpoint = servers.primary.running.endpoint
         load = Load(
@@ -266,7 +266,7 @@ def _row(
 
 
 def _lag(plan: Plan, scratch: str, note: Note) -> dict[str, Any] | None:
-    """Lags under an open loop; None where they are left out."""
+    """Measure replication lag under an open loop; return None if the plan leaves that out."""
     if "lag" not in plan.parts:
         return None
     with _servers(plan, scratch, plan.replicas) as servers:

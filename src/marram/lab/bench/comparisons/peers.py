@@ -38,7 +38,7 @@ FSYNC = {"sync": "always", "interval": "everysec", "none": "no"}
 
 
 class Redis:
-    """redis-server, or valkey-server, which takes the same arguments. options: more of them."""
+    """redis-server or valkey-server, which take the same arguments. options: extra arguments."""
 
     def __init__(self, name: str, binary: str, *options: str) -> None:
         self.name = name
@@ -81,7 +81,7 @@ class Kvrocks(Redis):
     """Apache Kvrocks, which speaks Redis's protocol."""
 
     def durability_options(self, durability: str) -> list[str]:
-        """See Redis. It cannot sync at intervals, so there it promises less than marram."""
+        """As for Redis. Kvrocks can't sync at intervals, so its "interval" never syncs."""
         return ["--rocksdb.write_options.sync", "yes" if durability == "sync" else "no"]
 
 
@@ -115,7 +115,7 @@ class Speed(NamedTuple):
 
 
 def has_redis_benchmark() -> bool:
-    """Whether it is installed."""
+    """Whether redis-benchmark is installed."""
     return shutil.which("redis-benchmark") is not None
 
 
@@ -136,7 +136,7 @@ def redis_benchmark(
 def redis_benchmark_command(
     port: int, test: str, requests: int, clients: int, depth: int, records: int, size: int
 ) -> list[str]:
-    """Its command line, for a run and for a report."""
+    """Return redis-benchmark's command line, which is run and also shown in the report."""
     command = [
         "redis-benchmark",
         "-h",
@@ -155,7 +155,7 @@ def redis_benchmark_command(
         str(records),
         "--csv",
     ]
-    if test == "setex":  # it has no test of that name
+    if test == "setex":  # redis-benchmark has no built-in test for SETEX
         return [*command, "SETEX", "key:__rand_int__", "86400", "x" * size]
     return [*command, "-t", test]
 
@@ -176,7 +176,7 @@ def wait_until_listening(
         try:
             socket.create_connection((HOST, port), timeout=1).close()
         except OSError:
-            time.sleep(0.02)  # it says nothing when it is ready
+            time.sleep(0.02)
         else:
             return
     raise Error(f"{name} did not start: {last_error_line(directory)}")

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-# Of Okabe and Ito's palette, which the colour-blind can tell apart; marram's own comes first.
+# These colours are from Okabe and Ito's colour-blind-safe palette. The first is marram's.
 _OURS, _MISSED, _PEER = "#0072B2", "#D55E00", "#999999"
 _COLOURS = (_OURS, "#E69F00", "#009E73", "#CC79A7", "#56B4E9", "#D55E00", "#999999", "#000000")
 _FOOT_COLUMNS = 130
@@ -39,8 +39,8 @@ _NINES = (0, 90, 99, 99.9, 99.99, 99.999)
 def save_plot(results: Sequence[Mapping[str, Any]], path: str) -> None:
     """Draw one result, or several loads together, into a PNG.
 
-    Raises InvalidArgument: these do not go into one picture; OSError; ModuleNotFoundError: no
-    matplotlib.
+    Raises InvalidArgument if the results can't share a picture, ModuleNotFoundError without
+    matplotlib, and OSError.
     """
     if not results:
         raise InvalidArgument("nothing to draw")
@@ -54,7 +54,7 @@ def save_plot(results: Sequence[Mapping[str, Any]], path: str) -> None:
 
 
 def footer(results: Sequence[Mapping[str, Any]]) -> list[str]:
-    """The lines below a picture; what all results share is said once."""
+    """Return the lines below a picture, without repeating those that the results share."""
     lines: list[str] = []
     for result in results:
         about = result["about"]
@@ -74,7 +74,7 @@ def footer(results: Sequence[Mapping[str, Any]]) -> list[str]:
 
 
 def _new(width: float, height: float, lines: int) -> Figure:
-    """A figure, inches, with room below for so many lines."""
+    """Return a figure of this size in inches, plus space below for a footer of `lines` lines."""
     from matplotlib.figure import Figure
 
     room = (lines + 1.5) * _FOOT_LINE_INCH
@@ -108,7 +108,7 @@ def _plain(axes: Axes) -> None:
 
 
 def _draw_loads(results: Sequence[Mapping[str, Any]]) -> Figure:
-    """Latency by percentile, and throughput as time went."""
+    """Draw latency by percentile, and throughput over time."""
     figure = _new(10, 4.4, len(footer(results)))
     left, right = figure.subplots(1, 2)
     for number, result in enumerate(results):
@@ -136,7 +136,7 @@ def _draw_loads(results: Sequence[Mapping[str, Any]]) -> Figure:
 
 
 def _nines(percent: float) -> float:
-    """Where a percentile is on the axis: each nine takes as much room."""
+    """Return a percentile's x value. On a log axis, 90, 99, 99.9, ... are then evenly spaced."""
     return 1 / (1 - percent / 100)
 
 
@@ -237,7 +237,8 @@ def _draw_embedded(result: Mapping[str, Any]) -> Figure:
     each = 0.5 + 0.19 * len(names)
     figure = _new(11, 0.6 + each * lines, len(footer([result])))
     panels = figure.subplots(lines, columns, squeeze=False).flat
-    for phase, axes in zip(phases, panels, strict=False):  # phases first: they end first
+    # `phases` comes first, so that zip() leaves all unused panels for the loop below.
+    for phase, axes in zip(phases, panels, strict=False):
         found = [medians(rounds, name, phase) for name in names]
         colours = [_OURS if name.startswith("marram") else _PEER for name in names]
         bars = [one or 0 for one in found]
@@ -294,7 +295,8 @@ def _draw_replication(result: Mapping[str, Any]) -> Figure:
     lines = max(1, -(-len(panels) // 2))
     figure = _new(12, 0.5 + 2.9 * lines, len(footer([result])))
     grid = figure.subplots(lines, 2, squeeze=False).flat
-    for draw, axes in zip(panels, grid, strict=False):  # panels first: they end first
+    # `panels` comes first, so that zip() leaves all unused axes for the loop below.
+    for draw, axes in zip(panels, grid, strict=False):
         draw(axes)
         _plain(axes)
     for axes in grid:

@@ -52,7 +52,7 @@ class Level(NamedTuple):
 
     @property
     def name(self) -> str:
-        """As in docs/replication.md."""
+        """The level's name, as in docs/replication.md."""
         if not self.acks:
             return "local"
         return f"{self.acks} {'on disk' if self.on_disk else 'received'}"
@@ -91,7 +91,7 @@ class ServerProbe:
         self._frames.close()
 
     def ask(self, *words: bytes) -> Reply:
-        """A command's reply. Raises what an error reply means; ConnectionLost."""
+        """Return a command's reply. Raises the exception for an error reply, or ConnectionLost."""
         reply = self._resp.exchange(encode_command(words), 1)[0]
         if isinstance(reply, ErrorReply):
             raise refusal(reply)
@@ -131,7 +131,7 @@ class ServerProbe:
 
 @dataclass(slots=True)
 class Member:
-    """A server of a set, and what stops it."""
+    """A server of a ReplicaSet. stack: closing it stops the server."""
 
     running: Running
     directory: Path
@@ -158,7 +158,7 @@ class ReplicaSet:
 
     @property
     def members(self) -> list[Member]:
-        """All of them, the primary first."""
+        """All servers, the primary first."""
         return [self.primary, *self.replicas]
 
     def follow(self, directory: Path) -> Member:
@@ -216,7 +216,7 @@ def replica_set(
             made.follow(Path(scratch, f"replica-{number + 1}"))
         made.wait_admitted(replicas)
         if replicas:
-            # A replica of an empty primary has nothing; the first write shows that all of it works.
+            # Write one key, because catching up with an empty primary would prove nothing.
             primary.probe.ask(b"SET", b"ready", b"1")
             made.wait_caught_up()
         yield made

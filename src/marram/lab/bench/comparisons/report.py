@@ -65,7 +65,7 @@ def _print_server(console: Console, result: Mapping[str, Any]) -> None:
 
 
 def medians(rounds: Sequence[Mapping[str, Any]], name: str, phase: str) -> float | None:
-    """The median of a store's phase; None where it has none."""
+    """Return the median of a store's figures for a phase; None if the store skipped the phase."""
     figures = [one[name][phase] for one in rounds if phase in one[name]]
     return statistics.median(figures) if figures else None
 

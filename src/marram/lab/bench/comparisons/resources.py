@@ -24,7 +24,7 @@ WATCH_INTERVAL_S = 0.02
 
 
 def on_disk(directory: str) -> bool:
-    """Whether what is written there goes to a disk, so that a sync costs something."""
+    """Whether `directory` is on a disk, and not in memory, where a sync costs nothing."""
     return not file_system(directory).startswith(("tmpfs", "ramfs"))
 
 
@@ -34,7 +34,7 @@ def files_below(directory: str) -> list[str]:
 
 
 def disk_bytes(directory: str) -> int:
-    """What the files take on disk: blocks, so that holes count nothing and preallocation does."""
+    """Return the files' allocated bytes, which include preallocated space and exclude holes."""
     total = 0
     for path in files_below(directory):
         with suppress(FileNotFoundError):  # a store may remove files meanwhile
@@ -82,7 +82,7 @@ def drop_page_cache(directory: str) -> float:
 
 
 def _resident_pages(fd: int) -> tuple[int, int]:
-    """(pages of the file in the page cache, its pages), by mincore()."""
+    """Return (cached pages, all pages) of a file, using mincore()."""
     size = os.fstat(fd).st_size
     if not size:
         return 0, 0
@@ -115,7 +115,7 @@ class Watch:
     def __init__(self) -> None:
         """Start with `with`."""
         self.peak_bytes: dict[int, int] = {}
-        """By process id, VmHWM: the most that was resident at once, since the process began."""
+        """Each process's peak resident memory since it started (VmHWM), by process id."""
         self.peak_sum_bytes = 0
         """The largest sum over all processes at one moment, as sampled."""
         self._written = 0
@@ -125,7 +125,7 @@ class Watch:
 
     @property
     def written_bytes(self) -> int:
-        """Bytes sent to the disk since it was opened (write_bytes of /proc/PID/io)."""
+        """Bytes sent to the disk since the `with` block began (write_bytes of /proc/PID/io)."""
         self._sample()
         return self._written - self._before
 
@@ -149,7 +149,8 @@ class Watch:
         for pid in processes_below(os.getpid()):
             with suppress(OSError):  # it may have ended
                 status = _fields(f"/proc/{pid}/status")
-                peak = int(status.get("VmHWM", "0 kB").split()[0]) * 1024  # none: a zombie
+                # A zombie process has no VmHWM.
+                peak = int(status.get("VmHWM", "0 kB").split()[0]) * 1024
                 self.peak_bytes[pid] = max(peak, self.peak_bytes.get(pid, 0))
                 total += int(status.get("VmRSS", "0 kB").split()[0]) * 1024
                 written += int(_fields(f"/proc/{pid}/io")["write_bytes"])
@@ -160,7 +161,7 @@ class Watch:
 
 
 def resident_bytes(pid: int) -> int:
-    """Resident memory of a process and of those below it; pages they share count in each."""
+    """Return the resident memory of a process and its descendants. Shared pages count in each."""
     total = 0
     for one in processes_below(pid):
         with suppress(OSError):
@@ -169,17 +170,17 @@ def resident_bytes(pid: int) -> int:
 
 
 def cpu_seconds(pid: int) -> float:
-    """Processor time, user and system, of a process, those below it and those it waited for.
+    """Return the user and system CPU time of a process and its descendants, also reaped ones.
 
-    A live process counts by its own clock, in nanoseconds; one waited for by /proc/PID/stat, in
-    ticks of 10 ms. 0.0 if the process has gone.
+    A live process is read from its CPU clock, in nanoseconds. Reaped children are read from
+    /proc/PID/stat, in ticks of 10 ms. Returns 0.0 if the process does not exist.
     """
     total = 0.0
     for one in processes_below(pid):
         with suppress(OSError):
-            # What clock_getcpuclockid(3) gives for another process.
+            # This computes the clock id that clock_getcpuclockid(3) would return for the process.
             total += time.clock_gettime((~one << 3) | 2)
-            # The name before the bracket may have spaces; the third field comes after it.
+            # Skip the process's name, which may contain spaces. fields[0] is then the third field.
             fields = Path(f"/proc/{one}/stat").read_text().rpartition(")")[2].split()
             total += sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK")
     return total

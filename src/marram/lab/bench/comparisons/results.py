@@ -65,5 +65,5 @@ def read_result(path: str) -> dict[str, Any]:
     with open(path, encoding="utf-8") as file:
         try:
             return check(json.load(file))
-        except ValueError as error:  # JSON's and InvalidArgument
+        except ValueError as error:  # a JSONDecodeError, or InvalidArgument from check()
             raise InvalidArgument(f"{path}: {error}") from None

@@ -43,7 +43,7 @@ class Settings(NamedTuple):
 
     is_synced: a put is on disk when it returns. Otherwise it survives the end of its process.
     is_shared: several processes open the store.
-    memory_bytes: for memtables and caches. It starts as marram's default for the lsm engine.
+    memory_bytes: the budget for memtables and caches. The default is that of marram's lsm engine.
     fits_in_memory: whether the page cache can hold the files.
     """
 
@@ -54,12 +54,12 @@ class Settings(NamedTuple):
 
     @property
     def memtable_bytes(self) -> int:
-        """The size that marram's lsm engine chooses, for the other LSM trees."""
+        """The memtable size for the other LSM trees: the size that marram's lsm engine chooses."""
         return min(self.memory_bytes // 8, _MEMTABLE_BYTES_MAX)
 
     @property
     def cache_bytes(self) -> int:
-        """What two memtables leave for a block cache."""
+        """The size of the block cache: the budget minus two memtables."""
         return self.memory_bytes - 2 * self.memtable_bytes
 
 
@@ -92,7 +92,7 @@ class Store(NamedTuple):
                 put(key, value)
 
     def get_all(self, keys: Iterable[bytes]) -> list[bytes | None]:
-        """Read many values in the same way. A missing one is None."""
+        """Read many values, grouped as in put_all(). A missing key gives None."""
         if not self.get_many:
             get = self.get
             return [get(key) for key in keys]
@@ -107,7 +107,7 @@ class Kind(NamedTuple):
 
     open(directory, settings) opens or creates it.
     version() is the package's, and the underlying library's if that is known.
-    is_package: whether it has to be installed, under its name.
+    is_package: whether the store is a third-party package, which is imported as `name`.
     """
 
     name: str
@@ -128,7 +128,7 @@ class Kind(NamedTuple):
 
 
 def installed_kinds(wanted: Sequence[str]) -> tuple[list[Kind], list[str]]:
-    """Those that are installed, marram's engines first, and a note for each that is not.
+    """Return the installed stores, marram's engines first, and a note for each missing store.
 
     wanted: the names of the stores; empty for all. Raises InvalidArgument if one of them is unknown
     or not installed.
@@ -244,7 +244,8 @@ def lmdb(directory: str, settings: Settings, *, writemap: bool = False) -> Store
             writing.put(key, value)
 
     def get(key: bytes) -> bytes | None:
-        value: bytes | None = begin().get(key)  # without `with`, the transaction is used again
+        # Without `with`, lmdb reuses the read transaction.
+        value: bytes | None = begin().get(key)
         return value
 
     def put_many(rows: list[Pair]) -> None:
@@ -260,7 +261,7 @@ def lmdb(directory: str, settings: Settings, *, writemap: bool = False) -> Store
 
     def rows() -> Iterator[Pair]:
         cursor: Iterable[Pair] = begin().cursor()
-        return iter(cursor)  # the transaction ends with it
+        return iter(cursor)  # the transaction ends when the cursor is freed
 
     def rows_from(key: bytes, count: int) -> list[Pair]:
         with begin() as reading:
@@ -317,7 +318,7 @@ def _sqlite(directory: str, settings: Settings) -> Store:
 
 
 def _diskcache(directory: str, settings: Settings) -> Store:
-    """sqlite below, and a file for each large value. Nothing is evicted."""
+    """Open diskcache (SQLite, plus a file for each large value), with eviction turned off."""
     cache = import_module("diskcache").Cache(
         directory,
         eviction_policy="none",
