@@ -158,7 +158,7 @@ class JobLost(Error):
 
 
 class WorkerStuck(Error):
-    """A handler still runs long after its time limit. Only the end of the process ends it."""
+    """A job's handler still runs long after its time limit. Only exiting the process stops it."""
 
 
 class TaskFailed(Error):

@@ -51,34 +51,35 @@ MOVED: Final = {
 
 
 def former_module(*moved: Callable[..., object]) -> None:
-    """Have these classes and functions of one module pickled under its former name.
+    """Make pickle name these classes and functions, all of one module, by its former name.
 
-    Call it in the module's last line: a thread that finds the former name in sys.modules does not
+    Call this in the module's last line: a thread that finds the former name in sys.modules does not
     wait for the import to end.
     """
     module = sys.modules[moved[0].__module__]
     former = next(name for name, present in MOVED.items() if present == module.__name__)
     for each in moved:
         each.__module__ = former
-    sys.modules[former] = module  # inspect, typing and cloudpickle look for it there
+    # inspect, typing and cloudpickle look a class's __module__ up in sys.modules.
+    sys.modules[former] = module
 
 
 class _AliasLoader:
-    """Replaces the module that is being imported by the present one."""
+    """A loader that makes the import of a former name return the renamed module."""
 
     @staticmethod
     def create_module(spec: ModuleSpec) -> None:
-        """Leave that to Python."""
+        """Return None, so that Python creates a default module."""
 
     @staticmethod
     def exec_module(module: ModuleType) -> None:
-        """An import returns what it finds in sys.modules afterwards."""
+        """Replace the entry in sys.modules, from which the import takes its result."""
         present = MOVED[module.__name__]
         __import__(present)
         sys.modules[module.__name__] = sys.modules[present]
 
 
 def alias_spec(name: str) -> ModuleSpec | None:
-    """Return what imports a module by its former name; None if `name` is not one."""
-    # importlib.abc has the base class, but takes longer to import than all of this module.
+    """Return the import spec for a module's former name; None if `name` is not in MOVED."""
+    # _AliasLoader does not subclass importlib.abc.Loader, because that module is slow to import.
     return ModuleSpec(name, _AliasLoader) if name in MOVED else None  # type: ignore[arg-type]
