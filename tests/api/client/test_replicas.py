@@ -92,7 +92,7 @@ def test_at_least_reads_what_was_written(pair: Pair) -> None:
         db.put(b"n", b"later")
     with (
         marram.connect(url(replica), timeout_s=0.5) as hasty,
-        pytest.raises(marram.Behind, match="is behind position 1-"),
+        pytest.raises(marram.Behind, match="is still behind position 1-"),
     ):
         hasty.get(b"k", at_least=marram.Position(1, 10_000))
 
@@ -218,7 +218,7 @@ def test_a_time_limit_that_is_none_is_refused(timeout_s: float) -> None:
 
 @pytest.mark.parametrize("position", ["1-2", (1,), (1, -2), (1, "2"), (True, 1), (1, 2**63)])
 def test_a_position_that_is_none_is_refused(position: Any) -> None:
-    with pytest.raises(marram.InvalidArgument, match="at_least is a Position"):
+    with pytest.raises(marram.InvalidArgument, match="at_least must be a Position"):
         reached(calls.get(b"k", None), position, 1.0)
 
 

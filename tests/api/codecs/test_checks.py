@@ -629,7 +629,7 @@ def test_a_union_reads_its_own_member_after_an_earlier_one_has_lost_a_field(defi
     stored = value_codec(list[old | call]).encode([old(text="a", to="b"), call(text="c", tool="d")])
     found = value_codec(list[new | call]).decode(stored)
     assert found == [new(text="a"), call(text="c", tool="d")]
-    with pytest.raises(ValueError, match="name its own first"):  # as 0.5.0 would misread it
+    with pytest.raises(ValueError, match="put its type first"):  # as 0.5.0 would misread it
         value_codec(new | call).encode(found[1])
 
 
@@ -659,7 +659,7 @@ def test_a_value_that_fits_two_members_after_both_have_lost_a_field_is_not_guess
     with pytest.raises(ValueError, match="fits both Dog and Cat"):
         value_codec(dog | cat).decode(stored)
     assert value_codec(cat | dog).decode(stored) == cat("Tom", 9)
-    with pytest.raises(ValueError, match=r"its own first.*new name"):  # stored dogs might fit Cat
+    with pytest.raises(ValueError, match=r"its type first.*new name"):  # stored dogs might fit Cat
         value_codec(dog | cat).encode(cat("Tom", 9))
 
 

@@ -158,7 +158,7 @@ def test_a_key_of_another_type_is_refused(kind, key):
 
 @pytest.mark.parametrize("kind", [bool, list[int], tuple[complex, int], "pickle", None, tuple])
 def test_types_without_an_order_are_no_keys(kind):
-    with pytest.raises(marram.InvalidType, match="keys are str"):
+    with pytest.raises(marram.InvalidType, match="keys must be str"):
         key_codec(kind)
 
 
@@ -252,7 +252,7 @@ def test_a_class_may_gain_fields_with_defaults_and_lose_others():
         (Inner, b'{"size":1,"colour":"blue"}', "blue"),
         (int, b"true", "is no int"),
         (int | None, b'"x"', "is no int, and 'x' is no NoneType"),
-        (tuple[int, int], b"[1]", "1 items, not 2"),
+        (tuple[int, int], b"[1]", "2 items, not 1"),
         (dict[str, int], b'{"a":null}', "a: None is no int"),
         (str, b"\xff", "utf-8"),
         (datetime, b'"yesterday"', "'yesterday' is no datetime"),

@@ -738,7 +738,7 @@ def test_a_queue_for_asyncio_takes_coroutine_functions(tmp_path):
         async def attempt(job, value: int) -> tuple[int, int]:
             return job.attempt, value
 
-        with pytest.raises(marram.InvalidType, match="no `async def`"):
+        with pytest.raises(marram.InvalidType, match="not an `async def`"):
             jobs.task(echo)
         result = await attempt.enqueue(7)
         await marram.AsyncWorker([jobs]).run(until_empty=True)

@@ -830,7 +830,7 @@ def test_wrong_arguments_are_refused_at_the_start(db):
     for handlers, options, text in (
         (jobs, {}, "a handler for each queue"),
         ({"x": print}, {}, r"db\.queue\(\)"),
-        ({jobs: None}, {}, "no function"),
+        ({jobs: None}, {}, "not a function"),
         ({jobs: coroutine}, {}, "use marram.AsyncWorker"),
         ({jobs: generator}, {}, "yields"),
         ({jobs: lambda: None}, {}, "one argument, the job"),

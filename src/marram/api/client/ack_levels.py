@@ -51,7 +51,7 @@ def reached(call: Call[T], position: Position, wait_ms: int) -> Call[T]:
 
     def read(replies: list[Reply]) -> T:
         if not read_int(replies):
-            raise Behind(f"the server is behind position {at}, and stayed so")
+            raise Behind(f"the server is still behind position {at} after the wait")
         return call.read(replies[1:])
 
     return Call([wait, *call.commands], read, call.writes, call.extra_s, call.key)
@@ -64,8 +64,8 @@ def wait_ms_of(timeout_s: float | None) -> int:
 
 def _checked(position: object) -> tuple[int, int]:
     if not isinstance(position, tuple) or len(position) != 2:
-        raise InvalidArgument(f"at_least is a Position, not {position!r}")
+        raise InvalidArgument(f"at_least must be a Position, not {position!r}")
     for number in position:
         if isinstance(number, bool) or not isinstance(number, int) or not 0 <= number < 2**63:
-            raise InvalidArgument(f"at_least is a Position, not {position!r}")
+            raise InvalidArgument(f"at_least must be a Position, not {position!r}")
     return position

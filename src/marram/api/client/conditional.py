@@ -57,7 +57,7 @@ def batch_call(
     command = batch.command(expiry)
     command += wait.words
     if len(command) > MAX_ARGUMENTS:
-        raise InvalidArgument(f"one batch has at most {MAX_ARGUMENTS} arguments; split it")
+        raise InvalidArgument(f"a batch must have at most {MAX_ARGUMENTS} arguments; split it")
     key = next(iter(expected or writes or steps), None)
     return call_of([command], batch.read, True, wait.extra_s, key)
 

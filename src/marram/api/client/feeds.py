@@ -577,7 +577,7 @@ class Feeds:
         """Return whether a feed may continue past a move of slots. Raises LogGone."""
         name = self._name(event.key.decode()[:_DIGITS])
         if name == _NO_SHARD:
-            raise LogGone("a shard was lost, and some of its slots have begun again without keys")
+            raise LogGone("a shard was lost, and some of its slots were reassigned without keys")
         other, status = self._feeds.get(name), self._statuses.get(name)
         if status is None and name not in self._removed:
             self._seek(name, feed)
@@ -699,5 +699,5 @@ def places_of(after: str | Position | None) -> Places | None:
         except ValueError as error:
             raise InvalidArgument(str(error)) from None
         if bool(colon) != bool(name) or (not name and "," in after):
-            raise InvalidArgument(f"a position names each shard once, not {after[:60]!r}")
+            raise InvalidArgument(f"a position must name each shard once, not {after[:60]!r}")
     return places

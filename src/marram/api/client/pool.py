@@ -196,7 +196,7 @@ class Pool:
         """Raise Forked if the connection belongs to the parent process, or Closed."""
         notice_fork()
         if connection.forks != self.forks:
-            raise Forked("this belongs to the parent process; open it again in this one")
+            raise Forked("this object belongs to the parent process; open it again after fork()")
         self.check()
 
     def start_again(self) -> None:

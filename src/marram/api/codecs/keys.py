@@ -131,8 +131,8 @@ def _item(kind: Any) -> _Item:
         if issubclass(kind, Real):
             return _derived(kind, _ITEMS[int if hasattr(kind, "__index__") else float])
     raise InvalidType(
-        "keys are str, bytes, int, float, datetime, date, UUID, a tuple[...] of these, or a Codec; "
-        f"not {kind!r}"
+        "keys must be str, bytes, int, float, datetime, date, UUID, a tuple[...] of these, "
+        f"or a Codec; not {kind!r}"
     )
 
 
@@ -165,7 +165,9 @@ def _tuple(items: list[_Item]) -> tuple[_Item, Callable[[Any], bytes]]:
 
     def begin(key: Any) -> bytes:
         if not isinstance(key, tuple) or len(key) > len(firsts):
-            raise InvalidType(f"{key!r} is not a tuple of the first items, {len(firsts)} at most")
+            raise InvalidType(
+                f"a prefix must be a tuple of at most {len(firsts)} items, not {key!r}"
+            )
         found = b""
         for item, value in zip(firsts, key, strict=False):
             data = item.encode(value)
@@ -210,7 +212,7 @@ def encode_int(number: int) -> bytes:
         number = index(number)
     size = (abs(number).bit_length() + 7) // 8
     if size > _INT_BYTES_MAX:
-        raise InvalidArgument(f"an int key has at most {_INT_BYTES_MAX} bytes")
+        raise InvalidArgument(f"an int key must have at most {_INT_BYTES_MAX} bytes")
     if number >= 0:
         return bytes((0x80 + size,)) + number.to_bytes(size)
     return bytes((0x80 - size,)) + (number + (1 << 8 * size) - 1).to_bytes(size)

@@ -166,7 +166,7 @@ def _text(kind: type, write: Callable[[Any], str], read: Callable[[str], Any]) -
 
 def _write_datetime(value: Any) -> str:
     if not isinstance(value, datetime) or getattr(value, "nanosecond", 0) != 0:
-        raise ValueError(f"{value!r:.60} is no datetime, and no Timestamp in whole microseconds")
+        raise ValueError(f"{value!r:.60} must be a datetime, or a Timestamp in whole microseconds")
     return datetime.isoformat(value)
 
 

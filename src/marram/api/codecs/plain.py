@@ -174,7 +174,9 @@ class PlainCodec(Codec[Any]):
             raise ValueError(f"the value has the unknown tag {tag:#x}")
         _check(fields, (bytes,))
         if self._fallback is None:
-            raise NotAllowed("the value was written by a fallback, such as pickle: give the same")
+            raise NotAllowed(
+                "the value was written by a fallback, such as pickle: pass the same fallback="
+            )
         return self._fallback.decode(fields[0])
 
 

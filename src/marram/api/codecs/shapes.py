@@ -197,7 +197,7 @@ def _tuple(items: list[Shape]) -> Shape:
     def each(kind: type, works: list[Callable[[Any], Any]]) -> Callable[[Any], list[Any]]:
         def convert(value: Any) -> list[Any]:
             if len(instance(value, kind)) != len(works):
-                raise ValueError(f"{len(value)} items, not {len(works)}")
+                raise ValueError(f"the tuple must have {len(works)} items, not {len(value)}")
             pairs = zip(works, value, strict=True)
             return [_at(index, work, part) for index, (work, part) in enumerate(pairs)]
 
@@ -302,7 +302,8 @@ def _union(parts: Sequence[Any], shapes: list[Shape]) -> Shape:
             return tagged
         raise ValueError(
             f"{value!r:.60} would come back as another type: tell classes apart by a Literal "
-            "field, or name its own first, with a new name or version if values are already stored"
+            "field, or put its type first in the union, with a new name or version if values "
+            "are already stored"
         )
 
     def read(value: Any) -> Any:

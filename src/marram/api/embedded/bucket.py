@@ -112,7 +112,9 @@ def open_with_backup(
     """Open the store, and start its backup. has_moved: see ContinuousBackup.start()."""
     env = archive.bucket.env
     if any(env.exists(f"{path}/{name}") for name in (MEMBER, ROLE)):
-        raise InvalidArgument(f"{path} is a replica's or a node's: serve it with --backup-to")
+        raise InvalidArgument(
+            f"{path} belongs to a replica or a cluster node: serve it with --backup-to"
+        )
     store = env.uninterrupted(partial(opening.open_store, path, env, options, HOLDER))
 
     def refuse(why: str) -> None:

@@ -284,5 +284,5 @@ class HeldLock:
 
 def _check_here(store: Store) -> None:
     if store.has_moved:
-        raise Conflict("the store has moved to another process; run it again")
+        raise Conflict("the store has moved to another process; run the transaction again")
     store.group_commit.check_open()

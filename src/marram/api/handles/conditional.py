@@ -68,5 +68,5 @@ def _as_dict(given: Any, what: str) -> dict[Any, Any]:
     if type(given) is dict:
         return given
     if not isinstance(given, Mapping):
-        raise InvalidType(f"{what} is of type {type(given).__name__}; give a dict")
+        raise InvalidType(f"{what} must be a dict, not {type(given).__name__}")
     return dict(given)

@@ -33,8 +33,8 @@ def check_step(by: int) -> int:
     """Return `by` if it is a signed 64-bit int. Raises InvalidType, InvalidArgument."""
     if type(by) is not int:
         if isinstance(by, bool) or not hasattr(by, "__index__"):  # numpy's integers have it
-            raise InvalidType(f"by is of type {type(by).__name__}; give an int")
+            raise InvalidType(f"by= must be an int, not {type(by).__name__}")
         by = int(by)
     if not -(2**63) <= by < 2**63:
-        raise InvalidArgument("by has more than 64 bits")
+        raise InvalidArgument("by= must fit in 64 bits")
     return by

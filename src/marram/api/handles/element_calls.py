@@ -547,9 +547,9 @@ def _pairs(items: Mapping[bytes, T] | Iterable[tuple[bytes, T]]) -> Iterable[tup
 
 def _whole(number: object, what: str) -> bytes:
     if not isinstance(number, int):
-        raise InvalidType(f"{what} is of type {type(number).__name__}; give a whole number")
+        raise InvalidType(f"{what} must be a whole number, not {type(number).__name__}")
     if not -(2**63) <= number < 2**63:
-        raise InvalidArgument(f"{what} has more than 64 bits")
+        raise InvalidArgument(f"{what} must fit in 64 bits")
     return b"%d" % number
 
 
@@ -561,7 +561,7 @@ def _score(number: object) -> bytes:
     except OverflowError:
         raise InvalidArgument("the score is too large") from None
     if isnan(score):
-        raise InvalidArgument("a score is a number, not nan")
+        raise InvalidArgument("a score must be a number, not nan")
     return repr(score).encode()
 
 
@@ -636,7 +636,7 @@ def _members(reply: Reply) -> list[tuple[bytes, float]]:
 
 def _member_with_score(pair: Any) -> tuple[bytes, float]:
     if not isinstance(pair, list | tuple) or len(pair) != 2:
-        raise ProtocolError("a member comes with its score")
+        raise ProtocolError("the reply must pair each member with its score")
     return _of(bytes, pair[0]), _of(float, pair[1])
 
 

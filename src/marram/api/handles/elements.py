@@ -88,7 +88,7 @@ class Hash(HashMethods, MutableMapping[bytes, bytes]):  # type: ignore[misc]  # 
             value = self.pop(field, None)
             if value is not None:  # else another writer deleted it first
                 return field, value
-        raise NotFound("there is nothing")
+        raise NotFound("the hash is empty")
 
     def clear(self) -> None:
         """Delete all present fields. A field that is added meanwhile may remain."""

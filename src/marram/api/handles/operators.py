@@ -120,7 +120,7 @@ class HandleOperators(_Readable, Hiding, MutableMapping[bytes, bytes]):
     def update(self, *args: Any, **kwargs: bytes) -> None:
         """Set many keys with put_many(). Keyword arguments are refused, because keys are bytes."""
         if kwargs:
-            raise InvalidArgument(f"keys are bytes: pass a mapping or pairs, or use {A_VIEW}")
+            raise InvalidArgument(f"keys must be bytes: pass a mapping or pairs, or use {A_VIEW}")
         if args:
             (items,) = args
             self.put_many(items)

@@ -136,7 +136,9 @@ class Claims:
             result = found.result
             if result is None:
                 if not found.owner or found.owner in _computing.get():
-                    raise InvalidArgument("the function needs its own result for these arguments")
+                    raise InvalidArgument(
+                        "the memoized function needs its own result for these arguments"
+                    )
                 others.add(found.owner)
                 is_long = silence_left() <= 0
                 if len(others) > _OWNERS_MAX or await self._is_stuck(found.owner, is_long=is_long):

@@ -182,7 +182,7 @@ class Keys:
             if self._ignored:
                 raise InvalidType(
                     f"the arguments don't fit {self.name} ({error}), so ignore= cannot find its "
-                    f"own: if the decorator {decorator} changes them, use key= instead"
+                    f"arguments: if the decorator {decorator} changes them, use key= instead"
                 ) from None
             return zip(_AS_GIVEN, (args, kwargs), strict=True)
         bound.apply_defaults()

@@ -110,7 +110,7 @@ class Memoize:
 
     def __post_init__(self) -> None:
         if callable(self.ttl):
-            raise InvalidType("memoize() is called first: write @db.memoize()")
+            raise InvalidType("memoize must be called with parentheses: write @db.memoize()")
 
     @overload
     def __call__(  # type: ignore[overload-overlap]  # a coroutine function is a function, too

@@ -277,7 +277,7 @@ class AsyncQueue(Generic[V]):
         order in which they are due. A value that is not of the queue's type is an Undecodable.
         """
         if state not in (None, *STATES):
-            raise InvalidArgument(f"state is one of {', '.join(STATES)}, not {state!r}")
+            raise InvalidArgument(f"state must be one of {', '.join(STATES)}, not {state!r}")
         states = STATES if state is None else (state,)
         look = partial(read_entries, self._keys, self._values, states, limit)
         return await with_snapshot(self._db, look)
@@ -330,7 +330,7 @@ class AsyncQueue(Generic[V]):
         if self._has_handler or not is_json:
             what = "a handler" if self._has_handler else "a type for its jobs"
             raise InvalidArgument(
-                f"the queue {self.name!r} has {what}: tasks need one of their own"
+                f"the queue {self.name!r} has {what}: tasks need a queue of their own"
             )
         tasks = self._tasks or Registry(is_async=self._db._is_async)
         function, self._tasks = tasks.add(call, name, takes_job, keep), tasks

@@ -42,7 +42,9 @@ class Registry:
         if inspect.isgeneratorfunction(call) or inspect.isasyncgenfunction(call):
             raise InvalidType(f"the task {name} yields, so it would never run")
         if self._is_async and not any(map(inspect.iscoroutinefunction, layers)):
-            raise InvalidType(f"the task {name} is no `async def`: use a queue of marram.open()")
+            raise InvalidType(
+                f"the task {name} is not an `async def`: use a queue of marram.open()"
+            )
         if not self._is_async and inspect.iscoroutinefunction(call):
             raise InvalidType(f"the task {name} is an `async def`: use a queue of open_async()")
         former = self._functions.get(name)
@@ -57,7 +59,7 @@ class Registry:
         stored = json.loads(data)
         name = stored.get("task") if isinstance(stored, dict) else None
         if not isinstance(name, str):
-            raise ValueError("it is not a call of a task")
+            raise ValueError("the job is not a call of a task")
         if name not in self._functions:
             raise ValueError(f"this worker has no task {name!r:.200}")
         return self._functions[name].decode_call(stored)

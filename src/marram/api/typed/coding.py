@@ -183,7 +183,7 @@ class TypedBase(Copying, Generic[K, V]):
     def _sum(self, key: K, data: bytes | None, by: Any) -> bytes:
         """Return a stored number plus `by`, encoded. Raises InvalidType, WrongType."""
         if isinstance(by, bool) or not isinstance(by, Number):
-            raise InvalidType(f"by is of type {type(by).__name__}; give a number")
+            raise InvalidType(f"by= must be a number, not {type(by).__name__}")
         is_decimal = self._has_values_of(Decimal)
         number = self._value(key, data, Decimal(0) if is_decimal else 0)
         try:
@@ -423,7 +423,7 @@ def codecs_of(key: Any, value: Any, prefix: bytes | str) -> tuple[Codec[Any], Co
     # bytes(5) is five zero bytes, so the view with prefix=5 would contain that with prefix=6.
     if hasattr(prefix, "__index__"):
         raise InvalidType(
-            f'a prefix is a str or bytes, such as "{prefix!s}/", and not a number. What an earlier '
+            f'a prefix must be str or bytes, such as "{prefix!s}/", not a number. What an earlier '
             f"release has stored with this number has the prefix bytes({prefix!s})"
         )
     whole = prefix.encode() if isinstance(prefix, str) else bytes(prefix)
@@ -433,7 +433,7 @@ def codecs_of(key: Any, value: Any, prefix: bytes | str) -> tuple[Codec[Any], Co
 def prefix_of(name: str) -> bytes:
     """Return the prefix of the view that dict() makes. Raises InvalidType, InvalidArgument."""
     if not isinstance(name, str):
-        raise InvalidType(f'the name of a dict is a str, as in db.dict("users"), not {name!r:.60}')
+        raise InvalidType(f'a dict name must be a str, as in db.dict("users"), not {name!r:.60}')
     # With a "/" allowed, the dict "a" would contain the keys of the dict "a/b".
     if not name or "/" in name:
         raise InvalidArgument(

@@ -149,7 +149,7 @@ async def _outcome(route: Route, job: Delivery[object]) -> BaseException | None:
     try:
         result = route.run(job)
         if not isawaitable(result):
-            raise InvalidType("the handler is no coroutine function: use marram.Worker")
+            raise InvalidType("the handler is not a coroutine function: use marram.Worker")
         if (returned := await result) is not None:
             check_has_run(returned)
     except KeyboardInterrupt:

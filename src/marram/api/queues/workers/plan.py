@@ -51,7 +51,7 @@ class Plan:
     ) -> None:
         """Raises InvalidArgument."""
         if isinstance(concurrency, bool) or not isinstance(concurrency, int) or concurrency < 1:
-            raise InvalidArgument(f"concurrency must be an integer from 1 on, not {concurrency!r}")
+            raise InvalidArgument(f"concurrency must be a positive integer, not {concurrency!r}")
         if not (initializer is None or callable(initializer)):
             raise InvalidType(f"initializer must be a function, not {initializer!r:.60}")
         self.routes: list[Route] = routes

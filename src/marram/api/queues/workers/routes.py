@@ -55,7 +55,7 @@ def route_of(
         )
     if not callable(handler):
         raise InvalidType(
-            f"the queue {queue.name!r} has no tasks, and its handler is no function: import "
+            f"the queue {queue.name!r} has no tasks, and its handler is not a function: import "
             "the module that defines its tasks, or give a handler for each queue, as in "
             f"{{mails: send}}, not {handler!r:.60}"
         )
