@@ -133,7 +133,7 @@ def test_serve_with_processes_refuses_a_directory_of_another_layout(
 ) -> None:
     marram.open(tmp_path / "one").close()
     (tmp_path / "three" / "node3").mkdir(parents=True)
-    for name, why in (("one", "holds the store of one server"), ("three", "more servers than 2")):
+    for name, why in (("one", "holds the store of one server"), ("three", "more than 2 servers")):
         done = cli("serve", "--dir", tmp_path / name, "--processes", "2")
         assert (done.code, done.error.endswith(why)) == (1, True), done.error
 

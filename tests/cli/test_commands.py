@@ -104,7 +104,7 @@ def test_the_version_is_printed(cli):
         (["serve", "--resp-port", "x"], "--resp-port"),
         (["serve", "--resp-prot", "1"], "--resp-prot"),
         (["serve", "--engine", "btree"], "must be one of"),
-        (["serve", "--processes", "0"], "--processes: at least 1"),
+        (["serve", "--processes", "0"], "--processes must be at least 1"),
         (["import", "/nowhere/dump.rdb"], "there is no such file"),
         (["serve", "--config", "/nowhere"], "/nowhere does not exist"),
         (["bench", "--clients", "0"], "--clients"),

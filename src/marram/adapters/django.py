@@ -119,7 +119,7 @@ class MarramCache(BaseCache):
         except marram.NotFound:
             raise ValueError(f"Key '{key}' not found") from None
         except marram.InvalidArgument as error:
-            raise TypeError(f"{key!r} cannot be counted: {error}") from error
+            raise TypeError(f"{key!r} cannot be incremented: {error}") from error
 
     async def aincr(self, key: str, delta: int = 1, version: int | None = None) -> int:
         # Django's default reads and writes back, which loses increments and resets the timeout.

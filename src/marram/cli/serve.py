@@ -140,7 +140,7 @@ def serve(arguments: Sequence[str]) -> int:
     except InvalidArgument as error:
         return _refused(" ".join(str(error).split()))
     if flags.processes < 1:
-        return _refused("--processes: at least 1")
+        return _refused("--processes must be at least 1")
     if flags.processes > 1:
         system.require("a cluster", "leave out --processes")
         if not isinstance(config.resp_port, int) or not config.resp_port:

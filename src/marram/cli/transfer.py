@@ -189,7 +189,7 @@ def _new_file(path: str) -> Iterator[BinaryIO]:
         raise click.UsageError(f"{path} exists; name a new file")
     env, part = posix_env(), f"{path}.part"
     if os.path.lexists(part) and (os.path.islink(part) or not os.path.isfile(part)):
-        raise click.UsageError(f"{part} is in the way")
+        raise click.UsageError(f"{part} is in the way, and is not a regular file: remove it")
     # Don't use env.open(): run as root, it would give the file to the directory's owner.
     with open(part, "ab", opener=system.opener) as file:
         if not lock(file.fileno()):

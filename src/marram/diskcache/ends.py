@@ -53,7 +53,7 @@ class Queue:
         self._rows, self._prefix, self._is_back = rows, prefix, side == "back"
         self._edges = item_key(self._key(0), True) + b"\0", item_key(self._key(_END), True)
         if len(self._edges[1]) == MAX_KEY_BYTES:
-            raise InvalidArgument(f"a queue's prefix may have {MAX_KEY_BYTES - 19} bytes at most")
+            raise InvalidArgument(f"a queue's prefix must have at most {MAX_KEY_BYTES - 19} bytes")
         self._names = [_BOUNDS + self._edges[1] + end for end in (b"<", b">")]
         self._bounds: list[bytes | None] = []
         self._not_pushed: bytes | None = None

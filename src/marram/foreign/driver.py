@@ -185,7 +185,7 @@ class Driver(Protocol):
         """Raise LogGone unless `position` is part of this store's history."""
         if not await self.has(position):
             raise LogGone(
-                f"{position} is not here: it was lost in a failover, or is another store's"
+                f"position {position} was lost in a failover, or belongs to another store"
             )
 
     async def ping(self) -> None:

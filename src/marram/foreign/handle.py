@@ -367,4 +367,4 @@ async def _check_reached(keys: Keys, position: Position, at_least: Position | No
     if wanted.sequence > position.sequence or not (
         wanted.epoch == position.epoch or is_of_an_earlier_epoch
     ):
-        raise Behind(f"the newest position is {position}, and {wanted} is not")
+        raise Behind(f"the store has not reached {wanted}: its newest position is {position}")

@@ -169,11 +169,11 @@ def test_an_unreachable_server_is_reported_in_one_line(cli):
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        (["--requests", "5", "--seconds", "5"], "one of them"),
+        (["--requests", "5", "--seconds", "5"], "either a number of requests or"),
         (["--ycsb", "a", "--read-ratio", "1"], "--ycsb sets the mix"),
-        (["--size", "5-4"], "the smaller size comes first"),
+        (["--size", "5-4"], "the smaller size first"),
         (["--size", "big"], "neither a number of bytes"),
-        (["--processes", "3", "--clients", "2"], "every process has at least one client"),
+        (["--processes", "3", "--clients", "2"], "every process must have at least one client"),
         (["--connect", "h:1", "--durability", "none"], "for a temporary server"),
         (["--connect", "ftp://h"], "ftp://"),
         (["--connect", "h:1", "--connect", "h:1"], "names a server twice"),

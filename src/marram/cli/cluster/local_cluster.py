@@ -147,7 +147,7 @@ class LocalCluster:
         if (self._directory / VERSION).exists():
             return f"{self._directory} holds the store of one server"
         if (self._directory / f"node{len(self.addresses) + 1}").exists():
-            return f"{self._directory} is of more servers than {len(self.addresses)}"
+            return f"{self._directory} holds the data of more than {len(self.addresses)} servers"
         return ""
 
     def await_ready(self) -> str:

@@ -265,7 +265,9 @@ def _ask_any(server: Target, shard_id: str = "") -> Json:
             continue
         if shard_id in ("", found["groups"][0]["id"]):
             return found
-        failure = ConnectionLost(f"the server at {node.address} is of another shard or cluster")
+        failure = ConnectionLost(
+            f"the server at {node.address} belongs to another shard or cluster"
+        )
     assert failure is not None, "a target has a host"
     raise failure
 

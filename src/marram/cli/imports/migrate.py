@@ -132,7 +132,7 @@ def migrate(
     if own is not None and codec is not None:
         raise click.UsageError("--value is for other stores; marram's values are copied unchanged")
     if table is not None and kind != "sqlitedict":
-        raise click.UsageError(f"--table is for sqlitedict, and SOURCE is of {kind}")
+        raise click.UsageError(f"--table is for sqlitedict, but SOURCE is a {kind} store")
     if tags is not None and (kind != "diskcache" or not tags):
         raise click.UsageError("--tags is for diskcache, and needs a prefix such as 'tags/'")
     values = None if codec is None else value_codec(codec)

@@ -215,7 +215,7 @@ def _database(url: RedisUrl, given: str | None, keyspace: int | None) -> int | N
     if given is None:
         number = url.database
     elif given != _ALL and not (given.isascii() and given.isdigit() and len(given) < 10):
-        raise click.BadParameter("a number, or all", param_hint="'--db'")
+        raise click.BadParameter("the database must be a number, or all", param_hint="'--db'")
     else:
         number = None if given == _ALL else int(given)
         if url.database not in (None, number):

@@ -83,9 +83,9 @@ def parse_redis_url(text: str) -> RedisUrl:
     except ValueError:
         raise InvalidArgument(_malformed(text)) from None
     if "://" not in text:
-        raise InvalidArgument(f"there is no such file, and a URL starts with {_FORMS}")
+        raise InvalidArgument(f"there is no such file, and a URL must start with {_FORMS}")
     if parts.scheme not in (*_PLAIN, *_TLS, *_UNIX):
-        raise InvalidArgument(f"the URL starts with {_FORMS}")
+        raise InvalidArgument(f"the URL must start with {_FORMS}")
     is_path = parts.scheme in _UNIX
     named = [query.pop("db")] if "db" in query else []
     if not is_path and parts.path not in ("", "/"):
@@ -93,7 +93,7 @@ def parse_redis_url(text: str) -> RedisUrl:
     if parts.fragment or query or len(named) > 1 or not all(map(_NUMBER.fullmatch, named)):
         raise InvalidArgument(_malformed(text))
     if is_path and (parts.hostname or len(parts.path) < 2):
-        raise InvalidArgument("a socket's URL is unix:///path/of/the/socket")
+        raise InvalidArgument("a socket's URL must be unix:///path/of/the/socket")
     return RedisUrl(
         host=parts.hostname or "localhost",
         port=DEFAULT_PORT if port is None else port,

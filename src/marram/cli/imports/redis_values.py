@@ -65,7 +65,9 @@ def value_of(type_: int, reply: Any) -> bytes | None:
             return op(ADD, [half for m, s in pairs for half in (score_bytes(float(s)), m)])
         return op(PUSH_TAIL if type_ == LIST else ADD, reply)
     except (TypeError, ValueError, LookupError, OverflowError) as error:
-        raise ProtocolError(f"a Redis does not answer {reply!r:.60}") from error
+        raise ProtocolError(
+            f"Redis's reply for a collection is malformed: {reply!r:.60}"
+        ) from error
 
 
 def _stream(reply: Any) -> Iterator[bytes]:

@@ -39,7 +39,7 @@ _ALL: Final = 2**31 - 1  # a limit that means all jobs
 
 def _checked_name(context: click.Context, parameter: click.Parameter, name: str) -> str:
     if not name or name != name.encode(errors="replace").decode():
-        raise click.BadParameter("a queue's name is text in UTF-8, and not empty")
+        raise click.BadParameter("a queue's name must be text in UTF-8, and not empty")
     return name
 
 

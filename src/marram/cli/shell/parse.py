@@ -154,7 +154,7 @@ def _double_quoted(line: str, start: int) -> Word:
         if escape == "x":
             digits = line[at + 2 : at + 4]
             if len(digits) != 2 or not _HEX.issuperset(digits):
-                raise BadLine("\\x is followed by two hexadecimal digits", at)
+                raise BadLine("\\x must be followed by two hexadecimal digits", at)
             value.append(int(digits, 16))
             at += 4
         elif escape in _ESCAPES:

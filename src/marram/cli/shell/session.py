@@ -133,7 +133,7 @@ class Session:
             [b"REPLY", b"OFF"],
             [b"REPLY", b"SKIP"],
         ):
-            raise InvalidArgument("the shell needs its replies")
+            raise InvalidArgument("CLIENT REPLY must stay ON: the shell needs its replies")
         if name == "PUT":
             args = put_command(args)
         elif name == "DELETE":

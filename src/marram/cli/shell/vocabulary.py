@@ -169,7 +169,7 @@ def scan_range(args: Sequence[bytes]) -> Range:
         elif option in (b"START", b"STOP", b"LIMIT", b"PREFIX"):
             operand = next(words, None)
             if operand is None:
-                raise InvalidArgument(f"{option.decode()} is followed by a value")
+                raise InvalidArgument(f"{option.decode()} must be followed by a value")
             if option == b"START":
                 start = operand
             elif option == b"STOP":
@@ -188,7 +188,7 @@ def scan_range(args: Sequence[bytes]) -> Range:
 
 def _limit(text: bytes) -> int:
     if not text.isdigit() or len(text) > 9 or not 1 <= int(text) <= MAX_ROWS:
-        raise InvalidArgument(f"LIMIT is a whole number from 1 to {MAX_ROWS}")
+        raise InvalidArgument(f"LIMIT must be a whole number from 1 to {MAX_ROWS}")
     return int(text)
 
 

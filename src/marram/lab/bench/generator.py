@@ -94,15 +94,13 @@ class Load:
 
     def __post_init__(self) -> None:
         if (self.requests is None) == (self.seconds is None):
-            raise InvalidArgument(
-                "a load ends after a number of requests or of seconds: one of them"
-            )
+            raise InvalidArgument("a load must have either a number of requests or of seconds")
         if self.clients < self.processes or self.processes < 1 or self.depth < 1:
             raise InvalidArgument(
-                "every process has at least one client, and one request in flight"
+                "every process must have at least one client, and one request in flight"
             )
         if self.requests is not None and 0 < self.requests < self.processes:
-            raise InvalidArgument("every process has at least one request")
+            raise InvalidArgument("every process must have at least one request")
         for name in ("requests", "seconds", "rate"):
             value = getattr(self, name)
             if value is not None and value <= 0:

@@ -83,7 +83,7 @@ class Histogram:
         percent: from 0 to 100. Returns 0 if nothing was recorded.
         """
         if not 0 <= percent <= 100:
-            raise InvalidArgument(f"a percentile is 0 .. 100, not {percent}")
+            raise InvalidArgument(f"a percentile must be 0 .. 100, not {percent}")
         wanted = max(1, -int(-self.count * percent // 100))
         seen = 0
         for _, high, count in self.buckets():
@@ -116,17 +116,19 @@ class Histogram:
         made = cls()
         try:
             if given["sub_bits"] != _SUB_BITS:
-                raise InvalidArgument("a histogram with other buckets than this version's")
+                raise InvalidArgument("the histogram has other buckets than this version's")
             for name in ("count", "total", "minimum", "maximum"):
                 setattr(made, name, int(given[name]))
             for index, count in given["buckets"]:
                 if not 0 <= index < _BUCKETS or count < 1:
-                    raise InvalidArgument("a histogram has a bucket that cannot be")
+                    raise InvalidArgument(
+                        "the histogram has a bucket with an invalid index or count"
+                    )
                 made._counts[index] += count
         except InvalidArgument:
             raise
         except (KeyError, TypeError, ValueError) as error:
-            raise InvalidArgument(f"this is no histogram: {error!r}") from error
+            raise InvalidArgument(f"the histogram is malformed: {error!r}") from error
         if sum(made._counts) != made.count:
             raise InvalidArgument("a histogram's buckets do not sum up to its count")
         return made

@@ -48,7 +48,7 @@ def make_chooser(name: str, count: int, theta: float, random: Random) -> Chooser
         return Latest(count, theta, random)
     if name == "sequential":
         return Sequential(count)
-    raise InvalidArgument(f"a distribution is one of {', '.join(DISTRIBUTIONS)}, not {name!r}")
+    raise InvalidArgument(f"a distribution must be one of {', '.join(DISTRIBUTIONS)}, not {name!r}")
 
 
 class Uniform:

@@ -61,5 +61,5 @@ def parse_endpoint(text: str, password: str = "") -> Endpoint:
     if not _PORT.search(rest.partition("?")[0].rpartition("@")[2]):
         target = replace(target, port=port)
     if target.keyspace and protocol != "resp":
-        raise InvalidArgument(f"{scheme}:// reaches keyspace 0 alone")
+        raise InvalidArgument(f"{scheme}:// reaches only keyspace 0")
     return Endpoint(protocol, target)

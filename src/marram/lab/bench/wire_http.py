@@ -59,7 +59,7 @@ class HttpWire:
     def scan(self, key: bytes, count: int) -> bytes:
         """GET /v1/kv?start=KEY. Raises InvalidArgument if `count` exceeds _PAGE_MAX."""
         if count > _PAGE_MAX:
-            raise InvalidArgument(f"a page has at most {_PAGE_MAX} records, not {count}")
+            raise InvalidArgument(f"a page must have at most {_PAGE_MAX} records, not {count}")
         query = b"start=%b&limit=%d" % (_segment(key), count)
         return b"GET /v1/kv?%b HTTP/1.1\r\n%b\r\n" % (query, self._head)
 
@@ -110,7 +110,9 @@ def _read_head(data: bytes, start: int, stop: int) -> tuple[bytes, int]:
     """Return a response's status and the length of its body. Raises ProtocolError."""
     head, length = _HEAD.match(data, start), _LENGTH.search(data, start, stop)
     if head is None or length is None:
-        raise ProtocolError(f"{data[start : start + 32]!r} begins no response with a length")
+        raise ProtocolError(
+            f"{data[start : start + 32]!r} does not begin a response with a Content-Length"
+        )
     return head[1], int(length[1])
 
 

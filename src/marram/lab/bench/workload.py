@@ -67,15 +67,15 @@ class Workload:
 
     def __post_init__(self) -> None:
         if min(self.shares) < 0 or abs(sum(self.shares) - 1) > 1e-9:
-            raise InvalidArgument(f"the shares of a workload sum up to 1, not {self.shares}")
+            raise InvalidArgument(f"the shares of a workload must sum up to 1, not {self.shares}")
         if self.records < 1:
-            raise InvalidArgument("a workload has at least one record")
+            raise InvalidArgument("a workload must have at least one record")
         if self.distribution not in DISTRIBUTIONS:
-            raise InvalidArgument(f"a distribution is one of {', '.join(DISTRIBUTIONS)}")
+            raise InvalidArgument(f"a distribution must be one of {', '.join(DISTRIBUTIONS)}")
         if not 0 <= self.size_min <= self.size_max <= 64 << 20:
-            raise InvalidArgument("a value has 0 bytes to 64 MiB, and the smaller size comes first")
+            raise InvalidArgument("value sizes must be 0 bytes to 64 MiB, the smaller size first")
         if not 1 <= self.scan_max <= 1000:
-            raise InvalidArgument("a scan asks for 1 to 1000 records")
+            raise InvalidArgument("a scan must ask for 1 to 1000 records")
 
     @property
     def shares(self) -> tuple[float, ...]:

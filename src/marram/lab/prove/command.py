@@ -146,7 +146,7 @@ def _check_plan(plan: Plan) -> None:
         raise click.UsageError(f"{plan.system} always syncs: name other systems for --durability")
     if plan.rate * plan.seconds > _OPERATIONS_MAX:
         raise click.UsageError(
-            f"a run may have {_OPERATIONS_MAX:,} operations: lower --rate or --seconds"
+            f"a run must have at most {_OPERATIONS_MAX:,} operations: lower --rate or --seconds"
         )
 
 

@@ -95,9 +95,11 @@ class Plan:
 
     def __post_init__(self) -> None:
         if self.keys < SEEK_ROWS or self.rounds < 1:
-            raise InvalidArgument(f"at least {SEEK_ROWS} keys and 1 round")
+            raise InvalidArgument(f"a comparison must have at least {SEEK_ROWS} keys and 1 round")
         if min(self.reads, self.cold_reads, self.seeks) < 1 or self.sync_puts < THREADS:
-            raise InvalidArgument(f"at least one of each, and {THREADS} synced puts")
+            raise InvalidArgument(
+                f"reads, cold_reads and seeks must be at least 1, and sync_puts at least {THREADS}"
+            )
 
     def quick(self) -> Plan:
         """Return a plan with a tenth of the work, in one round."""

@@ -82,9 +82,9 @@ class Plan:
         if not 1 <= self.replicas <= REPLICAS_MAX:
             raise InvalidArgument(f"1 to {REPLICAS_MAX} replicas can be measured")
         if min(self.rounds, self.clients, self.catch_up) < 1:
-            raise InvalidArgument("rounds, clients and missed writes are at least 1")
+            raise InvalidArgument("rounds, clients and missed writes must be at least 1")
         if min(self.rate, self.seconds, self.lag_seconds) <= 0:
-            raise InvalidArgument("rate and seconds are above 0")
+            raise InvalidArgument("rate and seconds must be above 0")
         unknown = set(self.parts) - set(PARTS)
         if unknown:
             known = ", ".join(PARTS)

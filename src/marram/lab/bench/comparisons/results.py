@@ -40,16 +40,18 @@ def check(result: Any) -> dict[str, Any]:
     if not isinstance(result, dict) or "marram_bench" not in result:
         raise InvalidArgument("this is not a result of marram bench")
     if result["marram_bench"] != FORMAT:
-        raise InvalidArgument(f"a result of format {result['marram_bench']}; this reads {FORMAT}")
+        raise InvalidArgument(
+            f"the result has format {result['marram_bench']}; this release reads {FORMAT}"
+        )
     kind = result.get("kind")
     if kind not in MEMBERS:
-        raise InvalidArgument(f"a result of an unknown kind, {kind!r}")
+        raise InvalidArgument(f"the result has an unknown kind, {kind!r}")
     for name in ("about", "settings", *MEMBERS[kind]):
         if name not in result:
-            raise InvalidArgument(f"a result of kind {kind!r} without {name!r}")
+            raise InvalidArgument(f"a result of kind {kind!r} must have {name!r}")
     missing = [name for name in ABOUT if name not in result["about"]]
     if missing:
-        raise InvalidArgument(f"a result that does not say its {', '.join(missing)}")
+        raise InvalidArgument(f"the result does not say its {', '.join(missing)}")
     return result
 
 
