@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from marram.api.client.tls import Tls
 from marram.api.client.url import Target
 from marram.errors import ConnectionLost, InvalidArgument, ServerError
 from marram.lab.bench.generator import Load, Measured, run_fill, run_load
@@ -190,9 +191,10 @@ def test_shares_add_up_to_the_load():
     assert not any(one.fill for one in shares)
 
 
-def test_a_load_and_what_it_measured_survive_json():
+@pytest.mark.parametrize("tls", [None, Tls(ca="/ca.pem")])
+def test_a_load_and_what_it_measured_survive_json(tls):
     load = load_of(
-        Endpoint("http", Target("h", 1, password="p")), MIXED, requests=None, seconds=2.5
+        Endpoint("http", Target("h", 1, password="p", tls=tls)), MIXED, requests=None, seconds=2.5
     )
     assert Load.from_json(json.loads(json.dumps(load.as_json()))) == load
     measured = Measured(seconds=1.5, errors=2, last_error="x", unsent=3)

@@ -26,7 +26,7 @@ from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from typing import Any
 
-from marram.api.client.tls import arguments, reason
+from marram.api.client.tls import Tls, arguments, reason
 from marram.api.client.url import Target
 from marram.errors import ConnectionLost, InvalidArgument, ServerError
 from marram.lab.bench.driver import (
@@ -142,6 +142,7 @@ class Load:
         target = dict(given["endpoint"]["target"])
         del target["address"]  # Target computes it from the other fields
         target["others"] = tuple(map(tuple, target["others"]))
+        target["tls"] = target["tls"] and Tls(**target["tls"])
         endpoint = Endpoint(given["endpoint"]["protocol"], Target(**target))
         workload = Workload.from_json(given["workload"])
         return cls(**{**given, "endpoint": endpoint, "workload": workload})
