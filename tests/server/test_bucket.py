@@ -411,11 +411,3 @@ def test_a_late_backup_is_one_of_the_servers_problems(
         assert report.count("it is late") == 1
         goes_on.set()
         until(lambda: not problems())
-
-
-def test_a_primary_warns_that_a_restore_at_its_start_defeats_its_ack_level(
-    tmp_path: Path, objects: Unreliable, caplog: pytest.LogCaptureFixture
-) -> None:
-    for min_acks in (0, 1):
-        with serving(tmp_path, restore_from=URL, min_acks=min_acks):
-            assert ("roll back acknowledged writes" in caplog.text) == bool(min_acks)

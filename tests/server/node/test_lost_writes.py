@@ -183,3 +183,39 @@ def test_a_new_primary_serves_once_a_replica_of_another_store_is_emptied() -> No
     net.world("b", "a")
     net.advance(1000)
     assert keys_of(primary) == reasons(primary) == []
+
+
+@pytest.mark.parametrize("disk", ["empty", "snapshot"])
+@pytest.mark.parametrize("event", ["none", "promotion", "new replica"])
+def test_a_primary_that_has_lost_a_write_never_reports_it_as_missing(disk: str, event: str) -> None:
+    net = Net()
+    snapshot = snapshot_and_later_writes(net, 1)
+    replica = net.worlds["b"]
+    if event == "promotion":
+        replica.client()("REPLICAOF", "NO", "ONE")
+        net.settle()
+        replica.client()("REPLICAOF", "a", "1000")
+    machine = snapshot if disk == "snapshot" else MemoryEnv(seed=1)
+    primary = net.world("a", machine=machine, min_acks=1)
+    for tick in range(30):
+        assert "NOREPLICAS" in str(primary.client()("GET", "later")), tick
+        if event == "new replica" and tick == 20:
+            net.world("c", "a")
+        net.advance(100)
+    assert primary.node.replication.problems.why_not_ready(for_reads=True)
+    assert not primary.node.replication.is_leading
+    assert keys_of(replica) == [b"early", b"later"]
+
+
+@pytest.mark.parametrize("order", ["abc", "bac", "bca"])
+def test_a_new_installation_starts_in_any_order(order: str) -> None:
+    net = Net()
+    for name in order:
+        if primary := net.worlds.get("a"):
+            assert "NOREPLICAS" in str(primary.client()("GET", "k"))
+        net.world(name, "" if name == "a" else "a", min_acks=2)
+        net.advance(1500)
+    primary = net.worlds["a"]
+    assert keys_of(primary) == reasons(primary) == []
+    net.stop("b")
+    assert keys_of(primary) == [], "it stays confirmed"

@@ -100,9 +100,8 @@ class Replication(ServerRole):
     @property
     def is_leading(self) -> bool:
         """Whether this node leads, and the store's `committed` is final. Any thread may ask."""
-        return not (
-            self.is_replica or self.deposed_by or self.read_refusal or self.redirects_clients
-        )
+        is_unsure = self.read_refusal and not self.may_be_new
+        return not (self.is_replica or self.deposed_by or is_unsure or self.redirects_clients)
 
     @property
     def redirects_clients(self) -> bool:

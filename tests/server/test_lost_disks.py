@@ -1,0 +1,147 @@
+"""A primary with --min-acks, --backup-to and --restore-from starts without its directory."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from http.client import HTTPConnection
+from pathlib import Path
+from shutil import copytree, rmtree
+from typing import Any
+
+import pytest
+
+from marram.foundation.protocol.replies import OK
+from tests.server.serving import DEADLINE_S, Running
+from tests.server.test_bucket import ask, figures, until
+from tests.server.test_replication import Servers
+
+pytestmark = pytest.mark.slow
+
+BOTH, ONLY_EARLY = [b"v", b"v"], [b"v", None]
+
+
+class Site(Servers):
+    """Containers whose home is one bucket. A primary uploads only when it begins and stops."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self.bucket = directory / "bucket"
+        self.bucket.mkdir()
+
+    def container(self, of: Running | str = "", **options: Any) -> Running:
+        """Start a server with an empty disk."""
+        url = f"file://{self.bucket}"
+        home = {"backup_to": url, "restore_from": url, "backup_every": "1h", "min_acks": 1}
+        return self.start(str(len(self.named)), of, **home | options)
+
+    def pair(self) -> tuple[Running, Running]:
+        """A primary and its replica with the keys `early` and `late`. The bucket lacks `late`."""
+        primary = self.container()
+        replica = self.container(primary)
+        until(lambda: ask(primary, b"SET", b"early", b"v") == OK)
+        assert not primary.server.node.upkeep.backups.continuous.upload_now()
+        assert ask(primary, b"SET", b"late", b"v") == OK
+        until(lambda: values(replica) == BOTH)
+        return primary, replica
+
+    def crash(self, primary: Running) -> None:
+        """Stop a primary, and undo its last upload."""
+        before = copytree(self.bucket, self.bucket.with_name("before"))
+        primary.stop()
+        rmtree(self.bucket)
+        before.rename(self.bucket)
+
+    def check_goes_on(self, primary: Running, replica: Running, expected: list[Any]) -> None:
+        """Both servers and the bucket have these values, and get a further write."""
+        until(lambda: ask(primary, b"SET", b"next", b"v") == OK)
+        until(lambda: ask(replica, b"GET", b"next") == b"v")
+        assert values(primary) == values(replica) == expected
+        primary.stop()
+        assert not primary.server.has_failed
+        restored = self.container(min_acks=0)
+        assert values(restored) == expected and ask(restored, b"GET", b"next") == b"v"
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    with closing(Site(tmp_path)) as made:
+        yield made
+
+
+def values(running: Running) -> Any:
+    return ask(running, b"MGET", b"early", b"late")
+
+
+def follow(replica: Running, primary: Running) -> None:
+    host, port = primary.address("frame")
+    assert "OK" in ask(replica, b"REPLICAOF", host.encode(), b"%d" % port).text
+
+
+def check_refuses(primary: Running, replica: Running) -> None:
+    """The primary serves nothing, before and after it meets the replica, which keeps its writes."""
+    assert "NOREPLICAS" in str(values(primary))
+    follow(replica, primary)
+    until(lambda: "writes_missing" in str(figures(primary)["server"]["problems"]))
+    assert "NOREPLICAS" in str(values(primary))
+    assert values(replica) == BOTH
+
+
+def test_a_new_primary_passes_the_probes_for_which_its_replicas_may_wait(site: Site) -> None:
+    primary = site.container(http_port=0)
+    for query, status in {"": 503, "?reads=true": 200, "?leader=true&reads=true": 200}.items():
+        with closing(HTTPConnection(*primary.address("http"), timeout=DEADLINE_S)) as probe:
+            probe.request("GET", f"/readyz{query}")
+            assert probe.getresponse().status == status, query
+    assert "NOREPLICAS" in str(values(primary))
+    site.check_goes_on(primary, site.container(primary), [None, None])
+
+
+@pytest.mark.parametrize("side", ["replica", "primary"])
+def test_after_a_crash_the_operator_chooses_a_side(site: Site, side: str) -> None:
+    old, replica = site.pair()
+    site.crash(old)
+    new = site.container()
+    check_refuses(new, replica)
+    chosen, other = (replica, new) if side == "replica" else (new, replica)
+    assert ask(chosen, b"REPLICAOF", b"NO", b"ONE") == OK
+    follow(other, chosen)
+    site.check_goes_on(chosen, other, BOTH if side == "replica" else ONLY_EARLY)
+
+
+@pytest.mark.parametrize("is_uploaded", [True, False])
+def test_overlapping_containers_lose_no_write(site: Site, is_uploaded: bool) -> None:
+    old, replica = site.pair()
+    if is_uploaded:
+        assert not old.server.node.upkeep.backups.continuous.upload_now()
+    new = site.container()
+    old.stop()
+    assert not old.server.has_failed
+    if not is_uploaded:
+        check_refuses(new, replica)
+        new.stop()
+        new = site.container()
+    follow(replica, new)
+    site.check_goes_on(new, replica, BOTH)
+
+
+@pytest.mark.parametrize("seeds_replica", [True, False])
+def test_the_bucket_alone_brings_all_servers_back(site: Site, seeds_replica: bool) -> None:
+    old, replica = site.pair()
+    replica.stop()
+    site.crash(old)
+    new = site.container()
+    replica = site.container(new) if seeds_replica else site.container(new, restore_from="")
+    site.check_goes_on(new, replica, ONLY_EARLY)
+
+
+def test_one_start_without_min_acks_discards_the_positions_of_lost_writes(site: Site) -> None:
+    old, replica = site.pair()
+    lost = b"%d-%d" % tuple(ask(old, b"POSITION"))
+    replica.stop()
+    site.crash(old)
+    site.container(min_acks=0).stop()
+    new = site.container()
+    site.container(new)
+    until(lambda: ask(new, b"SET", b"next", b"v") == OK)
+    assert "NOPOSITION" in str(ask(new, b"WAITPOS", lost, b"1000"))
