@@ -109,13 +109,15 @@ def _of_primary(replication: ServerRole) -> Iterator[Problem]:
     if replication.refused_replicas:  # without --min-acks they would be rolled back
         advice = _advice_for_lost_writes(replication)
     if replication.deposed_by:
-        yield Problem(
-            "deposed",
-            f"this primary was deposed: another server began epoch {replication.deposed_by}",
+        advice = (
             "Make it a replica of the new primary with `marram follow`; if no other server has "
-            "taken writes, run `marram promote` here",
+            "taken writes, run `marram promote` here"
         )
-    elif replication.read_refusal:
+        text = f"this primary was deposed: another server began epoch {replication.deposed_by}"
+        yield Problem("deposed", text, advice)
+        if replication.read_refusal:
+            yield Problem("commit_unknown", replication.read_refusal, advice)
+    elif replication.read_refusal and not replication.may_be_new:
         yield Problem("commit_unknown", replication.read_refusal, advice)
     elif replication.write_refusal.startswith("NOREPLICAS"):
         yield Problem("too_few_replicas", replication.write_refusal, advice)
