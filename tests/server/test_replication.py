@@ -218,6 +218,24 @@ def gated(servers: Servers, **options: Any) -> tuple[Running, GatedEnv]:
     return primary, env
 
 
+@pytest.mark.parametrize("durability", ["interval", "none"])
+def test_only_the_disk_level_waits_for_the_sync_of_a_replica_with_less_durability(
+    servers: Servers, durability: str
+) -> None:
+    primary, env = servers.start("p"), GatedEnv()
+    replica = servers.start("r", primary, env, durability=durability, interval_ms=60_000)
+    until(lambda: info(primary)["min_acks_good_replicas"] == "1")
+    env.close_gate()
+    with primary.connect() as client:
+        for _ in range(3):
+            client.ask(b"INCR", b"n")
+            assert client.ask(b"WAIT", b"1", WAIT_MS) == 1
+            caught_up(primary, replica)
+        assert client.ask(b"WAITAOF", b"0", b"1", b"20") == [1, 0]
+        env.open_gate()
+        assert client.ask(b"WAITAOF", b"0", b"1", WAIT_MS) == [1, 1]
+
+
 def test_min_acks_holds_writers_and_readers_until_the_replicas_disk_has_it(
     servers: Servers,
 ) -> None:

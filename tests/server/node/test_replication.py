@@ -1035,7 +1035,7 @@ def test_the_messages_of_a_full_copy_are_cut_by_bytes(net: Net, engine: str, mon
 
 @pytest.mark.parametrize("name", "ab")
 @pytest.mark.parametrize("durability", ["sync", "none"])
-def test_either_end_warns_if_its_durability_weakens_ack_levels(
+def test_a_primary_warns_if_its_durability_weakens_ack_levels(
     net: Net, name: str, durability: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     options = {"a": {}, "b": {}, name: {"durability": durability}}
@@ -1043,4 +1043,4 @@ def test_either_end_warns_if_its_durability_weakens_ack_levels(
     assert "--durability sync" not in caplog.text
     net.world("b", "a", options=options["b"])
     net.settle()
-    assert caplog.text.count("--durability sync") == (durability != "sync")
+    assert caplog.text.count("--durability sync") == (name == "a" and durability != "sync")

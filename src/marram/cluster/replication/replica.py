@@ -222,7 +222,7 @@ class Follower:
     def _reset_stream(self, tip: Mark) -> None:
         self.tip: Mark = tip
         """The last batch that was accepted."""
-        self._received = self._durable = 0
+        self._received = self._durable = self._acked_received = 0
         self._synced = 0  # as the shell reported it, which may be before it calls appended()
         self._stream = 0  # how many messages of the stream have arrived
         self._taken = self._consumed = self._acked_bytes = 0
@@ -375,6 +375,11 @@ class Follower:
         while self._appending and self._appending[0][0] <= last:
             self._consumed += self._appending.popleft()[1]
         return self._ack_durable(now_ns) or self._maybe_ack(now_ns)
+
+    def written(self, now_ns: int) -> list[Effect]:
+        """The store serves its batches before their sync, so acknowledge them as received now."""
+        is_news = self.state is State.STREAMING and self._received > self._acked_received
+        return [self._ack(now_ns)] if is_news else []
 
     def synced(self, last: int, now_ns: int) -> list[Effect]:
         """Batches up to this one survive a power cut."""
@@ -650,7 +655,7 @@ class Follower:
 
     def _ack(self, now_ns: int) -> Send:
         self._heartbeat_due_ns = now_ns + self._options.heartbeat_ns
-        self._acked_bytes = self._consumed
+        self._acked_bytes, self._acked_received = self._consumed, self._received
         return Send(Ack(self._received, self._durable, self._consumed))
 
     # -- private: the end --------------------------------------------------------------------------

@@ -71,15 +71,17 @@ def _waitaof(context: Context, args: Args) -> Answer:
     if context.in_transaction:
         return [0, 0]
     position = context.session.depends_on
+
+    def with_local(count: int) -> Answer:
+        if context.node.store.options.durability == "sync":
+            # Replicas only get what is synced here, so a replica that has the write proves that.
+            return [int(count > 0 or upkeep.all_synced), count]
+        if not num_local:
+            return [0, count]
+        return upkeep.wait_synced(timeout_ms, lambda synced: [int(synced), count])
+
     if num_replicas:
-        # Replicas only get what is on this disk, so one that has it proves that it is synced here.
-        return waits.wait_replicas(
-            position,
-            num_replicas,
-            timeout_ms,
-            lambda count: [int(count > 0 or upkeep.all_synced), count],
-            on_disk=True,
-        )
+        return waits.wait_replicas(position, num_replicas, timeout_ms, with_local, on_disk=True)
     return upkeep.wait_synced(
         timeout_ms, lambda synced: [int(synced), waits.count(position, on_disk=True)]
     )

@@ -35,7 +35,7 @@ class Waits:
         position: int,
         replicas: int,
         timeout_ms: int,
-        answer: Callable[[int], Reply],
+        answer: Callable[[int], Answer],
         *,
         on_disk: bool,
     ) -> Answer:
@@ -50,7 +50,7 @@ class Waits:
         deferred = Deferred()
 
         def on_done(verdict: Verdict) -> None:
-            self._node.settle(deferred, answer(verdict.replicas))
+            self._node.upkeep.settle_with(deferred, answer(verdict.replicas))
 
         end = self._replication.levels.wait(position, wanted, level, timeout_ms, on_done)
         if not deferred.done:
