@@ -38,13 +38,22 @@ def test_a_missed_level_is_reported_wherever_the_write_is_in_a_pipeline(primary:
             assert client.ask(b"SET", b"k", b"later") == OK
 
 
-def test_a_write_that_misses_its_level_still_invalidates_caches(primary: Running) -> None:
+def test_a_push_is_lost_only_together_with_its_connection(primary: Running) -> None:
     with (
         primary.connect() as writer,
         primary.connect() as direct,
         primary.connect() as redirected,
         primary.connect() as target,
+        primary.connect() as subscriber,
+        primary.connect() as bystander,
     ):
+        writer.ask(b"HELLO", b"3")
+        writer.ask(b"CONFIG", b"SET", b"notify-keyspace-events", b"K$")
+        subscriber.ask(b"SUBSCRIBE", b"__keyspace@0__:k")
+        for unaffected in (writer, bystander):
+            unaffected.ask(b"SUBSCRIBE", b"news")
+        assert direct.ask(b"PUBLISH", b"news", b"earlier") == 2
+        assert "earlier" in str(writer.reply()) and "earlier" in str(bystander.reply())
         direct.ask(b"HELLO", b"3")
         direct.ask(b"CLIENT", b"TRACKING", b"ON")
         target_id = b"%d" % target.ask(b"CLIENT", b"ID")
@@ -55,8 +64,8 @@ def test_a_write_that_misses_its_level_still_invalidates_caches(primary: Running
         writer.ask(b"ACKS", b"1", b"TIMEOUT", b"50")
         assert "OUTCOMEUNKNOWN" in str(writer.ask(b"SET", b"k", b"new"))
         assert writer.ask(b"GET", b"k") == b"new"
-        for notified in (direct, target):
-            assert "invalidate" in str(notified.ask(b"PING"))
+        assert direct.rest() == target.rest() == subscriber.rest() == b""
+        assert bystander.ask(b"PING") == [b"pong", b""]
 
 
 def test_no_write_in_a_random_pipeline_is_acknowledged_without_its_level(primary: Running) -> None:

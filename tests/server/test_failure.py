@@ -187,3 +187,15 @@ def test_the_store_can_be_reopened_with_what_was_acknowledged(tmp_path: Path) ->
     with serving(tmp_path) as running, running.connect() as client:
         assert client.ask(b"EXISTS", *(b"k%d" % number for number in range(100))) == 100
         assert client.ask(b"SET", b"k", b"v") == OK
+
+
+def test_a_subscriber_is_disconnected_if_its_message_fails_with_the_log(
+    failing: tuple[Running, FaultyEnv],
+) -> None:
+    running, env = failing
+    with running.connect() as writer, running.connect() as subscriber:
+        writer.ask(b"CONFIG", b"SET", b"notify-keyspace-events", b"K$")
+        subscriber.ask(b"SUBSCRIBE", b"__keyspace@0__:k")
+        env.add(Fault("sync_data", "*logfile*", times=None))
+        assert in_doubt(writer.ask(b"SET", b"k", b"v"))
+        assert subscriber.rest() == b""

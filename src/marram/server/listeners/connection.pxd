@@ -6,6 +6,16 @@ from marram.server.commit cimport Committer, PendingReplies
 from marram.storage.store.commit.positions cimport LogPositions
 
 
+@cython.final
+cdef class _Held:
+    cdef readonly bytes data
+    cdef readonly long long position
+    cdef readonly long long heartbeat
+    cdef readonly Py_ssize_t replies
+    cdef readonly long long earliest
+    cdef readonly bint may_have_push
+
+
 cdef class Connection(PendingReplies):
     cdef readonly Session session
     cdef object _registry
@@ -32,6 +42,7 @@ cdef class Connection(PendingReplies):
     cdef Py_ssize_t _sure_pieces
     cdef Py_ssize_t _sure_replies
     cdef bint _flushing
+    cdef bint _may_have_push
     cdef list _held
     cdef Py_ssize_t _held_bytes
     cdef Py_ssize_t _age_s
@@ -45,14 +56,13 @@ cdef class Connection(PendingReplies):
     cpdef bytes _too_many(self)
     cpdef _push(self, reply, long long position)
     cpdef _limits(self)
-    @cython.locals(held=list, first=tuple, position="long long", heartbeat="long long", data=bytes)
+    @cython.locals(held=list, first=_Held)
     cpdef release(self, long long committed)
-    @cython.locals(
-        held=list, parts=list, position="long long", heartbeat="long long", confirmed="long long",
-        data=bytes, size=Py_ssize_t,
-    )
+    cdef bint _may_send(self, _Held entry, long long committed)
+    @cython.locals(held=list, parts=list, entry=_Held, size=Py_ssize_t)
     cdef _write_held(self, long long committed)
     cpdef give_up(self, long long first, long long last)
+    cdef _replace_by_errors(self, _Held entry, str why)
 
     cpdef unsent_bytes(self)
 
@@ -67,6 +77,7 @@ cdef class Connection(PendingReplies):
     cdef _write_pieces(self, list pieces, Py_ssize_t size)
     cdef _write(self, bytes data)
 
+    @cython.locals(entry=_Held)
     cdef _hold(self, long long position, long long heartbeat, bytes data, Py_ssize_t replies)
     cdef _queue_push(self, bytes data, long long position)
     cpdef _resume(self, int reason)

@@ -10,6 +10,10 @@ position is committed; if it already is, and _held is empty, the reply skips _he
 which need no commit, wait up to SURE_WAIT_S for the rest of their pipeline, so that one send
 carries all of it.
 
+If a commit fails or times out, errors replace the replies that wait for it. No error can stand for
+a push, such as a notification or an invalidation. So a push is lost only together with its
+connection, as in Redis.
+
 A connection is three small state machines.
 
 1. Running. `stalled` is a set of reasons not to run requests. The connection runs while it is
@@ -43,6 +47,7 @@ both sides would wait for each other, so the connection reads on, up to a hard l
 
     state           event                                               next state
     open            close_when_sent(): QUIT, CLIENT KILL, idle          CLOSING
+    open            a held push is dropped                              CLOSING
     open            close_after_error(): a protocol error               DRAINING
     open            finish(): the server stops, or no longer leads      LAST
     open            finish() while DEFERRED; this unblocks the command  _is_finishing
@@ -190,6 +195,24 @@ class ConnectionRegistry:
             connection.tick()  # so each connection is ticked once a second
 
 
+class _Held:
+    """Encoded output that waits for its position to be committed, and its heartbeat confirmed.
+
+    replies: how many requests it answers.
+    earliest: the first position whose timeout fails it.
+    may_have_push: whether a push may be among the replies.
+    """
+
+    __slots__ = ("data", "earliest", "heartbeat", "may_have_push", "position", "replies")
+
+    data: bytes
+    position: int
+    heartbeat: int
+    replies: int
+    earliest: int
+    may_have_push: bool
+
+
 class Connection(PendingReplies):
     """What RESP and the framed protocol have in common. Subclasses parse, run and encode.
 
@@ -207,6 +230,7 @@ class Connection(PendingReplies):
         "_idle_s",
         "_is_encrypted",
         "_is_finishing",
+        "_may_have_push",
         "_node",
         "_out",
         "_out_bytes",
@@ -261,9 +285,9 @@ class Connection(PendingReplies):
         # The first so many pieces and replies of _out are sure, and do not fail with the commit.
         self._sure_pieces = self._sure_replies = 0
         self._flushing = False  # a _flush_pushes() is scheduled
-        # (position, heartbeat, bytes, number of replies, earliest position that fails them).
+        self._may_have_push = False  # in _out
         # waits_for_position and waits_for_heartbeat are those of the first entry that is not sure.
-        self._held: list[tuple[int, int, bytes, int, int]] = []
+        self._held: list[_Held] = []
         self._held_bytes = 0
         self._age_s = 0
         self._idle_s = 0
@@ -366,15 +390,15 @@ class Connection(PendingReplies):
         held = self._held
         first = held[0] if len(held) == 1 else None
         # HOT: a single entry, as for a client that does not pipeline
-        if first is not None and first[0] <= committed and first[1] <= self._committer.confirmed:
-            data = first[2]
+        if first is not None and self._may_send(first, committed):
             held.clear()
-            self._held_bytes -= len(data)
-            self._write(data)
+            self._held_bytes -= len(first.data)
+            self._write(first.data)
         else:
             self._write_held(committed)
         if held:
-            self.waits_for_position, self.waits_for_heartbeat = held[0][0], held[0][1]
+            first = held[0]
+            self.waits_for_position, self.waits_for_heartbeat = first.position, first.heartbeat
             self._committer.hold(self)
         if self.stalled & HELD and self._held_bytes <= HELD_HIGH_BYTES // 2:
             self._resume(HELD)
@@ -383,21 +407,23 @@ class Connection(PendingReplies):
 
     def send_sure(self) -> None:
         """Send the sure replies, if they still wait for the next ones: that commit is slow."""
-        if len(self._held) > 1 and self._held[0][:2] == (0, 0):
-            data = self._held.pop(0)[2]
+        if len(self._held) > 1 and self._held[0].position == self._held[0].heartbeat == 0:
+            data = self._held.pop(0).data
             self._held_bytes -= len(data)
             self._write(data)
+
+    def _may_send(self, entry: _Held, committed: int) -> bool:
+        return entry.position <= committed and entry.heartbeat <= self._committer.confirmed
 
     def _write_held(self, committed: int) -> None:
         held = self._held
         parts = []
         size = 0
-        confirmed = self._committer.confirmed
-        for position, heartbeat, data, _, _ in held:
-            if position > committed or heartbeat > confirmed:
+        for entry in held:
+            if not self._may_send(entry, committed):
                 break
-            size += len(data)
-            parts.append(data)
+            size += len(entry.data)
+            parts.append(entry.data)
         if parts:
             del held[: len(parts)]
             self._held_bytes -= size
@@ -405,30 +431,29 @@ class Connection(PendingReplies):
 
     def fail(self) -> None:
         """The log has failed: send the held replies, the uncommitted ones as errors."""
-        committed, confirmed = self._positions.committed, self._committer.confirmed
-        parts = [
-            data
-            if position <= committed and heartbeat <= confirmed
-            else self._unknown_outcome(replies)
-            for position, heartbeat, data, replies, _ in self._held
-        ]
-        self._held.clear()
-        self._held_bytes = 0
-        self._write(b"".join(parts))
-        self._resume(HELD)
-        self._close_if_done()
+        committed = self._positions.committed
+        for entry in self._held:
+            if not self._may_send(entry, committed):
+                self._replace_by_errors(entry, LOG_FAILED)
+        self.release(committed)
 
     def give_up(self, first: int, last: int) -> None:
         """Replace the held replies for positions [first, last] by errors, in the same order."""
         committed, confirmed = self._positions.committed, self._committer.confirmed
-        for at, (position, heartbeat, data, replies, earliest) in enumerate(self._held):
-            is_in_doubt = max(first, committed + 1) <= position or heartbeat > confirmed
-            if is_in_doubt and earliest <= last:
-                doubt = self._unknown_outcome(replies, STILL_REPLICATING)
-                self._held[at] = (0, 0, doubt, replies, 0)
-                self._held_bytes += len(doubt) - len(data)
-                self._node.tracking.output_dropped(self.session)
+        for entry in self._held:
+            is_in_doubt = max(first, committed + 1) <= entry.position or entry.heartbeat > confirmed
+            if is_in_doubt and entry.earliest <= last:
+                self._replace_by_errors(entry, STILL_REPLICATING)
         self.release(committed)
+
+    def _replace_by_errors(self, entry: _Held, why: str) -> None:
+        """Make a held entry say that the outcome is unknown, which needs no commit."""
+        errors = self._unknown_outcome(entry.replies, why)
+        self._held_bytes += len(errors) - len(entry.data)
+        entry.data = errors
+        entry.position = entry.heartbeat = 0
+        if entry.may_have_push:
+            self.close_when_sent()
 
     def leave(self) -> None:
         """Stop being a client, because a link between servers takes the transport over."""
@@ -599,8 +624,12 @@ class Connection(PendingReplies):
         self.transport.write(data)
 
     def _hold(self, position: int, heartbeat: int, data: bytes, replies: int) -> None:
-        earliest = min(position, self.session.first_with_acks or position)
-        self._held.append((position, heartbeat, data, replies, earliest))
+        # HOT: a call of __init__() would turn each of these numbers into a Python object.
+        entry = _Held.__new__(_Held)
+        entry.data, entry.replies, entry.may_have_push = data, replies, self._may_have_push
+        entry.position, entry.heartbeat = position, heartbeat
+        entry.earliest = min(position, self.session.first_with_acks or position)
+        self._held.append(entry)
         self._held_bytes += len(data)
         if self._held_bytes > HELD_HIGH_BYTES:
             self.stalled |= HELD
@@ -610,6 +639,7 @@ class Connection(PendingReplies):
         if self.transport.is_closing() or self.stalled & (DRAINING | FAREWELL):
             return
         self._add(data, position, 0)
+        self._may_have_push = True
         if not self._flushing:
             self._flushing = True
             self._registry.loop.call_soon(self._flush_pushes)
@@ -619,6 +649,7 @@ class Connection(PendingReplies):
     def _flush_pushes(self) -> None:
         self._flushing = False
         self.flush()
+        self._may_have_push = bool(self._out)
         self._close_if_done()
 
     def _resume(self, reason: int) -> None:

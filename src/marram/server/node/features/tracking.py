@@ -63,7 +63,6 @@ class Tracking:
         self._readers: dict[bytes, dict[int, None]] = {}  # the ids of the sessions that read a key
         self._items = 0  # the sum of their numbers
         self._ids: set[int] = set()  # of the open sessions that have tracking on, or once had
-        self._targets: set[Session] = set()  # the open sessions that were sent an invalidation
         # The changed keys that broadcast() is to send, their writer, and their position.
         self._changed: dict[bytes, None] = {}
         self._changed_by: Session | None = None
@@ -84,7 +83,6 @@ class Tracking:
 
     def drop(self, session: Session) -> None:
         """Forget a session that has ended."""
-        self._targets.discard(session)
         if session.id in self._ids:
             self._ids.remove(session.id)
             self.set(session, None)
@@ -168,14 +166,6 @@ class Tracking:
         for session, options in list(self.by_session.items()):
             self._send(session, options, None, position)
 
-    def output_dropped(self, target: Session) -> None:
-        """Invalidate a client's whole cache, because its dropped output may have had invalidations.
-
-        Their write may yet be committed. Until then, reads of its keys wait.
-        """
-        if target in self._targets:
-            self._send(target, TrackingOptions(redirect=target.id), None, 0)
-
     def broadcast(self) -> None:
         """Send the changed keys to the sessions in broadcast mode."""
         keys, self._changed = self._changed, {}
@@ -245,7 +235,6 @@ class Tracking:
             message = Push([b"message", _CHANNEL, keys])
         else:
             return
-        self._targets.add(target)
         node = self._node
         if target in (node.session, node.script_caller):  # the reply to its command comes first
             node.loop.call_soon_threadsafe(partial(target.push, message, position))
