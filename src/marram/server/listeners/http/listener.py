@@ -25,6 +25,7 @@ import asyncio
 import json
 import logging
 import socket
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -64,6 +65,7 @@ _SYNTAX_BYTES: Final = 1024  # of a request's head: its method, its version, col
 _PARSED_URL_BYTES: Final = 65_535  # httptools cannot parse longer URLs
 _PACE_BYTES: Final = 16 << 10  # this much progress restarts a request's timeout
 _UNREAD_FEED_S: Final = 3600  # as long as the node keeps an unread initial copy
+_STOP_POLL_S: Final = 0.05
 _PROBES_MAX: Final = 32  # connections above the limit
 _PROBE_PATHS: Final = (b"/livez", b"/readyz", b"/v1/health")
 _TOO_MANY: Final = (503, "too_many_connections", "too many HTTP connections; retry later")
@@ -113,7 +115,13 @@ class HttpListener(uvicorn.Server):
         """Stop accepting; return once running requests are answered, or have timed out."""
         self.should_exit = True
         await self._running
-        await self.shutdown(sockets=[self._sock])
+        stopping = asyncio.create_task(self.shutdown(sockets=[self._sock]))
+        while self._tls is not None and not stopping.done():
+            await asyncio.wait([stopping], timeout=_STOP_POLL_S)
+            for connection in list(self.server_state.connections):
+                if isinstance(connection, _Connection):
+                    connection.skip_goodbye()
+        await stopping
 
     def tick(self) -> None:
         """Check all connections for timeouts. Called every second."""
@@ -135,7 +143,7 @@ class _Connection(HttpToolsProtocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Accept a client, or refuse it if there are too many."""
         super().connection_made(transport)
-        sock = transport.get_extra_info("socket")
+        sock = self._sock = transport.get_extra_info("socket")
         set_options(sock, probe_s=self.probe_s, give_up_s=2 * self.probe_s)  # a watch is never idle
         self.parser = _Parser(self)
         self._refusal = (400, "bad_request", "this is not an HTTP request")
@@ -280,6 +288,20 @@ class _Connection(HttpToolsProtocol):
             self._is_ending = True
             self._waited_s = 0
             self.transport.write_eof()
+
+    def shutdown(self) -> None:
+        """The server stops: close now, or after the response that is due."""
+        # After a second close(), most methods of asyncio's TLS transport raise.
+        if not self.transport.is_closing():
+            super().shutdown()
+
+    def skip_goodbye(self) -> None:
+        """Stop waiting for the answer to TLS's close_notify, which an idle client never sends."""
+        if self.transport.is_closing() and not self.transport.get_write_buffer_size():
+            # The loop now reads an end of file, and closes once the encrypted bytes are out.
+            # abort() would drop those.
+            with suppress(OSError), self._sock.dup() as sock:
+                sock.shutdown(socket.SHUT_RD)
 
     def send_400_response(self, msg: str) -> None:
         """Refuse what the parser could not read, and close."""
