@@ -31,7 +31,6 @@ cdef class Connection(PendingReplies):
     cdef Py_ssize_t _unsent_before
     cdef bint _eof
     cdef bint _is_finishing
-    cdef bint _is_encrypted
     cdef list _todo
     cdef object _unread
     cdef list _out

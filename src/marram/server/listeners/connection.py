@@ -228,7 +228,6 @@ class Connection(PendingReplies):
         "_held",
         "_held_bytes",
         "_idle_s",
-        "_is_encrypted",
         "_is_finishing",
         "_may_have_push",
         "_node",
@@ -273,7 +272,6 @@ class Connection(PendingReplies):
         self._unsent_before = _RESUMED  # bytes in the transport's buffer when the timer was set
         self._eof = False
         self._is_finishing = False  # it closes after the deferred reply
-        self._is_encrypted = False
         self._todo: list[Any] = []  # requests that are parsed and not run, while stalled
         self._unread = bytearray()  # the bytes that arrived after them
         # Encoded replies, in pieces, that are not yet sent or held. They share one write.
@@ -324,7 +322,6 @@ class Connection(PendingReplies):
     def connection_made(self, transport: Transport) -> None:
         """Register a new client and open its session, or refuse it if there are too many."""
         self.transport = transport
-        self._is_encrypted = transport.get_extra_info("sslcontext") is not None
         registry = self._registry
         registry.accepted += 1
         is_full = len(registry.connections) >= self._node.settings.maxclients
@@ -368,12 +365,12 @@ class Connection(PendingReplies):
             self.handle_input(data)
 
     def eof_received(self) -> bool:
-        """The client sends no more; it still gets its replies."""
+        """The client sends no more; its requests still run, and get their replies without TLS."""
         self._eof = True
         if not self.stalled & CLOSING:
             self._end_wait()
         self._close_if_done()
-        return not self._is_encrypted  # TLS has no half-closed connections
+        return True
 
     def pause_writing(self) -> None:
         """The transport's buffer is full: the client reads slower than it sends requests."""

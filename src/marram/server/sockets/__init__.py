@@ -2,6 +2,7 @@
 
 transport.py    what a connection needs of its transport, and a transport of its connection
 paced.py        sends long writes in pieces, where the transport is one of asyncio's
+paced_tls.py    lets the requests that arrived before a TLS close run
 names.py        the addresses of other servers' names
 socket_info.py  a socket's addresses, and whether its client is still connected
 """

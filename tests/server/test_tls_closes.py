@@ -1,0 +1,103 @@
+"""How TLS connections end, on both event loops."""
+
+from __future__ import annotations
+
+import logging
+import ssl
+from collections.abc import Iterator
+from contextlib import suppress
+from http.client import HTTPResponse
+from pathlib import Path
+
+import pytest
+
+from marram.foundation.protocol.replies import OK
+from tests.server.serving import DEADLINE_S, Client, Running, serving, wire
+from tests.server.test_bucket import until
+from tests.server.test_tls import Office
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(params=["asyncio", "auto"])
+def running(
+    request: pytest.FixtureRequest, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> Iterator[Running]:
+    """A server whose stop fails the test if it waits for a connection."""
+    files = {f"tls_{name}": path for name, path in Office(tmp_path).issue("server").items()}
+    timeouts = {"shutdown_timeout_s": 2 * DEADLINE_S, "http_keepalive_s": 1}
+    with serving(tmp_path, http_port=0, loop=request.param, **files, **timeouts) as made:
+        yield made
+    assert not [each for each in caplog.get_records("call") if each.levelno >= logging.WARNING]
+
+
+def connect(running: Running, name: str = "resp") -> Client:
+    context = ssl.create_default_context(cafile=Path(running.server.directory).parent / "ca.pem")
+    client = running.connect(name)
+    client.socket = context.wrap_socket(client.socket, server_hostname="127.0.0.1")
+    return client
+
+
+def get(client: Client, path: bytes) -> HTTPResponse:
+    client.send(b"GET %b HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n" % path)
+    response = HTTPResponse(client.socket)
+    response.begin()
+    return response
+
+
+def send_and_close(running: Running, requests: bytes, *, notifies: bool) -> None:
+    """Return once the server has ended that session. notifies: send close_notify."""
+    with connect(running) as client:
+        client.ask(b"PING")
+        (connection,) = running.call(lambda server: list(server.clients.connections))
+        client.send(wire(b"CLIENT", b"REPLY", b"OFF") + requests)
+        if notifies:
+            with suppress(OSError):
+                client.socket.unwrap()
+    until(lambda: connection not in running.server.clients.connections)
+
+
+@pytest.mark.parametrize("notifies", [False, True])
+def test_all_commands_that_arrived_before_a_close_run(running: Running, notifies: bool) -> None:
+    # The server stops reading behind SAVE, so the end of a long pipeline is still encrypted.
+    key = b"n" * 1000
+    increment = wire(b"INCR", key)
+    for requests in (increment, (wire(b"SAVE") + increment * 200) * 6):
+        send_and_close(running, requests, notifies=notifies)
+        with connect(running) as reader:
+            assert int(reader.ask(b"GETDEL", key)) == requests.count(increment)
+        until(lambda: not running.server.clients.connections)
+
+
+@pytest.mark.parametrize("notifies", [False, True])
+def test_a_command_that_blocks_ends_a_closed_connection(running: Running, notifies: bool) -> None:
+    increments = wire(b"INCR", b"n") * 1100
+    send_and_close(running, increments + wire(b"BLPOP", b"l", b"0") + increments, notifies=notifies)
+    with connect(running) as reader:
+        assert reader.ask(b"GET", b"n") == b"1100"
+
+
+def test_a_client_that_leaves_without_its_long_replies_is_forgotten(running: Running) -> None:
+    with connect(running) as client:
+        assert client.ask(b"SET", b"k", bytes(5 << 20)) == OK
+        client.send(wire(b"GET", b"k") * 5)
+        client.read(1)
+    until(lambda: not running.server.clients.connections)
+
+
+def test_a_stop_waits_for_an_https_response_but_for_no_idle_connection(running: Running) -> None:
+    with connect(running) as client:
+        assert client.ask(b"SET", b"k", bytes(9 << 20)) == OK
+    with (
+        connect(running, "http") as timed_out,
+        connect(running, "http") as idle,
+        connect(running, "http") as slow,
+    ):
+        assert get(timed_out, b"/livez").read() and timed_out.rest() == b""
+        response = get(slow, b"/v1/kv/k")
+        assert get(idle, b"/livez").read()
+        running.call(lambda server: server.request_stop())
+        (listener,) = running.server._request_listeners
+        until(lambda: len(listener.server_state.connections) == 1)
+        assert len(response.read()) > 12 << 20
+        running.stop()
