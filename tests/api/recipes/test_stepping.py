@@ -226,7 +226,12 @@ def test_a_queue_can_be_looked_at_during_an_exclusive_transaction(tmp_path, face
 
 
 def test_a_queue_can_be_looked_at_while_too_few_replicas_are_connected(tmp_path):
-    with serving(tmp_path, min_acks=1) as running, marram.connect(url_of(running)) as db:
+    options = {"min_acks": 1, "frame_port": 0}
+    with serving(tmp_path, **options) as running, marram.connect(url_of(running)) as db:
+        role = running.server.node.replication
+        with serving(tmp_path / "replica", replica_of="{}:{}".format(*running.address("frame"))):
+            until(lambda: not role.read_refusal, "the replica")
+        until(lambda: role.write_refusal, "the end of the link")
         assert db.queue("x").counts() == (0, 0, 0, 0)
         assert db.queue("x").take(timeout=0) is None
         with pytest.raises(marram.NoReplicas):
