@@ -27,6 +27,7 @@ from marram.cluster.replication.messages import (
     Rows,
     SnapshotBegin,
     SnapshotEnd,
+    Syncs,
     Welcome,
 )
 from marram.storage.store.history import Mark
@@ -59,6 +60,7 @@ ONE_OF_EACH: list[Message] = [
     SnapshotEnd(5, 0xFFFFFFFF),
     Offer(7, 1 << 20, True, False),
     Demand(True, 300),
+    Syncs(True),
     Refusal(Code.SELF, 3, "a server cannot be its own replica"),
 ]
 
@@ -78,6 +80,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(Agreed, st.none() | st.integers(0, MARKS_MAX - 1)),
     st.just(Preparing()),
     st.builds(Offer, u64, u64, st.booleans(), st.booleans()),
+    st.builds(Syncs, st.booleans()),
     st.builds(Demand, st.booleans(), u64),
     st.just(Ready()),
     st.builds(Ack, u64, u64, u64),

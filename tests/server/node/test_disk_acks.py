@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
+
 import marram
 from marram.cluster.replication.acks import Level
 from tests.depth import SEED, deep
@@ -25,7 +27,10 @@ def test_a_replica_is_counted_only_for_what_it_has_synced(engine: str) -> None:
     role, client = primary.node.replication, primary.client()
     net.settle()
     for turn in range(deep(200)):
+        if rng.random() < 0.3:
+            client("ACKS", 1)
         client("INCR", "n")
+        net.advance(rng.choice((0, 0, 60)))
         for step in range(rng.randrange(1, 6)):
             net.step()
             role.pusher.push()
@@ -56,3 +61,28 @@ def test_waitaof_counts_only_the_disks_that_have_the_write() -> None:
         client("WAITAOF", local, 1, 0)
         net.advance(200)
         assert client.result() == [local, 1] == [on_disk(primary), on_disk(replica)]
+
+
+@pytest.mark.parametrize("waiter", ["none", "min_acks", "ACKS", "WAITAOF", "an older primary"])
+def test_a_replica_syncs_between_its_ticks_only_if_something_may_wait(
+    waiter: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if waiter == "an older primary":
+        monkeypatch.setattr("marram.cluster.replication.primary.SYNCS_VERSION", 2)
+    net = Net()
+    primary = net.world("a", min_acks=int(waiter == "min_acks"))
+    replica, client = net.world("b", "a", options=UNSYNCED), primary.client()
+    net.advance(200)
+    for is_asked in (True, False):
+        if is_asked and waiter == "ACKS":
+            client("ACKS", 1)
+        client("INCR", "n")
+        net.advance(20)
+        if is_asked and waiter == "WAITAOF":
+            client("WAITAOF", 0, 1, 0)
+        net.advance(20)
+        is_awaited = waiter in ("min_acks", "an older primary") or (is_asked and waiter != "none")
+        assert replica.store.last == primary.store.last
+        assert (on_disk(replica) == primary.store.last) == is_awaited
+        net.advance(60)
+        assert on_disk(replica) == primary.store.last

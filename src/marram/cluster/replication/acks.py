@@ -143,6 +143,13 @@ class AckRules:
         """
         return not self.is_bounded or self._reached >= self.since
 
+    @property
+    def awaits_disks(self) -> bool:
+        """Whether `need` or a wait asks for the disks of replicas."""
+        if self.need and self.level is Level.ON_DISK:
+            return True
+        return any(heap and level is Level.ON_DISK for (_, level), heap in self._asked.items())
+
     def count(self, sequence: int, level: Level) -> int:
         """How many connected replicas have `sequence` at a level."""
         index = level - 1

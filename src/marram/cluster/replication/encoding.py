@@ -148,6 +148,7 @@ _LAYOUTS: Final = (
     _Layout(22, messages.Rows, number=U32, payload=REST),
     _Layout(23, messages.SnapshotEnd, lists=U32, checksum=U32),
     _Layout(24, messages.Demand, is_needed=FLAG, data_bytes=U64),
+    _Layout(25, messages.Syncs, are_awaited=FLAG),
     # From either.
     _Layout(32, Refusal, code=one_of(Code), epoch=U64, text=TEXT),
     # Between the members of a cluster.

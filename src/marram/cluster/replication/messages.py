@@ -19,7 +19,9 @@ from marram.storage.store.history import Mark
 VERSION: Final = 1
 """The oldest version of the protocol that this module speaks."""
 OFFERS_VERSION: Final = 2
-"""The newest. It adds Offer and Demand, which the shells handle (server/replication/room.py)."""
+"""It adds Offer and Demand, which the shells handle (server/replication/room.py)."""
+SYNCS_VERSION: Final = 3
+"""The newest. It adds Syncs, which the shells handle too."""
 
 ID_BYTES: Final = 16
 NONCE_BYTES: Final = 16
@@ -280,6 +282,13 @@ class Demand:
     data_bytes: int
 
 
+@dataclass(frozen=True, slots=True)
+class Syncs:
+    """Says whether a write or a client waits for the replica's disk. At first none does."""
+
+    are_awaited: bool
+
+
 # -- from either end -------------------------------------------------------------------------------
 
 
@@ -303,6 +312,7 @@ FromUpstream = (
     | Rows
     | SnapshotEnd
     | Demand
+    | Syncs
     | Refusal
 )
 Message = FromReplica | FromUpstream

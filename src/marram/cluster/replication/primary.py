@@ -63,7 +63,7 @@ from marram.cluster.replication.flow import Throttle, Window
 from marram.cluster.replication.lag import Lag, Timeline, UpstreamStatus
 from marram.cluster.replication.messages import (
     NO_STORE,
-    OFFERS_VERSION,
+    SYNCS_VERSION,
     VERSION,
     Ack,
     Agreed,
@@ -213,11 +213,11 @@ class ReplicaFeed:
         self.heard_ns = now_ns
         if self._handshake.is_challenged or self.phase is Phase.CLOSED:
             return self._refuse(Code.MALFORMED, "a second greeting")
-        self.version = min(hello.newest, OFFERS_VERSION)
+        self.version = min(hello.newest, SYNCS_VERSION)
         if self.version < max(hello.oldest, VERSION):
             return self._refuse(
                 Code.UNKNOWN_VERSION,
-                f"versions {hello.oldest} to {hello.newest}; this one speaks 1 to {OFFERS_VERSION}",
+                f"versions {hello.oldest} to {hello.newest}; this one speaks 1 to {SYNCS_VERSION}",
             )
         if hello.run_id == self._host.run_id:
             return self._refuse(Code.SELF, "a server cannot be its own replica")

@@ -66,7 +66,7 @@ from marram.cluster.replication.messages import (
     GREETING_FRAME_BYTES,
     MESSAGE_OVERHEAD_BYTES,
     NO_STORE,
-    OFFERS_VERSION,
+    SYNCS_VERSION,
     VERSION,
     Ack,
     Agreed,
@@ -201,6 +201,8 @@ class Follower:
         """The newest sequence that the upstream has reported."""
         self.heard_ns: int = 0
         """When the upstream's last bytes arrived."""
+        self.are_syncs_awaited: bool = False
+        """What Syncs last said on this link. It is True if the upstream is too old to say."""
         self.links: int = 0
         self.full_syncs: int = 0
         self._node_id = node_id
@@ -253,7 +255,7 @@ class Follower:
         self._reset_stream(own.newest)
         self._handshake = Handshake(self._run_id)
         self.state = State.GREETING
-        return [Send(self._handshake.hello(nonce, OFFERS_VERSION))]
+        return [Send(self._handshake.hello(nonce, SYNCS_VERSION))]
 
     def receive(self, message: FromUpstream, now_ns: int) -> list[Effect]:
         """Handle a message of the upstream."""
@@ -431,12 +433,13 @@ class Follower:
         return [Connect()]
 
     def _challenged(self, message: Challenge, now_ns: int) -> list[Effect]:
-        if not VERSION <= message.version <= OFFERS_VERSION:
-            text = f"version {message.version}; this replica speaks 1 to {OFFERS_VERSION}"
+        if not VERSION <= message.version <= SYNCS_VERSION:
+            text = f"version {message.version}; this replica speaks 1 to {SYNCS_VERSION}"
             return self._refuse(Code.UNKNOWN_VERSION, text, now_ns)
         if message.run_id == self._run_id:
             return self._refuse(Code.SELF, "a server cannot be its own replica", now_ns)
         self._handshake.challenged(message)
+        self.are_syncs_awaited = message.version < SYNCS_VERSION
         if self.has_password and not message.parameters:
             text = "the upstream has no password, and this replica was given one"
             return self._refuse(Code.WRONG_PASSWORD, text, now_ns)

@@ -25,12 +25,14 @@ from marram.cluster.replication.messages import (
     GREETING_FRAME_BYTES,
     NUMBER_MAX,
     OFFERS_VERSION,
+    SYNCS_VERSION,
     Code,
     Demand,
     Hello,
     Message,
     Offer,
     Refusal,
+    Syncs,
 )
 from marram.cluster.replication.primary import Phase, ReplicaFeed, encode_rows
 from marram.errors import Error, LogGone
@@ -113,6 +115,7 @@ class ReplicaConnection:
         self.offer: Offer | None = None
         self.offered_until: int = 0  # the LogFiles.written_bytes() at which that is used up
         self._is_needed: bool | None = None  # as the replica was told
+        self._are_syncs_awaited = False  # likewise
         self._upstream = upstream
         self._transport = transport
         self._is_member = node.is_member
@@ -209,6 +212,13 @@ class ReplicaConnection:
         if is_needed != self._is_needed and self.feed.version >= OFFERS_VERSION:
             self._is_needed = is_needed
             self.do([fx.Send(Demand(is_needed, self._store.live_bytes()))])
+
+    def await_syncs(self, are_awaited: bool) -> None:
+        """Tell the replica whether anything waits for its disk, if that is news."""
+        is_news = are_awaited != self._are_syncs_awaited
+        if is_news and self.is_tail and self.feed.version >= SYNCS_VERSION:
+            self._are_syncs_awaited = are_awaited
+            self.do([fx.Send(Syncs(are_awaited))])
 
     def tick(self, now_ns: int) -> None:
         """Tick the machine if its deadline has come."""

@@ -45,7 +45,7 @@ class Waits:
         """
         if self._replication.is_replica:
             raise CommandError("ERR WAIT cannot be used with replica instances")
-        level = Level.ON_DISK if on_disk else Level.RECEIVED
+        level = self._begin_level(on_disk)
         wanted = min(replicas, self._node.settings.replication.max_replicas + 1)
         deferred = Deferred()
 
@@ -110,9 +110,17 @@ class Waits:
                 self._replication.hooks.give_up(position, position)
 
         timeout_ms = wish.timeout_ms or self._node.settings.replication.ack_timeout_ms
-        level = Level.ON_DISK if wish.on_disk else Level.RECEIVED
+        level = self._begin_level(wish.on_disk)
         self._replication.levels.hold(position, wish.replicas, level, timeout_ms, on_done)
         self._node.depend_on(position)
+
+    def _begin_level(self, on_disk: bool) -> Level:
+        """Return the level of a new wait, and have the replicas sync at once if it needs that."""
+        if not on_disk:
+            return Level.RECEIVED
+        for link in self._replication.replica_connections:
+            link.await_syncs(True)  # until a tick finds no such wait
+        return Level.ON_DISK
 
     def wait_position(
         self, epoch: int, sequence: int, timeout_ms: int, answer: Callable[[bool], Reply]
