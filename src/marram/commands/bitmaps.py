@@ -208,7 +208,7 @@ ROWS: Final = (
         "key offset value:integer",
         "Sets or clears one bit of a string, growing it with zeros where needed.",
         since="2.2.0",
-        complexity="O(N) for a string of N bytes; the log gets one byte",
+        complexity="O(1), amortized; interpreted, O(N) for a string of N bytes",
         access="RW access update",
         events="setbit",
     ),

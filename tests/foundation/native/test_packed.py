@@ -335,12 +335,26 @@ def test_a_long_string_is_written_into_if_nobody_else_has_it() -> None:
         assert (found, hash(found)) == (wanted, hash(wanted))
         assert hash(found) != before
         del found
-        assert not packed.overwrite(b"k", 4998, b"new"), "it would grow"
+        assert not packed.overwrite(b"k", 5118, b"new"), "it would exceed its capacity"
         assert packed.overwrite(b"k", 4997, b"new")
         assert packed.deadline(b"k") == deadline_ms
     packed.put(b"k", Held(b"x" * 5000, 0, 3))
     assert not packed.overwrite(b"k", 0, b"new"), "it is no string"
     assert not packed.overwrite(b"none", 0, b"new")
+
+
+@pytest.mark.skipif(compiled.state() != "compiled", reason="the fallback copies each time")
+def test_a_growing_string_is_copied_eight_times_for_each_doubling() -> None:
+    packed, model, copies = Packed(Held), bytearray(b"x" * 1024), 0
+    packed.put(b"k", bytes(model))
+    while len(model) < 64 * 1024:
+        model += b"\0\0\0\0\0new"
+        if not packed.overwrite(b"k", len(model) - 3, b"new"):
+            packed.put(b"k", bytes(model))
+            copies += 1
+        assert packed.data_bytes == 1 + len(model)
+        assert packed.get(b"k") == model
+    assert copies == 8 * 6
 
 
 def test_long_keys_have_all_the_room_they_need() -> None:

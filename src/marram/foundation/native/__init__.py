@@ -33,6 +33,7 @@ Five of the .pyx files are built from parts. Each part is a .pxd of inline C, wi
                   placed.pxd  sorting new items for a bulk insert into the tree
                   heap.pxd    the heap of deadlines
                   map.pxd     all of these together
+                  strings.pxd changing a long string in place
     elements.pyx  pieces.pxd  the layout of one element
                   many.pxd    the hash table of a large collection
                   scores.pxd  the score order of a large sorted set

@@ -211,8 +211,11 @@ class Packed:
     def overwrite(self, key: bytes, offset: int, data: bytes) -> bool:
         """Write `data` into a string in place, if the string is long and only the map refers to it.
 
-        The string's length does not change. False means that nothing was changed, and the caller
-        must put() a new string. The fallback always returns False, because bytes are immutable.
+        The string may grow up to its capacity, and a gap is filled with zeros. There are eight
+        capacities for each doubling of the length, so appending takes amortized constant time.
+
+        False means that nothing was changed, and the caller must put() a new string. The fallback
+        always returns False, because bytes are immutable.
         """
         return False
 

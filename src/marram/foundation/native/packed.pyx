@@ -31,6 +31,7 @@ from marram.foundation.native.map cimport (
     Map, empty_slab, find_again, find_item, free_slice, give, new_map, show,
 )
 from marram.foundation.native.slabs cimport Slab, free_item, is_sparse, made
+from marram.foundation.native.strings cimport capacity_of, is_unshared, lengthened, write_into
 from marram.foundation.native.table cimport (
     SLOTS, Table, begin_loading, end_loading, enter, enter_soon, hash_of, hash_of_key, home_of,
     item_of, leave, likely, room_in, slot_of, slots_in, with_item,
@@ -41,22 +42,6 @@ from marram.foundation.native.tree cimport (
 )
 
 from marram.foundation.native.freeing import BACKLOG
-
-cdef extern from *:
-    """
-    #pragma GCC diagnostic push
-    #pragma GCC diagnostic ignored "-Wdeprecated-declarations"
-    /* Write in place, as CPython does with unshared bytes, and drop the cached hash. */
-    static void marram_write_into(PyObject* stored, size_t at, const char* data, size_t size) {
-        memcpy(PyBytes_AS_STRING(stored) + at, data, size);
-        ((PyBytesObject*)stored)->ob_shash = -1;
-    }
-    #pragma GCC diagnostic pop
-    """
-    void write_into "marram_write_into"(
-        PyObject* stored, size_t at, const char* data, size_t size
-    ) noexcept
-    Py_ssize_t Py_REFCNT(PyObject* stored) noexcept
 
 cdef extern from "Python.h":
     int PyGC_Disable()
@@ -377,15 +362,24 @@ cdef class Packed:
         cdef Item* item = _find(self._map, key)
         if item == NULL or item.type or not item.flags & IS_EXTERNAL:
             return False
-        return Py_REFCNT(external_of(item).value) == 1 and stop <= external_of(item).size
+        return is_unshared(external_of(item).value) and stop <= capacity_of(size_of(item))
 
     cpdef bint overwrite(self, bytes key, Py_ssize_t offset, bytes data) except -1:
-        if not self.overwrites(key, offset + PyBytes_GET_SIZE(data)):
+        cdef Py_ssize_t stop = offset + PyBytes_GET_SIZE(data)
+        cdef Item* item
+        cdef External stored
+        if not self.overwrites(key, stop):
             return False
-        write_into(
-            external_of(_find(self._map, key)).value, offset, PyBytes_AS_STRING(data),
-            PyBytes_GET_SIZE(data),
-        )
+        item = _find(self._map, key)
+        stored = external_of(item)
+        if stop > stored.size:
+            stored.value = lengthened(stored.value, stop, capacity_of(stop))
+            if stored.value == NULL:
+                return False
+            self.data_bytes += stop - stored.size
+            stored.size = stop
+            memcpy(value_of(item), &stored, sizeof(External))
+        write_into(stored.value, offset, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
         return True
 
     cpdef append_many(self, list keys, values):

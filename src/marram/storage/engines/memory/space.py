@@ -368,16 +368,19 @@ class Space(Keyspace):
 
     def patch(self, key: bytes, offset: int, data: bytes, sequence: int, pinned: int) -> None:
         """Overwrite a string from `offset` on, zero-filling a gap."""
-        if (pinned < 0 or not self._is_needed(key)) and self.map.overwrite(key, offset, data):
-            return
-        self.put(key, patched(self.map.get(key), offset, data), sequence, pinned)
+        if not (self.may_overwrite(key, pinned) and self.map.overwrite(key, offset, data)):
+            self.put(key, patched(self.map.get(key), offset, data), sequence, pinned)
 
     def patch_bytes(self, key: bytes, stop: int, pinned: int) -> int:
         """Estimate the bytes that patch() allocates at once, for data that ends at `stop`."""
-        if (pinned < 0 or not self._is_needed(key)) and self.map.overwrites(key, stop):
-            return 0
-        found = self.map.weigh(key)
-        return stop if found is None else max(stop, found[0])
+        size, _ = self.map.weigh(key) or (0, 0)
+        if self.may_overwrite(key, pinned) and self.map.overwrites(key, stop):
+            return max(0, stop - size)
+        return max(stop, size)
+
+    def may_overwrite(self, key: bytes, pinned: int) -> bool:
+        """Whether no snapshot can read the key's current value, so that it may change in place."""
+        return pinned < 0 or not self._is_needed(key) or self.changed_since(key, pinned)
 
     def edit_bytes(self, key: bytes, type_: int, ops_bytes: int, pinned: int) -> int:
         """Estimate the bytes that edit() allocates at once, besides those of the ops."""
