@@ -5,7 +5,7 @@ Threading: pure handlers (spec.py).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -28,12 +28,15 @@ from marram.commands.grammar import row
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, integer
 from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import ADD, REMOVE, SET, Set
+from marram.foundation.knobs import knob
 from marram.foundation.native.bulks import SET as AS_SET
-from marram.foundation.native.elements import NAMES
+from marram.foundation.native.elements import NAMES, Table
 from marram.foundation.protocol.replies import Reply, SetReply
 from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _LISTED_MAX: Final = 128  # SSCAN returns a set of up to this many members in one call
+# An intersection fetches this many members at a time, so that it can stop at its limit.
+_SLICE: Final = knob("commands.sets.slice", 128)
 
 
 _EMPTY: Final = Set(0)
@@ -113,19 +116,36 @@ def _union(sets: list[Set]) -> list[bytes]:
     return list(dict.fromkeys(member for set_ in sets for member in set_.names()))
 
 
-def _intersection(sets: list[Set]) -> list[bytes]:
-    found, *others = sorted(sets, key=lambda set_: set_.count())
-    members = found.names()
-    for set_ in others:
-        members = [member for member in members if set_.has(member)]
-    return members
+def intersection(sets: Sequence[Table], limit: int = 0) -> list[bytes]:
+    """The members that all sets have; at most `limit`, unless that is 0.
+
+    Only the smallest set is walked, so the sizes of the others do not matter.
+    """
+    smallest, *others = sorted(sets, key=lambda set_: set_.count())
+    found: list[bytes] = []
+    for start in range(0, smallest.count(), _SLICE):
+        members = smallest.names(start, start + _SLICE)
+        for set_ in others:
+            members = [member for member in members if set_.has(member)]
+        found += members
+        if 0 < limit <= len(found):
+            return found[:limit]
+    return found
 
 
-def _difference(sets: list[Set]) -> list[bytes]:
+def difference(sets: Sequence[Table]) -> list[bytes]:
+    """The members of the first set that no other one has.
+
+    Each further set costs its own size or that of the first set, whichever is smaller.
+    """
     members = sets[0].names()
+    excluded: set[bytes] = set()
     for set_ in sets[1:]:
-        members = [member for member in members if not set_.has(member)]
-    return members
+        if set_.count() < len(members):
+            excluded.update(set_.names())
+        else:
+            members = [member for member in members if not set_.has(member)]
+    return [member for member in members if member not in excluded]
 
 
 _Combine = Callable[[list[Set]], list[bytes]]
@@ -149,8 +169,7 @@ def sintercard(reader: KeyspaceReader, args: Args) -> Reply:
     if count > len(args) - 2:
         raise CommandError("ERR Number of keys can't be greater than number of args")
     keys, limit = args[2 : 2 + count], limit_of(args[2 + count :])
-    count = len(_intersection([_set_at(reader, key) for key in keys]))
-    return min(count, limit) if limit else count
+    return len(intersection([_set_at(reader, key) for key in keys], limit))
 
 
 def limit_of(rest: Args) -> int:
@@ -279,7 +298,7 @@ ROWS: Final[tuple[Command, ...]] = (
     ),
     _row(
         "sinter",
-        partial(_combined, combine=_intersection),
+        partial(_combined, combine=intersection),
         -2,
         "readonly",
         "key...",
@@ -288,7 +307,7 @@ ROWS: Final[tuple[Command, ...]] = (
     ),
     _row(
         "sdiff",
-        partial(_combined, combine=_difference),
+        partial(_combined, combine=difference),
         -2,
         "readonly",
         "key...",
@@ -308,7 +327,7 @@ ROWS: Final[tuple[Command, ...]] = (
     ),
     _row(
         "sinterstore",
-        partial(_stored, combine=_intersection),
+        partial(_stored, combine=intersection),
         -3,
         "denyoom write",
         "destination key...",
@@ -319,7 +338,7 @@ ROWS: Final[tuple[Command, ...]] = (
     ),
     _row(
         "sdiffstore",
-        partial(_stored, combine=_difference),
+        partial(_stored, combine=difference),
         -3,
         "denyoom write",
         "destination key...",

@@ -18,7 +18,7 @@ from marram.commands.grammar import row
 from marram.commands.scores import (
     score_of,
 )
-from marram.commands.sets import limit_of
+from marram.commands.sets import difference, intersection, limit_of
 from marram.commands.sorted_sets import items_of, pairs_reply
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, integer
 from marram.foundation.coding.batch import Batch
@@ -29,15 +29,22 @@ from marram.foundation.protocol.replies import Reply
 from marram.storage.store.keyspace_reader import KeyspaceReader
 
 
-def _scores_at(reader: KeyspaceReader, key: bytes) -> dict[bytes, float]:
-    """The scores of a sorted set by member; a plain set's are all 1. Raises WrongType."""
+def _set_at(reader: KeyspaceReader, key: bytes) -> SortedSet | Set:
+    """The sorted or plain set at a key, or an empty one if it is missing. Raises WrongType."""
     try:
-        zset: SortedSet | None = reader.collection(key, SORTED_SET)
-        pairs = [] if zset is None else zset.pairs(0, zset.count())
-        return {member: score for score, member in pairs}
+        found: SortedSet | Set | None = reader.collection(key, SORTED_SET)
     except WrongType:
-        members: Set = reader.collection(key, Set.type)
-        return dict.fromkeys(members.names(), 1.0)
+        found = reader.collection(key, Set.type)
+    return Set(0) if found is None else found
+
+
+def _pairs(set_: SortedSet | Set, members: list[bytes] | None) -> list[Pair]:
+    """These members of a set, or all for None, with their scores. A plain set's are all 1."""
+    if isinstance(set_, Set):
+        return [(1.0, member) for member in (set_.names() if members is None else members)]
+    if members is None:
+        return set_.pairs(0, set_.count())
+    return [(score, member) for member in members if (score := set_.score(member)) is not None]
 
 
 def _combined(
@@ -48,7 +55,7 @@ def _combined(
     Return the sorted pairs, and whether WITHSCORES was given. Raises CommandError.
     """
     keys, rest = _input_keys(args, name)
-    sets, count = [_scores_at(reader, key) for key in keys], len(keys)
+    sets, count = [_set_at(reader, key) for key in keys], len(keys)
     kind = name.removesuffix("store")
     weights, aggregate, with_scores = [1.0] * count, b"SUM", False
     words = iter(rest)
@@ -82,17 +89,14 @@ def _input_keys(args: Args, name: str) -> tuple[Args, Args]:
 
 
 def _join(
-    kind: str, sets: list[dict[bytes, float]], weights: list[float], aggregate: bytes
+    kind: str, sets: list[SortedSet | Set], weights: list[float], aggregate: bytes
 ) -> dict[bytes, float]:
     if kind == "zdiff":
-        excluded = set[bytes]().union(*sets[1:])
-        return {member: score for member, score in sets[0].items() if member not in excluded}
+        return {member: score for score, member in _pairs(sets[0], difference(sets))}
     found: dict[bytes, float] = {}
-    common = set(sets[0]).intersection(*sets[1:]) if kind == "zinter" else None
-    for weight, scores in sorted(zip(weights, sets, strict=True), key=lambda part: len(part[1])):
-        for member, score in scores.items():
-            if common is not None and member not in common:
-                continue
+    common = intersection(sets) if kind == "zinter" else None
+    for weight, set_ in sorted(zip(weights, sets, strict=True), key=lambda part: part[1].count()):
+        for score, member in _pairs(set_, common):
             before, weighted = found.get(member), score * weight
             if before is None or kind == "zunion":  # ZINTER lets inf * 0 spoil the sum, as in Redis
                 weighted = _number(weighted)
@@ -123,10 +127,7 @@ def _join_stored(reader: KeyspaceReader, args: Args) -> Batch:
 def zintercard(reader: KeyspaceReader, args: Args) -> Reply:
     """ZINTERCARD numkeys key [key ...] [LIMIT limit]."""
     keys, rest = _input_keys(args[1:], "zintercard")
-    sets = [set(_scores_at(reader, key)) for key in keys]
-    limit = limit_of(rest)
-    count = len(set.intersection(*sets))
-    return min(count, limit) if limit else count
+    return len(intersection([_set_at(reader, key) for key in keys], limit_of(rest)))
 
 
 # -- rows ------------------------------------------------------------------------------------------
