@@ -32,7 +32,7 @@ class Awaited(NamedTuple):
     keys: Args
     type: int  # the type that the key's value must have (foundation/coding/entry.py)
     attempt: Callable[[KeyspaceReader, Args], Reply | Batch | Wait]  # an Attempt, or a step's
-    deleted_error: str = ""  # the error reply if such a key is deleted; "": keep waiting
+    group: bytes = b""  # the consumer group of an XREADGROUP
 
 
 class MustWait(Exception):

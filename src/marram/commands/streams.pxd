@@ -23,7 +23,7 @@ cdef class _Read:
     cpdef read(self, KeyspaceReader reader, keys)
 
 cpdef Stream stream_at(KeyspaceReader reader, bytes key)
-cdef _read_or_wait(KeyspaceReader reader, _Read wanted, attempt, str if_deleted=*)
+cdef _read_or_wait(KeyspaceReader reader, _Read wanted, attempt)
 cpdef long long wall_ms(KeyspaceReader reader) except? -1
 
 @cython.locals(at=Py_ssize_t, stream=Stream, wanted=bytes, last=bytes, made=bytes)

@@ -72,7 +72,6 @@ _NOT_IN_XREADGROUP: Final = (
     "this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would "
     "just return an empty result set."
 )
-_STREAM_DELETED: Final = "UNBLOCKED the stream key no longer exists"
 _GROUP_DELETED: Final = "NOGROUP the consumer group this client was blocked on no longer exists"
 
 
@@ -310,9 +309,7 @@ def _streams_keys(args: Args) -> list[int]:
     return list(range(at + 1, at + 1 + (len(args) - at - 1) // 2))
 
 
-def _read_or_wait(
-    reader: KeyspaceReader, wanted: _Read, attempt: Attempt, if_deleted: str = ""
-) -> Reply | Batch:
+def _read_or_wait(reader: KeyspaceReader, wanted: _Read, attempt: Attempt) -> Reply | Batch:
     reply = attempt(reader, wanted.keys)
     if reply is NULL_ARRAY and wanted.block_ms >= 0:
         firsts: dict[bytes, bytes] = {}  # a stream given twice is waited for once
@@ -320,7 +317,7 @@ def _read_or_wait(
             firsts.setdefault(key, id_)
         wanted.keys, wanted.ids = list(firsts), list(firsts.values())
         timeout = b"%.3f" % (wanted.block_ms / 1000)
-        raise MustWait(Awaited(wanted.keys, STREAM, attempt, if_deleted), timeout)
+        raise MustWait(Awaited(wanted.keys, STREAM, attempt, wanted.group), timeout)
     return reply
 
 
@@ -392,7 +389,7 @@ def xreadgroup(reader: KeyspaceReader, args: Args) -> Reply | Batch:
             changes += _delivery_changes(reader, key, group, names, ops, is_any=True)
         return Batch(ByKey(found), changes) if found else NULL_ARRAY
 
-    return _read_or_wait(reader, wanted, attempt, _STREAM_DELETED)
+    return _read_or_wait(reader, wanted, attempt)
 
 
 def _pending_after(group: Group, consumer: bytes, last: bytes, count: int) -> list[bytes]:

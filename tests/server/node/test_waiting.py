@@ -60,6 +60,34 @@ def test_nothing_waits_for_a_client_that_has_left(world: World, command: str) ->
     assert waiting is not None and waiting.done
 
 
+def test_each_group_serves_its_connected_consumers_in_order(world: World) -> None:
+    writer, reader = world.client(), world.client()
+    groups = {name: [world.client() for _ in range(9)] for name in "gh"}
+    for name, consumers in groups.items():
+        writer("XGROUP", "CREATE", "s", name, "$", "MKSTREAM")
+        for consumer in consumers:
+            consumer("XREADGROUP", "GROUP", name, "c", "BLOCK", 0, "STREAMS", "s", ">")
+    assert reader("XREAD", "BLOCK", 0, "STREAMS", "s", "1-1") is PENDING
+    for consumer in groups["g"][:5]:
+        consumer.session.is_connected = lambda: False
+
+    def answered(name: str) -> list[int]:
+        return [at for at, each in enumerate(groups[name]) if each.result() is not PENDING]
+
+    writer("XADD", "s", "1-1", "f", "v")
+    assert (answered("g"), answered("h"), reader.result()) == ([5], [0], PENDING)
+    writer("XGROUP", "SETID", "s", "h", "0")
+    assert (answered("g"), answered("h")) == ([5], [0, 1])
+    writer("XGROUP", "DESTROY", "s", "h")
+    assert all(each.result().text.startswith("NOGROUP") for each in groups["h"][2:])
+    writer("DEL", "s")
+    assert all(each.result().text.startswith("UNBLOCKED") for each in groups["g"][6:])
+    assert reader.result() is PENDING
+    writer("XADD", "s", "2-1", "f", "v")
+    assert reader.result() is not PENDING
+    assert not world.node.waiting.by_key
+
+
 def test_client_unblock_in_exec_keeps_the_position_that_the_reply_waits_for(world: World) -> None:
     writer, waiter, killer = world.client(), world.client(), world.client()
     assert waiter("BLPOP", "q", 0) is PENDING

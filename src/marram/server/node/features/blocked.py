@@ -6,6 +6,8 @@ which marks the awaited keys as ready. serve() then retries the blocked commands
 * Blocked clients are served right after the whole command, EXEC or script that added the elements,
   before any other command runs. Keys are served in the order in which they became ready, and the
   clients of one key in the order in which they blocked.
+* Each consumer group of a stream has a queue of its own. Serving a queue stops as soon as nothing
+  is left for it, so a write costs the same however many workers are idle.
 * A pop for a blocked client is a batch of its own, and the reply waits until that is committed. A
   reply that only reads waits for the batch that wrote the data.
 * A client that has timed out or disconnected pops nothing, even if the event loop has not reported
@@ -22,8 +24,10 @@ Threading: the node's thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from marram.commands.context import ANY_TYPE, Awaited
@@ -33,6 +37,7 @@ from marram.commands.steps import Wait
 from marram.foundation.coding.batch import (
     DELETE,
     DELETE_RANGE,
+    EDIT,
     EXPIRE,
     PUT,
     Batch,
@@ -42,6 +47,7 @@ from marram.foundation.coding.batch import (
 from marram.foundation.coding.entry import entry_of
 from marram.foundation.coding.queue_keys import key_to_wake
 from marram.foundation.coding.slots import Slots, slot_of
+from marram.foundation.coding.streams import NO_GROUP
 from marram.foundation.protocol.replies import NULL_ARRAY, ErrorReply, Reply
 from marram.server.node.clients import Resume
 from marram.server.node.deferred import UNBLOCKED, Answer, Deferred
@@ -57,6 +63,7 @@ from marram.server.node.state import Append, NodeState
 NO_MORE_WRITES: Final = (
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 )
+_STREAM_DELETED: Final = "UNBLOCKED the stream key no longer exists"
 _LONGEST_S: Final = 2**53 / 1000
 _PASS_ON_MS: Final = 20
 _ALARM_MAX_MS: Final = 3_600_000
@@ -79,8 +86,12 @@ class _Waiter:
         self.timer: Timer | None = None
 
 
+_Queue = OrderedDict[_Waiter, None]
+"""Waiters, oldest first. A plain dict would search for its first key past all deleted ones."""
+
+
 class BlockedCommands:
-    """The blocked commands. by_key: the queue of each awaited key; empty if none is blocked."""
+    """The blocked commands. by_key: the queues of each awaited key; empty if none is blocked."""
 
     def __init__(
         self,
@@ -93,17 +104,17 @@ class BlockedCommands:
     ) -> None:
         """on_change: called when a command blocks or is unblocked."""
         self._on_change = on_change
-        self._by_key: dict[KeyId, dict[_Waiter, None]] = {}
-        self.by_key: Mapping[KeyId, Mapping[_Waiter, None]] = self._by_key
+        # A key has a queue for each consumer group, and one under b"" for all other commands.
+        self._by_key: dict[KeyId, dict[bytes, _Queue]] = {}
+        self.by_key: Mapping[KeyId, object] = self._by_key
         self._by_session: dict[Session, _Waiter] = {}
-        self._fail_on_delete: dict[KeyId, int] = {}  # how many waiters fail if the key is deleted
         self._alarms: dict[KeyId, tuple[int, Timer]] = {}  # of the keys that steps wait for
         self._node = node
         self._notices = notices
         self._tracking = tracking
         self._append = append
         self._resume = resume
-        self._ready: dict[KeyId, None] = {}
+        self._ready: OrderedDict[KeyId, None] = OrderedDict()
         self._is_serving = False
 
     def wait_for(self, awaited: Awaited, timeout: bytes) -> Answer:
@@ -125,9 +136,8 @@ class BlockedCommands:
         waiter = _Waiter(session, awaited, self._notices.command)
         self._by_session[session] = waiter
         for key_id in waiter.key_ids:
-            self._by_key.setdefault(key_id, {})[waiter] = None
-            if awaited.deleted_error:
-                self._fail_on_delete[key_id] = self._fail_on_delete.get(key_id, 0) + 1
+            queues = self._by_key.setdefault(key_id, {})
+            queues.setdefault(awaited.group, OrderedDict())[waiter] = None
             if isinstance(reply, Wait):
                 self._set_alarm(key_id, reply.ms)
         if timeout_s:
@@ -142,8 +152,7 @@ class BlockedCommands:
         """Mark the awaited keys that these changes affect as ready. Call it before the write."""
         for change in changes:
             for key_id in affected_keys(change, self.by_key):
-                is_any_change = key_id in self._fail_on_delete or key_id in self._alarms
-                if is_any_change or change[0] not in _DELETIONS:
+                if key_id in self._alarms or self._may_unblock(change, key_id):
                     self._ready[key_id] = None
             key = key_to_wake(change[2]) if self._alarms and change[0] == PUT else None
             if key is not None and (change[1], key) in self._alarms:
@@ -162,11 +171,11 @@ class BlockedCommands:
         self._is_serving = True
         try:
             while self._ready:  # serving BLMOVE can make another key ready
-                key_id = next(iter(self._ready))
-                del self._ready[key_id]
-                for waiter in list(self.by_key.get(key_id, ())):
-                    if not self._serve(waiter, key_id[1]) and key_id not in self._fail_on_delete:
-                        break  # HOT: thousands may wait for one element
+                key_id, _ = self._ready.popitem(last=False)
+                for queue in list(self._by_key.get(key_id, {}).values()):
+                    for waiter in _in_order(queue):
+                        if not self._serve(waiter, key_id[1]):
+                            break
         finally:
             self._is_serving = False
             node.session, node.reply_position = before
@@ -209,8 +218,19 @@ class BlockedCommands:
 
     # -- private -----------------------------------------------------------------------------------
 
+    def _may_unblock(self, change: Change, key_id: KeyId) -> bool:
+        """Whether a change of a key may end the wait of a command other than a step."""
+        kind, _, _, ops, takes_away, _ = change
+        if kind in _DELETIONS:
+            # Only the consumers of a group get an error; other commands keep waiting.
+            return any(self._by_key[key_id])
+        if kind == EDIT and takes_away:
+            # A pop, a delivery or an XACK brings nothing new, but XGROUP DESTROY fails the group.
+            return ops is not None and ops[0] == NO_GROUP
+        return True
+
     def _serve(self, waiter: _Waiter, key: bytes) -> bool:
-        """Retry one blocked command. Return whether the next one may try too."""
+        """Retry one blocked command. Return whether the next one of its queue may try too."""
         user, (row, args) = waiter.session.user, waiter.command
         if not user.is_free and user.denies(row.command, args) is not None:
             self._forget(waiter)
@@ -233,7 +253,7 @@ class BlockedCommands:
             except Exception as error:
                 reply = ErrorReply(node.refusal(error))
         else:
-            reply = ErrorReply(awaited.deleted_error) if awaited.deleted_error else None
+            reply = ErrorReply(_STREAM_DELETED) if awaited.group else None
         if not isinstance(reply, Wait) and not _is_nothing(reply):
             self._forget(waiter)
             self._tracking.note_read(waiter.session, *waiter.command)
@@ -243,6 +263,8 @@ class BlockedCommands:
             wait_ms = reply.ms if isinstance(reply, Wait) else _PASS_ON_MS
             self._set_alarm((waiter.session.keyspace, key), wait_ms)
             return False
+        if awaited.group:
+            return not _is_nothing(reply)
         return is_step or stored is not None
 
     def _set_alarm(self, key_id: KeyId, wait_ms: int) -> None:
@@ -258,7 +280,8 @@ class BlockedCommands:
     def _ring(self, key_id: KeyId) -> None:
         """End the wait of a key's first step, unless it would only wait again. Write nothing."""
         del self._alarms[key_id]
-        node, waiter = self._node, next(iter(self._by_key[key_id]))
+        queue = next(iter(self._by_key[key_id].values()))
+        node, waiter = self._node, next(iter(queue))
         node.begin_turn()
         waiter.session.reader.begin(node.now_ms)
         found = None
@@ -286,17 +309,26 @@ class BlockedCommands:
             waiter.timer.cancel()
         del self._by_session[waiter.session]
         for key_id in waiter.key_ids:
-            if waiter.awaited.deleted_error:
-                self._fail_on_delete[key_id] -= 1
-                if not self._fail_on_delete[key_id]:
-                    del self._fail_on_delete[key_id]
-            waiters = self._by_key[key_id]
-            del waiters[waiter]
-            if not waiters:
+            queues, group = self._by_key[key_id], waiter.awaited.group
+            del queues[group][waiter]
+            if not queues[group]:
+                del queues[group]
+            if not queues:
                 del self._by_key[key_id]
                 if key_id in self._alarms:
                     self._alarms.pop(key_id)[1].cancel()
         self._on_change()
+
+
+def _in_order(queue: _Queue) -> Iterator[_Waiter]:
+    """Yield each waiter of a queue once, oldest first. The queue may change meanwhile.
+
+    The queue is copied in growing parts, because thousands may wait for one element.
+    """
+    seen: set[_Waiter] = set()
+    while waiters := [each for each in islice(queue, 2 * len(seen) + 2) if each not in seen]:
+        yield from filter(queue.__contains__, waiters)
+        seen.update(waiters)
 
 
 def _is_nothing(reply: Reply | Wait) -> bool:
