@@ -16,6 +16,7 @@ Threading: the node's thread; expired() from any thread.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -60,7 +61,11 @@ class Tracking:
         self._by_session: dict[Session, TrackingOptions] = {}
         self.by_session: Mapping[Session, TrackingOptions] = self._by_session
         self._node = node
-        self._readers: dict[bytes, dict[int, None]] = {}  # the ids of the sessions that read a key
+        # The sessions in broadcast mode, under each of their prefixes.
+        self._by_prefix: dict[bytes, dict[Session, TrackingOptions]] = {}
+        # The ids of the sessions that have read each key. trim() takes the oldest key, for which a
+        # plain dict would search past all deleted ones.
+        self._readers: OrderedDict[bytes, dict[int, None]] = OrderedDict()
         self._items = 0  # the sum of their numbers
         self._ids: set[int] = set()  # of the open sessions that have tracking on, or once had
         # The changed keys that broadcast() is to send, their writer, and their position.
@@ -70,6 +75,10 @@ class Tracking:
 
     def set(self, session: Session, options: TrackingOptions | None) -> None:
         """Turn tracking on for a session, or off with None. The keys that it has read are kept."""
+        for prefix in self._by_session.get(session, TrackingOptions()).prefixes:
+            del self._by_prefix[prefix][session]
+            if not self._by_prefix[prefix]:
+                del self._by_prefix[prefix]
         if options is None:
             session.modify_next(session.next_request._replace(caching=None))
             session.modify_running(session.request._replace(caching=None))
@@ -79,6 +88,8 @@ class Tracking:
         else:
             self._by_session[session] = options
             self._ids.add(session.id)
+            for prefix in options.prefixes:
+                self._by_prefix.setdefault(prefix, {})[session] = options
         self._on_change()
 
     def drop(self, session: Session) -> None:
@@ -103,11 +114,10 @@ class Tracking:
 
     def figures(self) -> dict[str, int]:
         """Return the size of the table, by the names of INFO."""
-        prefixes = {prefix for options in self.by_session.values() for prefix in options.prefixes}
         return {
             "tracking_total_keys": len(self._readers),
             "tracking_total_items": self._items,
-            "tracking_total_prefixes": len(prefixes),
+            "tracking_total_prefixes": len(self._by_prefix),
         }
 
     def note_read(self, session: Session, row: Row, args: list[bytes]) -> None:
@@ -170,12 +180,11 @@ class Tracking:
         """Send the changed keys to the sessions in broadcast mode."""
         keys, self._changed = self._changed, {}
         writer, self._changed_by = self._changed_by, None
-        for session, options in list(self.by_session.items()) if keys else ():
-            if options.is_broadcast and not (options.no_loop and session is writer):
-                for prefix in options.prefixes:
-                    found = [key for key in keys if key.startswith(prefix)]
-                    if found:
-                        self._send(session, options, found, self._changed_at)
+        for prefix, sessions in list(self._by_prefix.items()) if keys else ():
+            found = [key for key in keys if key.startswith(prefix)]
+            for session, options in list(sessions.items()) if found else ():
+                if not (options.no_loop and session is writer):
+                    self._send(session, options, found, self._changed_at)
 
     # -- private -----------------------------------------------------------------------------------
 
