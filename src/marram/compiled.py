@@ -66,6 +66,7 @@ MODULES: Final = (
     "marram.commands.counters",
     "marram.commands.elements",
     "marram.commands.expiry",
+    "marram.commands.glob",
     "marram.commands.hashes",
     "marram.commands.hll_registers",
     "marram.commands.keys",

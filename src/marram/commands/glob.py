@@ -163,7 +163,11 @@ def _fits(part: Part, string: bytes, at: int) -> bool:
     """Whether the part matches at offset `at`. The string must be long enough."""
     if isinstance(part, bytes):
         return string.startswith(part, at)
-    return all(allowed >> byte & 1 for allowed, byte in zip(part, string[at:], strict=False))
+    for allowed in part:
+        if not allowed >> string[at] & 1:
+            return False
+        at += 1
+    return True
 
 
 def _find(part: Part, string: bytes, start: int, stop: int) -> int:

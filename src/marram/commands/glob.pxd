@@ -1,0 +1,17 @@
+# The types of glob.py.
+
+cimport cython
+
+
+cdef class Glob:
+    cdef object _first, _last
+    cdef list _middle
+    cdef Py_ssize_t _min_size
+    cdef readonly bytes literal, prefix
+
+    @cython.locals(size=Py_ssize_t, stop=Py_ssize_t, at=Py_ssize_t)
+    cpdef bint matches(self, bytes string) except -1
+
+
+cdef bint _fits(part, bytes string, Py_ssize_t at) except -1
+cdef Py_ssize_t _find(part, bytes string, Py_ssize_t start, Py_ssize_t stop) except -2
