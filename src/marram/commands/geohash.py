@@ -97,16 +97,15 @@ class _Cell(NamedTuple):
 
     def corners(self) -> tuple[Point, Point]:
         """The south-west corner and the north-east corner."""
-        size = 1 << self.steps
-        west, east = (
-            (column / size) * (2 * LONGITUDE_MAX) - LONGITUDE_MAX
-            for column in (self.column, (self.column + 1) % _WORD)
-        )
-        south, north = (
-            (row / size) * (2 * LATITUDE_MAX) - LATITUDE_MAX
-            for row in (self.row, (self.row + 1) % _WORD)
-        )
+        west, east = _edges(self.column, self.steps, LONGITUDE_MAX)
+        south, north = _edges(self.row, self.steps, LATITUDE_MAX)
         return Point(west, south), Point(east, north)
+
+
+def _edges(index: int, steps: int, most: float) -> tuple[float, float]:
+    """The degrees at which a column or a row begins and ends, on an axis from -most to most."""
+    size = 1 << steps
+    return (index / size) * (2 * most) - most, ((index + 1) % _WORD / size) * (2 * most) - most
 
 
 def _cell_at(point: Point, steps: int, latitude_max: float = LATITUDE_MAX) -> _Cell:
@@ -124,12 +123,10 @@ def number_of(point: Point) -> int:
 def point_of(score: float) -> Point:
     """Decode a score to the center of its cell. Any score can be decoded."""
     bits = f"{_whole(score):064b}"
-    corners = _Cell(int(bits[::2], 2), int(bits[1::2], 2), _STEPS).corners()
-    longitude, latitude = ((low + high) / 2 for low, high in zip(*corners, strict=True))
-    return Point(
-        max(-LONGITUDE_MAX, min(longitude, LONGITUDE_MAX)),
-        max(-LATITUDE_MAX, min(latitude, LATITUDE_MAX)),
-    )
+    # HOT: a search decodes each member of up to nine cells.
+    west, east = _edges(int(bits[::2], 2), _STEPS, LONGITUDE_MAX)
+    south, north = _edges(int(bits[1::2], 2), _STEPS, LATITUDE_MAX)
+    return Point(min((west + east) / 2, LONGITUDE_MAX), min((south + north) / 2, LATITUDE_MAX))
 
 
 def _whole(score: float) -> int:
