@@ -68,10 +68,10 @@ class Entries(Collection):
     def ids(self, start: bytes, stop: bytes, count: int = -1, reverse: bool = False) -> list[bytes]:
         """The ids of a range; the last one first if reverse."""
         first, end = self.below(start), self.below(stop + b"\0")
+        if 0 <= count < end - first:
+            first, end = (end - count, end) if reverse else (first, first + count)
         found = self._ids[first:end]
-        if reverse:
-            found.reverse()
-        return found if count < 0 else found[:count]
+        return found[::-1] if reverse else found
 
     def bulks(self, start: bytes, stop: bytes, count: int = -1, reverse: bool = False) -> Bulks:
         """The entries of ids(), as a reply: each is its id as text, and its fields and values."""
