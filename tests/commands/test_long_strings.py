@@ -95,6 +95,18 @@ def test_neither_writes_nor_their_replay_copy_a_growing_string_each_time(
     assert len(copies) == 16
 
 
+@on_both_engines
+def test_growth_in_place_keeps_the_deadline_and_counts_towards_max_bytes(engine_name: str) -> None:
+    with closing(harness.World(engine=engine_name, max_bytes=68_000)) as world:
+        client = world.client()
+        client("SET", "k", bytes(66_000), "EX", 900)
+        for _ in range(30):
+            client("APPEND", "k", "x" * 100)
+        assert client.error("APPEND", "k", "x" * 100).startswith("OOM")
+        assert 67_500 <= client("STRLEN", "k") <= 68_000
+        assert client("TTL", "k") == 900
+
+
 def test_one_change_of_a_string_that_is_longer_than_a_memtable_causes_no_flush() -> None:
     with closing(harness.World(engine="lsm", memtable_bytes=100_000)) as world:
         client = world.client()

@@ -88,6 +88,33 @@ def test_each_group_serves_its_connected_consumers_in_order(world: World) -> Non
     assert not world.node.waiting.by_key
 
 
+def test_a_group_that_is_destroyed_after_an_xack_in_one_exec_fails_its_consumers(
+    world: World,
+) -> None:
+    writer, consumer = world.client(), world.client()
+    writer("XADD", "s", "1-1", "f", "v")
+    writer("XGROUP", "CREATE", "s", "g", "0")
+    for _ in range(2):
+        consumer("XREADGROUP", "GROUP", "g", "c", "BLOCK", 0, "STREAMS", "s", ">")
+    for command in "MULTI", "XACK s g 1-1", "XGROUP DESTROY s g", "EXEC":
+        assert consumer.result() is PENDING
+        writer(*command.split())
+    assert consumer.result().text.startswith("NOGROUP")
+
+
+def test_waiters_are_served_behind_those_of_another_type_and_behind_a_rotation(
+    world: World,
+) -> None:
+    rotating, popping, ranking, writer = (world.client() for _ in range(4))
+    assert rotating("BLMOVE", "k", "k", "LEFT", "RIGHT", 0) is PENDING
+    assert popping("BLPOP", "k", 0) is PENDING
+    assert ranking("BZPOPMIN", "k", 0) is PENDING
+    writer("ZINCRBY", "k", 2, "m")
+    assert ranking.result() == [b"k", b"m", 2]
+    writer("RPUSH", "k", "x", "y")
+    assert (rotating.result(), popping.result()) == (b"x", [b"k", b"y"])
+
+
 def test_client_unblock_in_exec_keeps_the_position_that_the_reply_waits_for(world: World) -> None:
     writer, waiter, killer = world.client(), world.client(), world.client()
     assert waiter("BLPOP", "q", 0) is PENDING
