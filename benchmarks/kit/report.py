@@ -65,6 +65,7 @@ class Table(NamedTuple):
     variant: a contender that has a column but no ratio, such as marram interpreted.
     ratio: what a ratio above 1 says of marram.
     is_count: the figures count events, and may be 0. It shows their sums, and no ratio.
+    worst: show only so many rows, those with the lowest ratios; 0 for all rows.
     """
 
     unit: str
@@ -74,6 +75,7 @@ class Table(NamedTuple):
     variant: str = ""
     ratio: str = "times as fast"
     is_count: bool = False
+    worst: int = 0
 
 
 class Part(NamedTuple):
@@ -167,7 +169,7 @@ def _table(table: Table, result: Result) -> str:
         return _markdown(head, [_sums(row, others, result.figures[row.name]) for row in table.rows])
     head.append(f"{table.ratio}: {_SPREAD}")
     lines = []
-    for row in table.rows:
+    for row in _worst(table, result) if table.worst else table.rows:
         figures = result.figures[row.name]
         best = _best(row, peers, figures)
         cells = [_amount(figures[peer]) if peer in figures else "" for peer in peers]
@@ -180,6 +182,14 @@ def _table(table: Table, result: Result) -> str:
         if has_also:
             lines[-1].append(_ratio(row, table.also, figures))
     return _markdown([*head, f"beside {table.also}"] if has_also else head, lines)
+
+
+def _worst(table: Table, result: Result) -> list[Row]:
+    def ratio(row: Row) -> float:
+        figures = result.figures[row.name]
+        return median(_ratios(row, _best(row, table.peers, figures), figures))
+
+    return sorted(table.rows, key=ratio)[: table.worst]
 
 
 def _sums(row: Row, others: Sequence[str], figures: Mapping[str, list[float]]) -> list[str]:

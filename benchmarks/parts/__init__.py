@@ -7,6 +7,7 @@ from benchmarks.parts import (
     cache,
     clients,
     cluster,
+    commands,
     dicts,
     embedded,
     everyday,
@@ -37,6 +38,7 @@ PARTS = (
     large.PART,
     opening.PART,
     server.PART,
+    commands.PART,
     protocols.PART,
     clients.PART,
     pauses.PART,
@@ -49,6 +51,7 @@ PARTS = (
 
 HEADLINES = (
     Headline("server: synced `SET`, 50 clients", server.PART, "set-50"),
+    Headline("server: median of 90 workloads, by processor time", commands.PART, "all workloads"),
     Headline("server: synced put over gRPC, 50 clients", protocols.PART, "grpc-put"),
     Headline("cluster: `SET` over RESP, 3 nodes, 50 clients", cluster.PART, "writes-50"),
     Headline("cluster: failover from a silent leader", network.PART, "silent"),

@@ -65,6 +65,14 @@ def test_a_turn_that_ran_out_of_memory_is_shown_and_counts_against_marram():
     assert cells[3] == "0.00 (0.00-0.50)"
 
 
+def test_a_table_of_the_worst_rows_begins_with_the_lowest_ratio():
+    result, times = result_with({}), {"bad": 3, "good": 1, "worst": 9}
+    result.figures.update({name: {"marram": [us], "a": [2]} for name, us in times.items()})
+    table = Table("unit", ["a"], [Row(name, name, is_time=True) for name in times], worst=2)
+    text = report.section(Part("part", "Part", "", [table], print), result)
+    assert [line.split()[1] for line in text.splitlines() if "**" in line] == ["worst", "bad"]
+
+
 def test_a_tiny_result_is_never_written_into_the_documents():
     with pytest.raises(Failed, match="not published: part"):
         report.documents([], [], {"part": result_with({}, is_tiny=True)})

@@ -31,7 +31,7 @@ PROGRAMS |= {"cluster": "etcd", "network": "etcd", "protocols": "etcd"}
 def skip_if_it_cannot_run(name: str) -> None:
     if name in PROGRAMS and not shutil.which(PROGRAMS[name]):
         pytest.skip(f"there is no {PROGRAMS[name]} on this machine")
-    if name == "protocols":
+    if name in ("protocols", "commands"):
         skip_if_it_cannot_run("server")
     if name == "replicas" and "valkey-server" not in [peer.name for peer in peers()[0]]:
         pytest.skip("there is no valkey-server on this machine")
@@ -75,9 +75,21 @@ def test_a_tiny_run_measures_every_row_and_leaves_no_files(part, tmp_path):
             figures = result.figures[row.name].items()
             measured = {name for name, (figure,) in figures if figure > 0 or table.is_count}
             assert measured >= {row.ours, table.variant, *table.peers} - {"", "valkey-server"}
-            assert f"| {row.title} |" in done.stdout
+        shown = [row for row in table.rows if f"| {row.title} |" in done.stdout]
+        assert len(shown) == (table.worst or len(table.rows))
     own = [headline for headline in HEADLINES if headline.part is part]
     assert NOT_MEASURED not in report.headline_table(own, {part.name: result})
+
+
+@pytest.mark.slow
+def test_chosen_commands_are_measured_beside_another_checkout():
+    skip_if_it_cannot_run("commands")
+    arguments = ["APPEND|XPENDING", "--growth", "lsm", "--against", ROOT / "src", "--tiny"]
+    command = [sys.executable, "-m", "benchmarks.command_costs", *arguments]
+    head, *lines = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()
+    assert head.split()[:3] == ["redis-server", "marram", "other"]
+    assert lines[0].endswith("XPENDING X1000 g")
+    assert lines[4].endswith("the median of 4 workloads")
 
 
 def test_the_page_on_measuring_names_every_script():

@@ -1,0 +1,159 @@
+"""Starts a contender's servers on loopback, and gives them the keys that the workloads expect.
+
+    setup      the servers
+    plain      one, with its defaults
+    password   one that requires a password
+    tls        one with TLS
+    tracked    one whose table of tracked keys is full
+    full       one that has reached its memory limit, and evicts
+    lsm        marram with that engine, and its data in tables; Redis as in `plain`
+    cluster    a shard of three nodes, or a Redis with two replicas
+
+Every write is synced. Checkpoints and AOF rewrites are off, so that no workload pays for another.
+
+Threading: the main thread.
+"""
+
+from __future__ import annotations
+
+import re
+import ssl
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from typing import NamedTuple, TypeAlias
+
+import trustme
+
+from benchmarks.command_costs.clients import Client, Node, connected
+from benchmarks.command_costs.workloads import FEW_KEYS, KEYS, PASSWORD, SCRIPTS, Workload, each
+from benchmarks.kit.rounds import Failed, Run
+from marram.cli.cluster.status import ask_status
+from marram.lab.bench.comparisons.peers import Redis
+from marram.lab.bench.programs import HOST, Marram, Running
+from tests.ports import free_port
+
+_START_S = 120
+_AT_ONCE = 200
+# By the letter of a large key: its command, and the arguments of one element.
+_ELEMENTS = {
+    "H": ("HSET", "m# #"),
+    "L": ("RPUSH", "m#"),
+    "S": ("SADD", "m#"),
+    "Z": ("ZADD", "# m#"),
+}
+
+
+class Checkout(NamedTuple):
+    """A marram. python: a program that runs Python with it."""
+
+    python: str = sys.executable
+
+
+Contender: TypeAlias = Checkout | Redis
+
+
+def start(run: Run, contender: Contender, setup: str, stack: ExitStack) -> list[Node]:
+    """Start the servers of a setup, the leader first. The stack stops them."""
+    tls, pem = None, ""
+    if setup == "tls":
+        authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        authority.configure_trust(tls)
+        certificate = authority.issue_cert(HOST).private_key_and_cert_chain_pem
+        pem = stack.enter_context(certificate.tempfile(run.scratch))
+    tls_port = free_port() if tls and isinstance(contender, Redis) else 0
+    servers: list[Running] = []
+    for _ in range(3 if setup == "cluster" else 1):
+        leader = servers[0] if servers else None
+        program = (
+            _redis(contender, setup, leader, pem, tls_port)
+            if isinstance(contender, Redis)
+            else _marram(contender, setup, leader, pem)
+        )
+        folder = stack.enter_context(run.folder())
+        servers.append(stack.enter_context(program.running(folder, "sync")))
+    login = f"AUTH {PASSWORD}" if setup == "password" else ""
+    nodes = [Node(server.pid, tls_port or server.port, login, tls) for server in servers]
+    if setup == "cluster":
+        if isinstance(contender, Checkout):
+            _wait_until(lambda: _voters(servers[0]) == len(servers))
+        client = connected(nodes[0], stack)
+        _wait_until(lambda: client.ask("SET ready 1; WAIT 2 500")[1] == b"2")
+    return nodes
+
+
+def _marram(checkout: Checkout, setup: str, leader: Running | None, pem: str) -> Marram:
+    joins = f"{HOST}:{leader.frame_port}" if leader else "new"
+    options = {
+        "password": ["--password", PASSWORD],
+        "tls": ["--tls-cert", pem, "--tls-key", pem],
+        "full": ["--max-bytes", "12mb", "--eviction", "lru"],
+        "cluster": ["--cluster", joins, "--election-timeout-ms", "3000"],
+    }.get(setup, [])
+    options += "--checkpoint-log-bytes", "0"
+    engine = "lsm" if setup == "lsm" else "memory"
+    return Marram(engine, frames=True, options=options, python=checkout.python)
+
+
+def _redis(peer: Redis, setup: str, primary: Running | None, pem: str, tls_port: int) -> Redis:
+    files = ["--tls-cert-file", pem, "--tls-key-file", pem]
+    options = {
+        "password": ["--requirepass", PASSWORD],
+        "tls": ["--tls-port", str(tls_port), *files, "--tls-auth-clients", "no"],
+        "full": ["--maxmemory", "16mb", "--maxmemory-policy", "allkeys-lru"],
+        "cluster": ["--replicaof", HOST, str(primary.port)] if primary else [],
+    }.get(setup, [])
+    options += "--auto-aof-rewrite-percentage", "0", "--repl-diskless-sync-delay", "0"
+    return Redis(peer.name, peer.binary, *options)
+
+
+def _voters(server: Running) -> int:
+    (shard,) = ask_status(server.endpoint.target)["groups"]
+    return sum(node["role"] != "learner" for node in shard["members"])
+
+
+def _wait_until(is_ready: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + _START_S
+    while not is_ready():
+        if time.monotonic() > deadline:
+            raise Failed(f"the replicas have not joined within {_START_S} seconds")
+        time.sleep(0.1)
+
+
+def fill(run: Run, client: Client, setup: str, workloads: Sequence[Workload]) -> None:
+    """Load the scripts, and create the keys. The client must stay connected afterwards."""
+    client.ask(";".join(f"SCRIPT LOAD {name}_TEXT" for name in SCRIPTS))
+    if setup == "full":
+        _repeat(client, "MSET", "old:# $V", run.size(120_000, _AT_ONCE))
+    _repeat(client, "MSET", "key:# $V", run.size(KEYS, _AT_ONCE))
+    small = (
+        f"HSET h:# {each('f# value#', 10)}; RPUSH l:# {each('m#', 10)}; "
+        f"SADD s:# {each('m#', 10)}; ZADD z:# {each('# m#', 10)};"
+    )
+    client.ask(each(small, run.size(FEW_KEYS, 2)))
+    requests = " ".join(workload.request for workload in workloads)
+    for key in sorted(set(re.findall(r"\b[BHLSXZ]\d+\b", requests))):
+        _fill_large(client, key, run.size(int(key[1:]), 1000))
+    if setup == "tracked":
+        # All contenders track a million keys by default.
+        client.ask("HELLO 3; CLIENT TRACKING ON")
+        _repeat(client, "EXISTS", "#", run.size(1_300_000, _AT_ONCE))
+    if setup == "lsm":
+        client.ask("SAVE")
+
+
+def _fill_large(client: Client, key: str, size: int) -> None:
+    if key[0] == "B":
+        client.ask(f"SET {key} {'v' * 10 * size}")
+    elif key[0] == "X":
+        _repeat(client, "", f"XADD {key} #-1 f v;", size)
+        client.ask(f"XGROUP CREATE {key} g 0; XREADGROUP GROUP g me STREAMS {key} >")
+    else:
+        command, element = _ELEMENTS[key[0]]
+        _repeat(client, f"{command} {key}", element, size)
+
+
+def _repeat(client: Client, command: str, element: str, count: int) -> None:
+    for first in range(0, count, _AT_ONCE):
+        client.ask(f"{command} {each(element, _AT_ONCE, first)}")
