@@ -199,7 +199,43 @@ def test_the_ziplists_and_text_scores_of_old_redis_versions_are_read() -> None:
         value_of(sealed(b"\x0a" + ziplist(b"\xc1"), 9))
 
 
-@pytest.mark.parametrize("size", [63, 64, 4095, 4096])
+@pytest.mark.parametrize("size", [63, 64, 4095, 4096, 16377, 16378, 16379])
 def test_a_stream_round_trips_with_a_value_of_each_listpack_length(size: int) -> None:
     stream = made_by(STREAM, op(ADD, [ID, b"f", b"v" * size]))
     assert value_of(payload_of(STREAM, stream)) == (STREAM, stream)
+
+
+def as_string(data: bytes) -> bytes:
+    return b"\x80" + struct.pack(">I", len(data)) + data
+
+
+def listpack(elements: bytes, declared: int) -> bytes:
+    return as_string(struct.pack("<IH", len(elements) + 7, declared) + elements + b"\xff")
+
+
+@pytest.mark.parametrize("width", [2, 3])
+def test_both_encodings_of_a_listpacks_back_length_are_read(width: int) -> None:
+    long = b"x" * (2 ** (7 * width) - 6)
+    for back in (b"\x7f" + b"\xff" * (width - 1), b"\0" + b"\xff" * width):
+        elements = b"\xf0" + struct.pack("<I", len(long)) + long + back + b"\7\1"
+        found = value_of(sealed(b"\x12\1\2" + listpack(elements, 2)))
+        assert found == (LIST, made_by(LIST, op(PUSH_TAIL, [long, b"7"])))
+
+
+def test_a_value_with_fewer_elements_than_it_declares_is_refused() -> None:
+    stream = payload_of(STREAM, made_by(STREAM, GROUPED[0]))[:-10]
+    for declaring in (
+        lambda count: b"\x14" + listpack(b"\7\1", count),
+        lambda count: b"\x0a" + as_string(struct.pack("<IIH", 13, 10, count) + b"\0\xf1\xff"),
+        lambda count: b"\x09" + as_string(b"%c\1f\1\0v\xff" % count),
+        lambda count: stream[:-9] + b"%c" % count + stream[-8:],
+    ):
+        assert value_of(sealed(declaring(1)))
+        with pytest.raises(ValueError, match="declares 2 elements, but only 1"):
+            value_of(sealed(declaring(2)))
+
+
+def test_a_listpack_without_a_count_must_end_with_its_last_byte() -> None:
+    assert value_of(sealed(b"\x14" + listpack(b"\7\1", 0xFFFF)))[0] == SET
+    with pytest.raises(ValueError, match="after its end mark"):
+        value_of(sealed(b"\x14" + listpack(b"\7\1\xff\6\1", 0xFFFF)))

@@ -9,7 +9,7 @@ A value of a type that marram does not have is consumed, and raises OtherType. T
 dropped: the producers' ids of an idempotent stream (XADD IDMP), and modules' metadata of a key.
 
 value_of() is the inverse of rdb.payload_of(), for both type and value. It checks the checksum
-first, and every length before it slices.
+first, and every length before it slices. A value must have all the elements that it declares.
 
 Not here: writing (rdb.py), the commands, and files with many values (rdb_file.py).
 
@@ -154,11 +154,24 @@ def _lzf_decompress(data: bytes, size: int) -> bytes:
     return bytes(out)
 
 
+def _check_count(count: int, declared: int) -> None:
+    """Raise ValueError if elements are missing."""
+    if count < declared:
+        raise ValueError(f"a value declares {declared} elements, but only {count} can be read")
+
+
+def _check_end(reader: Reader, count: int, declared: int, unknown: int = 0xFFFF) -> None:
+    """Raise ValueError if a packed list has ended early. unknown: declares no count."""
+    _check_count(count, 0 if declared >= unknown else declared)
+    if not reader.at_end():
+        raise ValueError("a packed value goes on after its end mark")
+
+
 def _from_listpack(data: bytes) -> Iterator[bytes]:
-    reader = Reader(data)
-    reader.take(6)
+    reader, count = Reader(data), 0
+    _, declared = struct.unpack("<IH", reader.take(6))
     while (first := reader.take(1)[0]) != 0xFF:
-        size = 1
+        size, count = 1, count + 1
         if first < 0x80:
             yield b"%d" % first
         elif first < 0xC0:
@@ -182,13 +195,18 @@ def _from_listpack(data: bytes) -> Iterator[bytes]:
             size = 1 + width
         else:
             raise ValueError("no listpack")
-        reader.take(max(1, -(-size.bit_length() // 7)))
+        # Each element ends with its size, in seven bits a byte. Older servers, such as Redis 7.0,
+        # put a zero before the sizes 2**14 - 1, 2**21 - 1 and 2**28 - 1.
+        if reader.take(-(-size.bit_length() // 7))[0] == 0:
+            reader.take(1)
+    _check_end(reader, count, declared)
 
 
 def _from_ziplist(data: bytes) -> Iterator[bytes]:
-    reader = Reader(data)
-    reader.take(10)
+    reader, count = Reader(data), 0
+    _, _, declared = struct.unpack("<IIH", reader.take(10))
     while (previous := reader.take(1)[0]) != 0xFF:
+        count += 1
         if previous == 0xFE:
             reader.take(4)
         first = reader.take(1)[0]
@@ -205,18 +223,20 @@ def _from_ziplist(data: bytes) -> Iterator[bytes]:
             if width is None:
                 raise ValueError("no ziplist")
             yield b"%d" % int.from_bytes(reader.take(width), "little", signed=True)
+    _check_end(reader, count, declared)
 
 
 def _from_zipmap(data: bytes) -> Iterator[bytes]:
     """Yield the fields and values of a small hash, as Redis stored it before 2.6."""
-    reader, is_value = Reader(data), False
-    reader.take(1)
+    reader, count = Reader(data), 0
+    declared_pairs = reader.take(1)[0]
     while (size := reader.take(1)[0]) != 0xFF:
         if size == 0xFE:
             size = int.from_bytes(reader.take(4), "little")
-        unused = reader.take(1)[0] if is_value else 0
+        unused = reader.take(1)[0] if count % 2 else 0  # only after a value
         yield reader.take(size + unused)[:size]
-        is_value = not is_value
+        count += 1
+    _check_end(reader, count // 2, declared_pairs, unknown=0xFE)
 
 
 def _from_intset(data: bytes) -> Iterator[bytes]:
@@ -296,6 +316,7 @@ def _stream(reader: Reader, form: int) -> bytes:
             first = first or entry[0]
             ops.append(op(ADD, entry))
     added, last, deleted = reader.length(), reader.id(), NO_ID
+    _check_count(len(ops), added)
     if form >= 19:
         reader.id()
         deleted, added = reader.id(), reader.length()
