@@ -393,3 +393,17 @@ def test_reading_takes_memory_for_a_slice_and_not_for_the_file(form):
         assert tracemalloc.get_traced_memory()[1] < len(text) / 4
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize("excess", [0, 1, 5000])
+def test_a_json_record_is_not_read_past_its_limit(monkeypatch, excess):
+    monkeypatch.setattr(json_reader, "MAX_CHARACTERS", 1024)
+    monkeypatch.setattr(json_reader, "_PIECE", 64)
+    text = io.StringIO('{"id": 0'.ljust(1023 + excess) + "}\n" + '{"id": 1}\n' * 200)
+    records = json_records(text, "", "id", None, _Report())
+    if excess:
+        with pytest.raises(InvalidArgument, match="line 1: a record has over 1024 characters"):
+            next(records)
+    else:
+        assert len(next(records)[2]) == 1024
+    assert text.tell() < 1050

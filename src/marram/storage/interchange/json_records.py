@@ -311,10 +311,12 @@ class _Scanner:
     def _read_more(self) -> bool:
         """Double what is left of the buffer, so that parsing a long value again stays linear."""
         left = len(self._text) - self._at
-        if left > MAX_CHARACTERS:
+        # To see that a record has ended, value() needs more than _TOKEN characters after it.
+        allowed = MAX_CHARACTERS + _TOKEN + 1 - left
+        if allowed <= 0:
             line = self._count_lines()
             raise InvalidArgument(f"line {line}: a record has over {MAX_CHARACTERS} characters")
-        more = self._source.read(max(_PIECE, left))
+        more = self._source.read(min(max(_PIECE, left), allowed))
         if more:
             self._count_lines()
             self._text, self._at, self._counted = self._text[self._at :] + more, 0, 0
