@@ -282,6 +282,7 @@ NO_OPS = b'{"ops": []}'
         ("POST", BATCH, NO_OPS, {"Sec-Fetch-Site": ""}, 403, "cross_site"),
         ("DELETE", "/v1/kv/k", None, {"Sec-Fetch-Site": "same-site"}, 403, "cross_site"),
         ("POST", BATCH, NO_OPS, {"If-Match": "*"}, 412, "check_failed"),
+        ("POST", BATCH, NO_OPS, {"If-Match": '"tag"'}, 412, "check_failed"),
         ("POST", "/v1/command", b'{"command": ["PING"]}', {"If-None-Match": "*"}, 412, None),
         ("POST", BATCH, b"", {"Content-Length": "99999999999"}, 413, "body_too_large"),
         ("GET", "/v1/health", None, {"X-Long": "x" * 40_000}, 431, "headers_too_large"),
@@ -768,7 +769,9 @@ def test_a_write_happens_only_if_its_preconditions_hold(quick: Web) -> None:
         (match, [True]),
         (none_match, [False]),
         (match | none_match, []),
-        ({"If-Match": '"tag"', "If-None-Match": '"*"'}, [True, False]),
+        ({"If-Match": '"1-0"'}, []),
+        ({"If-Match": 'W/"tag", "*"'}, []),
+        ({"If-Match": "", "If-None-Match": '"*"'}, [True, False]),
     ]
     writes = [("PUT", {"value": "", "ttl": 100}, "string"), ("DELETE", None, "none")]
     with quick.running.connect() as resp:

@@ -64,7 +64,14 @@ class Request(requests.Request):
         return f"{peer[0]}:{peer[1]}", f"{local[0]}:{local[1]}"
 
     def preconditions(self) -> list[bool]:
-        """For each one, whether the key has to exist. Keys have no ETags, so only * counts."""
+        """For each one, whether the key has to exist. Raises Refused if one can never hold.
+
+        Keys have no ETags, so a tag never matches: If-Match fails, and If-None-Match holds.
+        """
+        for tags in self.header_values.get("if-match", ()):
+            if tags.strip() not in ("", "*"):
+                message = "If-Match must be *, because keys have no ETags; nothing was changed"
+                raise Refused(412, "check_failed", f"{message}. To compare a value, use a batch")
         names = ("if-match", True), ("if-none-match", False)
         return [exists for name, exists in names if self.header(name) == "*"]
 
