@@ -128,6 +128,14 @@ groups:
         annotations:
           summary: "{{ $labels.replica }} is {{ $value }} s behind {{ $labels.instance }}"
           description: See to the network, and to its disk and processor.
+      - alert: MarramBackupFails
+        # The next two alerts stay silent while the log is uploaded, and only copies or pruning fail.
+        expr: marram_problem{reason="backup_fails"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: its backups fail, or are late"
+          description: Run `marram doctor` on it, which says why.
       - alert: MarramBackupOld
         expr: >-
           marram_backup_interval_seconds > 0 and

@@ -11,6 +11,7 @@ tests:
       - {series: 'marram_backup_interval_seconds{instance="a"}', values: "60x200"}
       - {series: 'marram_last_backup_timestamp_seconds{instance="a"}', values: "0x200"}
       - {series: 'marram_backup_waiting_batches{instance="a"}', values: "5x200"}
+      - {series: 'marram_problem{instance="a", reason="backup_fails", refuses="none"}', values: "1x20"}
       - {series: 'marram_backup_replaced{instance="a"}', values: "0 0 1x20"}
       - {series: 'marram_group_leads{job="m", instance="a"}', values: "1 1 0x20"}
       - {series: 'marram_group_leads{job="m", instance="b"}', values: "0x20"}
@@ -23,6 +24,14 @@ tests:
             exp_annotations:
               summary: "a: a write to the disk failed, and the store takes no more"
               description: See to the disk, then restart the server. What was acknowledged is on disk.
+      - {eval_time: 14m, alertname: MarramBackupFails, exp_alerts: []}
+      - eval_time: 16m
+        alertname: MarramBackupFails
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, reason: backup_fails, refuses: none}
+            exp_annotations:
+              summary: "a: its backups fail, or are late"
+              description: Run `marram doctor` on it, which says why.
       - {eval_time: 40m, alertname: MarramBackupOld, exp_alerts: []}
       - eval_time: 45m
         alertname: MarramBackupOld
