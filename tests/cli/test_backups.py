@@ -325,3 +325,23 @@ def test_a_backup_keeps_the_log_that_the_stores_other_backups_lack(folder):
 
     assert folder.cli("backup", "--dir", folder.data, "--add", folder.backups).code == 0
     assert folder.restore("--to", before_mistake) == ("abc", "")
+
+
+@on_both_engines
+def test_a_folder_is_verified_and_listed_while_one_of_its_backups_is_served(folder):
+    closed = folder.verify()
+    with Running(replace(config_for(folder.root), dir=str(folder.backup))):
+        served = folder.verify()
+        assert served["ok"] and "is being served" in served["warnings"][0]
+        assert all(served[name] == closed[name] for name in ("rows", "batches", "position"))
+        assert folder.backup.name in folder.cli.ok("backup", "--list", folder.backups)
+        flip(folder.backup / "checkpoint.0", 20)
+        assert not folder.verify()["ok"]
+
+
+@on_lsm
+def test_the_index_folders_of_a_nas_do_not_change_the_list(folder):
+    listed = folder.cli.ok("backup", "--list", folder.backups)
+    for parent in (folder.backups, folder.backup, folder.backup / "tables"):
+        (parent / "@eaDir").mkdir()
+    assert folder.cli.ok("backup", "--list", folder.backups) == listed

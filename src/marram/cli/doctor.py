@@ -658,7 +658,7 @@ def _of_directory(directory: str) -> Figures:
     from marram.storage.store.clock import read_ahead
     from marram.storage.store.recovery import is_store
     from marram.storage.tools.machine import figures
-    from marram.storage.tools.verify import verify_locked
+    from marram.storage.tools.verify import verify_files
 
     env = posix_env()
     if not env.exists(directory) or not is_store(env, directory):
@@ -677,7 +677,7 @@ def _of_directory(directory: str) -> Figures:
     else:
         try:
             with progress.show("doctor", size=True) as on_progress:
-                machine["problems"] = verify_locked(lock, directory, on_progress).problems
+                machine["problems"] = verify_files(lock.env, directory, on_progress).problems
             machine["leftovers"] = layout.unfinished(env.list_dir(directory))
             with suppress(OSError):  # the disk may be full or read-only
                 own["sync_mean_us"] = _sync_us(env, directory)

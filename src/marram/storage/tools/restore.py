@@ -50,7 +50,7 @@ from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.history import SKIPPED_EPOCHS
 from marram.storage.tools.backup import make_folder
 from marram.storage.tools.long_log import flush_long_log
-from marram.storage.tools.verify import verify_locked
+from marram.storage.tools.verify import verify_files
 from marram.storage.tools.waiting import lock_backup
 
 _logger = logging.getLogger("marram.backup")
@@ -143,7 +143,7 @@ def restore(
         raise NotAStore(f"{source} holds no store")
     lock = lock_backup(env, source)
     try:
-        env, problems = readable(lock.env, source)[0], verify_locked(lock, source).problems
+        env, problems = readable(lock.env, source)[0], verify_files(lock.env, source).problems
         is_in_series = is_in_series or is_scheduled(source)
         reach = reach_of(env, source, is_in_series=is_in_series, reads_all=bool(problems))
         logs = logs_to_restore(env, source, reach, is_in_series=is_in_series)
@@ -207,7 +207,7 @@ def _check_usable(
 ) -> None:
     """Raise Corruption unless all damage of a backup lies after the point `to`."""
     intact = CloseNote(logs.end.log_number, logs.end.offset)
-    if earlier := verify_locked(lock, source, until=intact).problems:
+    if earlier := verify_files(lock.env, source, until=intact).problems:
         raise Corruption(f"the backup is damaged: {earlier[0]}")
     if to is None or to.time_ms > logs.reached.time_ms or to.sequence > logs.end.sequence:
         raise Corruption(f"the backup is damaged: {problem}. --to restores up to {logs.reached}")

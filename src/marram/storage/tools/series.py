@@ -53,7 +53,7 @@ from marram.storage.tools.restore import (
     logs_to_restore,
     time_text,
 )
-from marram.storage.tools.verify import Report, verify_directory
+from marram.storage.tools.verify import Report, verify_directory, verify_files
 
 _logger = logging.getLogger("marram.backup")
 
@@ -184,11 +184,13 @@ def describe(env: Env, path: str) -> Backup:
 
 
 def size_of(env: Env, backup: Backup) -> int:
-    """Return the bytes in a backup's files, including hard-linked ones. Raises OSError."""
+    """Return the bytes in a backup's own files, including hard-linked ones. Raises OSError."""
     path, folder = backup.path, layout.tables_path(backup.path)
-    names = env.list_dir(path)
-    paths = [f"{path}/{name}" for name in names if name != layout.TABLES]
-    paths += [f"{folder}/{name}" for name in env.list_dir(folder)] if layout.TABLES in names else []
+    # A NAS may have added a folder for its index, and a server that reads the backup its socket.
+    names = set(filter(layout.is_ours, env.list_dir(path)))
+    tables = env.list_dir(folder) if layout.TABLES in names else []
+    paths = [f"{path}/{name}" for name in names - {layout.TABLES, layout.UPGRADE}]
+    paths += [f"{folder}/{name}" for name in tables if name.endswith((".sst", ".blob"))]
     return sum(layout.size_of(env, each) for each in paths)
 
 
@@ -206,7 +208,13 @@ def verify_backup(
 
     It logs the warnings that a restore would. Raises Locked, OSError.
     """
-    report = verify_directory(env, path, progress)
+    try:
+        report = verify_directory(env, path, progress)
+    except Locked as error:
+        if not (is_in_series and error.owner_address):
+            raise
+        _logger.warning("%s is being served, so a write to it could look like damage", path)
+        report = verify_files(env, path, progress)
     if not report.ok:
         return report, None
     env, is_in_series = readable(env, path)[0], is_in_series or is_scheduled(path)

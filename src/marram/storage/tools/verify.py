@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from marram.errors import Closed, Corruption, Error, UnsupportedFormat
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
-from marram.foundation.env.lock import CloseNote, DirectoryLock
+from marram.foundation.env.lock import CloseNote, read_note
 from marram.foundation.env.wrappers import FileWrapper
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin, Progress
@@ -90,22 +90,22 @@ def verify_directory(env: Env, directory: str, progress: Progress | None = None)
     """Check the files of a store that is not open. Raises Locked, OSError."""
     lock = lock_backup(env, directory)
     try:
-        return verify_locked(lock, directory, progress)
+        return verify_files(lock.env, directory, progress)
     finally:
         lock.release()
 
 
-def verify_locked(
-    lock: DirectoryLock,
+def verify_files(
+    env: Env,
     directory: str,
     progress: Progress | None = None,
     until: CloseNote | None = None,
 ) -> Report:
-    """Check the files of a store that is not open, and that the caller has locked.
+    """Check the files of a store that nothing writes to, as when the caller has locked it.
 
     until: check it as if it had been closed at this place in its logs.
     """
-    env, note = readable(lock.env, directory, lock.read_note())
+    env, note = readable(env, directory, read_note(env, directory))
     limits = {} if until is None else {until.log_number: until.end}
     verifier = _Verifier(env, directory, progress, limits, until or note, frozenset())
     verifier.run()
