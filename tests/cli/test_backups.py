@@ -19,8 +19,10 @@ from marram.storage.log.format import FRAME_HEADER_SIZE
 from marram.storage.store import opening
 from marram.storage.tools import backup as backup_module
 from marram.storage.tools.restore import time_text
+from marram.storage.tools.series import RENEW_MS
 from tests.cli.running import Cli
-from tests.server.serving import Running, config_for
+from tests.server.serving import Running, config_for, serving
+from tests.server.test_bucket import figures, until
 
 
 def now() -> str:
@@ -345,3 +347,27 @@ def test_the_index_folders_of_a_nas_do_not_change_the_list(folder):
     for parent in (folder.backups, folder.backup, folder.backup / "tables"):
         (parent / "@eaDir").mkdir()
     assert folder.cli.ok("backup", "--list", folder.backups) == listed
+
+
+@pytest.mark.parametrize("is_bucket", [False, True])
+def test_add_keeps_the_days_that_were_last_stated_and_prints_what_it_deletes(
+    folder, monkeypatch, is_bucket
+):
+    path, clock = folder.root / "daily", type(posix_env())
+    path.mkdir()
+    place, wall_ms, days = path.as_uri() if is_bucket else str(path), clock.wall_ms, 0
+    monkeypatch.setattr(clock, "wall_ms", lambda env: wall_ms(env) + days * (RENEW_MS + 60_000))
+
+    def deleted_on_the_next_day(*options: str) -> int:
+        nonlocal days
+        days += 1
+        folder.write("c")
+        printed = folder.cli.ok("backup", "--dir", folder.data, "--add", place, *options)
+        return printed.count("deleted the backup")
+
+    where = {"backup_to" if is_bucket else "backup_dir": place}
+    with serving(folder.root, backup_every="1h", backup_keep_days=9, **where) as running:
+        until(lambda: figures(running)["backup"]["count"])
+    assert [deleted_on_the_next_day() for _ in range(10)] == [0] * 9 + [1]
+    assert deleted_on_the_next_day("--keep-days", "5") == 5
+    assert [deleted_on_the_next_day() for _ in range(3)] == [0, 0, 1], "it keeps seven days"

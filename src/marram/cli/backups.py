@@ -9,8 +9,9 @@ Threading: the main thread.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import click
@@ -119,10 +120,8 @@ def verify_archive(archive: Archive) -> Report:
 @click.option(
     "--keep-days",
     type=click.IntRange(1, 36500),
-    default=7,
-    show_default=True,
     help="With --add: keep what is needed to restore this many days back, and "
-    "delete older backups.",
+    "delete older backups [what was last stated for TARGET, and at least 7].",
 )
 @key_option
 @click.argument("target", type=UserPath(file_okay=False))
@@ -131,7 +130,7 @@ def backup(
     as_json: bool,
     lists: bool,
     add: bool,
-    keep_days: int,
+    keep_days: int | None,
     key_file: str,
     target: str,
 ) -> None:
@@ -153,6 +152,8 @@ def backup(
             _list_archive(archive, as_json)
         return
     directory = None if location.directory is None else absolute(location.directory)
+    keep_s = None if keep_days is None else keep_days * _DAY_S
+    report = partial(click.echo, err=as_json)
     if directory is None:
         if add:
             raise click.UsageError("--add is for a directory; a server has --backup-every")
@@ -167,9 +168,9 @@ def backup(
     elif "://" in str(location.directory):
         raise click.UsageError("the store's directory can't be a URL; give the URL as TARGET")
     elif archive is not None:
-        target, position = archive.url, _upload(directory, archive, keep_days if add else 0)
+        target, position = archive.url, _upload(directory, archive, keep_s if add else 0, report)
     elif add:
-        target, position = _add(directory, absolute(target), keep_days)
+        target, position = _add(directory, absolute(target), keep_s, report)
     else:
         target = absolute(target)
         position = _copy(directory, target)
@@ -224,23 +225,27 @@ def _open_alone(directory: str, advice: str) -> closing[Store]:
         return closing(_open(directory))
 
 
-def _add(directory: str, root: str, keep_days: int) -> tuple[str, Position]:
+def _add(
+    directory: str, root: str, keep_s: int | None, report: Callable[[str], None]
+) -> tuple[str, Position]:
     from marram.storage.tools.series import BackupSeries
 
     advice = "make a full backup without --add, or run `marram serve --backup-every` there"
     with _open_alone(directory, advice) as store:
-        made = BackupSeries(store, root, keep_days * _DAY_S).run(verifies=True)
+        made = BackupSeries(store, root, keep_s, report).run(verifies=True)
     return made.path, Position(made.epoch, made.stop)
 
 
-def _upload(directory: str, archive: Archive, keep_days: int) -> Position:
+def _upload(
+    directory: str, archive: Archive, keep_s: int | None, report: Callable[[str], None]
+) -> Position:
     from marram.storage.bucket.uploader import upload_once
 
     with (
         _open_alone(directory, "run `marram serve --backup-to` there") as store,
         progress.show("backup", size=True) as on_progress,
     ):
-        return upload_once(store, archive, keep_days * _DAY_S, on_progress)
+        return upload_once(store, archive, keep_s, on_progress, report)
 
 
 class _Row(NamedTuple):

@@ -214,7 +214,7 @@ def test_a_series_restores_every_point_in_time_of_the_days_it_keeps(written: Wri
 
     found = backups_in(env, "/backups")
     assert 3 <= len(found) <= 4, "the older ones are gone"
-    assert len(env.list_dir("/backups")) == len(found), "and so is what was left"
+    assert not env.exists(f"/backups/{made.name[:-4]}999Z"), "and so is what was left"
     for time_ms, sequence in written.times.items():
         if time_ms >= now_ms - 2 * DAY_MS:
             chosen = choose(env, "/backups", RestorePoint(time_ms))
@@ -231,7 +231,7 @@ def test_a_position_is_restored_from_the_backup_that_has_its_history(written: Wr
     written.write(2)
     series.run()
     epoch, last = written.store.epoch, written.store.last
-    written.restored("/backups/" + env.list_dir("/backups")[0], RestorePoint(sequence=7))
+    written.restored(backups_in(env, "/backups")[0].path, RestorePoint(sequence=7))
     (target,) = env.list_dir("/restored")
     with marram.open(f"/restored/{target}", env=env) as db:
         for number in range(2 * last):  # another history, with backups in the same directory
@@ -265,12 +265,24 @@ def test_a_store_removes_no_backup_of_another_one(written: Written) -> None:
             choose(machine, "/backups", to)
 
 
+def test_another_store_in_the_folder_does_not_shorten_a_retention(written: Written) -> None:
+    machine = written.machine
+    first = BackupSeries(written.store, "/backups", 30 * DAY_MS // 1000).run()
+    machine.advance(1)
+    with closing(open_store("/other", machine, Options())) as other:
+        BackupSeries(other, "/backups", DAY_MS // 1000).run()
+    for _ in range(9):
+        written.write(1, every_ms=DAY_MS)
+        BackupSeries(written.store, "/backups", None).run()
+    assert machine.exists(first.path)
+
+
 def test_a_store_and_its_restored_copy_do_not_disturb_each_other(written: Written) -> None:
     # Once: each made a whole copy every time, which held one moment.
     machine = written.machine
     written.write(2)
     BackupSeries(written.store, "/backups", keep_s=2 * DAY_MS // 1000).run()
-    restore(machine, "/backups/" + machine.list_dir("/backups")[0], "/copy")
+    restore(machine, backups_in(machine, "/backups")[0].path, "/copy")
     copy = Written(machine, machine, Options(), "/copy")
     for each in [written, copy] * 20:
         each.write(1, every_ms=DAY_MS // 8)
@@ -308,7 +320,7 @@ def test_a_restore_names_the_newest_backup_of_each_store(
     machine = written.machine
     written.write(1, every_ms=1000)
     BackupSeries(written.store, "/backups", keep_s=9 * DAY_MS).run()
-    restore(machine, "/backups/" + machine.list_dir("/backups")[0], "/copy")
+    restore(machine, backups_in(machine, "/backups")[0].path, "/copy")
     copy = Written(machine, machine, Options(), "/copy")
     for each in [copy, *[written] * 20]:
         each.write(1, every_ms=DAY_MS // 8)

@@ -4,11 +4,14 @@ The model is the list of the store's states, each with its time. Every restore m
 state of the time that it says it has reached. It may fall short, or be refused, only for a reason
 that the model knows, and then it must say so. Reading a backup is no such reason.
 
-In some lives the backups are made by a follower, which catches up just before each run.
+In some lives the backups are made by a follower, which catches up just before each run. In others,
+a server's runs, which state the retention, alternate with those of `marram backup --add`, which
+state none.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import closing, nullcontext, suppress
 from dataclasses import dataclass
@@ -87,6 +90,8 @@ class Life:
         self.is_bucket, self.engine = bool(seed & 1), "lsm" if seed & 2 else "memory"
         self.env = MemoryEnv(seed=seed)
         self.has_follower = seed % 8 in (4, 6) and seed not in ONCE_FAILED
+        self.has_command = seed % 3 == 0 and seed not in ONCE_FAILED
+        self.has_stated = False  # whether a run that stated the retention has finished
         self.numbers = count()
         self.follower = 0  # which one; a new one replaces it when the store's log does not continue
         self.runs: list[Run] = []
@@ -103,6 +108,7 @@ class Life:
         rare = [self.read_backup, self.serve_backup, self.change_backup, self.kill_backup]
         rare += [self.put_back, self.empty, self.wait_a_day, self.checkpoint, self.harm]
         steps = [*usual, self.copy_store, *self.random.sample(rare, 4)]
+        steps += [self.wait_a_day] * 2 * self.has_command
         for step in [self.write, self.back_up, *self.random.choices(steps, k=STEPS), self.restore]:
             self.env.advance(self.random.randint(2, 500))
             print(self.env.wall_ms(), step.__name__)
@@ -156,7 +162,7 @@ class Life:
         if self._run():
             since_ms = self.logged_since_ms or self.env.wall_ms()
             self._note_run(None if self.is_harmed else since_ms, is_finished=True)
-            self.logged_since_ms = self.env.wall_ms()
+            self.logged_since_ms, self.has_stated = self.env.wall_ms(), True
 
     def kill_backup(self) -> None:
         """Go on with the disk as a kill or a power cut leaves it, at a random call of a run."""
@@ -205,7 +211,7 @@ class Life:
     def harm(self) -> None:
         """Delete, cut or damage one file."""
         env, sizes = self.env, self._sizes()
-        paths = [path for path in sizes if sizes[path] and not path.endswith("/LOCK")]
+        paths = [path for path in sizes if sizes[path] and not re.search("/LOCK$|/keep/", path)]
         if not paths:
             return
         path = self.random.choice(paths + [each for each in paths if "/log" in each] * 3)
@@ -228,6 +234,9 @@ class Life:
         self._check_newest()
         run = self.random.choice(self.runs)
         self._check_time(run.time_ms - self.random.choice([0, 1, self.random.randrange(1000)]))
+        if self.has_command:
+            promised = [each.time_ms for each in self.runs if self._is_promised(each.time_ms)]
+            self._check_time(min(promised, default=run.time_ms))
         if self.has_follower and len(run.timeline) > 1:
             self._check_time(self.random.choice(run.timeline[1:][-4:])[0])
 
@@ -293,13 +302,15 @@ class Life:
         return Archive(Bucket(self.env, DirectoryObjects(self.env, ROOT)))
 
     def _run(self) -> bool:
+        is_command = self.has_command and self.has_stated and self.random.random() < 0.5
+        keep_s = None if is_command else KEEP_MS // 1000
         with closing(open_store(self.data, self.env, Options())) as store:
             if not self.is_bucket:
                 with self._follower_of(store) if self.has_follower else nullcontext(store) as own:
-                    BackupSeries(own, ROOT, KEEP_MS // 1000).run()
+                    BackupSeries(own, ROOT, keep_s).run(verifies=is_command)
                 return True
             try:
-                upload_once(store, self._archive(), KEEP_MS // 1000)
+                upload_once(store, self._archive(), keep_s)
             except Replaced:
                 assert self.went_back or self.was_emptied
                 return False
@@ -364,5 +375,7 @@ class Life:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*ONCE_FAILED, *range(SEED * 10_000, SEED * 10_000 + deep(20))])
-def test_each_restore_gives_the_state_that_it_says_or_what_it_lacks(seed, caplog):
+def test_each_restore_gives_the_state_that_it_says_or_what_it_lacks(seed, caplog, monkeypatch):
+    for module in ("tools.series", "bucket.upkeep"):  # a life is shorter than the usual default
+        monkeypatch.setattr(f"marram.storage.{module}.DEFAULT_KEEP_S", 3600)
     Life(seed, caplog).live()

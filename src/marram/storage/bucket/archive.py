@@ -4,6 +4,7 @@
     log/000000000300-joined                segments 1 to 300 in one object (a *block*)
     copies/000000000317-870000-1797751799000  the list of a copy: segment, position and time
     files/000000000317-9f3c5e02-12.sst.0   a part of one of its files
+    keep/2592000                           the retention that was last stated, in seconds
     probe                                  shows whether the bucket honours conditions
 
 Names sort by segment, and a block by its last one. So one listing from a number on has all that is
@@ -38,6 +39,7 @@ _logger = logging.getLogger("marram.backup")
 LOG: Final = "log"
 COPIES: Final = "copies"
 FILES: Final = "files"
+KEEP: Final = "keep"
 
 BLOCK: Final = 300
 """How many segments a block has. This is a part of the format."""

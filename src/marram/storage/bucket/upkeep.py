@@ -7,6 +7,8 @@ The single segments are deleted an hour later (rule names-stay-taken).
 * Every point of the last `keep_s` seconds stays restorable. A copy is deleted only when a newer one
   is older than that: first its list, then the segments and files that only it needed. One wrong
   date does not move that window.
+* The archive remembers the retention that was last stated, in the name of an empty object. A writer
+  that states none keeps that much, and at least DEFAULT_KEEP_S.
 * Deleting needs no room, and does not wait for an upload that does.
 * Each step can be interrupted and repeated, by any writer, also by two at once.
 
@@ -16,6 +18,7 @@ Threading: one run() at a time, concurrently with the uploader and with making_r
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import takewhile
@@ -26,6 +29,7 @@ from marram.foundation.knobs import knob
 from marram.storage.bucket.archive import (
     BLOCK,
     FILES,
+    KEEP,
     LOG,
     Archive,
     Listing,
@@ -37,7 +41,10 @@ from marram.storage.bucket.copies import read_contents
 from marram.storage.bucket.segment import End, pack
 from marram.storage.store.disk.reserve import NO_SPACE
 from marram.storage.store.store import Store
-from marram.storage.tools.series import window_start
+from marram.storage.tools.restore import time_text
+from marram.storage.tools.series import DEFAULT_KEEP_S, window_start
+
+_logger = logging.getLogger("marram.backup")
 
 JOINED_BYTES: Final = knob("bucket.upkeep.joined_bytes", 8 << 20)
 """Segments that have more together are not joined: compressing them would slow the server down."""
@@ -49,12 +56,21 @@ class Upkeep:
     """Looks after one archive. Times are those of its segments: the bucket's clock is not used."""
 
     def __init__(
-        self, archive: Archive, keep_s: int, check: Callable[[], None] = lambda: None
+        self,
+        archive: Archive,
+        keep_s: int | None,
+        check: Callable[[], None] = lambda: None,
+        report: Callable[[str], None] = _logger.info,
     ) -> None:
-        """keep_s: 0 to keep all backups. check: called between steps; it may raise to give up."""
+        """keep_s: the retention; None to state none, and 0 to keep all backups.
+
+        check: called between steps; it may raise to give up.
+        report: gets a line for each deleted copy.
+        """
         self._archive = archive
         self._bucket = archive.bucket
-        self._keep_ms = keep_s * 1000
+        self._keep_s = keep_s
+        self._report = report
         self._check = check
         self._first = 1  # before this segment there is nothing left to join or to delete
         self._blocks: int | None = None  # how many were complete at the last run
@@ -67,7 +83,12 @@ class Upkeep:
     def run(self, end: End) -> None:
         """Join and delete what is due. Raises what Archive's methods raise."""
         if self._is_pruning_due(end.packed_ms):
-            self._prune(end.wall_ms)
+            try:
+                self._prune(end.wall_ms)
+            finally:
+                # Recording comes second because it needs room, and follows even if the keys may
+                # not delete: a later command may have keys that do.
+                self._record_retention()
             self._pruned_ms = end.packed_ms
         if self._first > end.number + 1:  # the bucket was emptied, and the numbers began again
             self._first = 1
@@ -112,19 +133,32 @@ class Upkeep:
         return found is None or end.packed_ms - found.end.packed_ms >= SINGLES_STAY_MS
 
     def _is_pruning_due(self, time_ms: int) -> bool:
-        return bool(self._keep_ms) and time_ms - self._pruned_ms >= _PRUNE_EVERY_MS
+        return self._keep_s != 0 and time_ms - self._pruned_ms >= _PRUNE_EVERY_MS
+
+    def _recorded_s(self) -> set[int]:
+        """Return the retention that the archive remembers; several after an interrupted change."""
+        return {int(name) for name in self._bucket.objects.sizes(KEEP) if name.isdecimal()}
+
+    def _record_retention(self) -> None:
+        if self._keep_s and (recorded_s := self._recorded_s()) != {self._keep_s}:
+            self._bucket.ensure(f"{KEEP}/{self._keep_s}", b"")
+            for earlier_s in recorded_s - {self._keep_s}:
+                self._bucket.objects.delete([f"{KEEP}/{earlier_s}"])
 
     def _prune(self, now_ms: int) -> None:
         """Delete what the window that ends at this time of the wall clock does not need."""
         objects, copies = self._bucket.objects, self._archive.copies()
         if not copies:
             return
-        since_ms = window_start([copy.wall_ms for copy in copies], self._keep_ms, now_ms)
+        keep_s = self._keep_s or max([DEFAULT_KEEP_S, *self._recorded_s()])
+        since_ms = window_start([copy.wall_ms for copy in copies], keep_s * 1000, now_ms)
         # A clock that was wrong leaves the times out of order. No copy of the window is deleted.
         earlier = takewhile(lambda copy: not since_ms < copy.wall_ms <= now_ms, copies)
         oldest = max((at for at, copy in enumerate(earlier) if copy.wall_ms <= since_ms), default=0)
         if oldest:
             objects.delete([copy.name for copy in copies[:oldest]])
+        for copy in copies[:oldest]:
+            self._report(f"deleted the backup of {time_text(copy.wall_ms)} in {self._bucket.url}")
         # A copy that is still being uploaded has a later number, or shares a listed one's files.
         bound = numbered(copies[oldest].segment)
         unneeded = [f"{LOG}/{name}" for name in objects.sizes(LOG) if name < bound]

@@ -474,17 +474,21 @@ def _cut(frame: Frame, last: int, chain: int) -> Frame:
 
 
 def upload_once(
-    store: Store, archive: Archive, keep_s: int = 0, progress: Progress | None = None
+    store: Store,
+    archive: Archive,
+    keep_s: int | None = 0,
+    progress: Progress | None = None,
+    report: Callable[[str], None] = _logger.info,
 ) -> Position:
     """Make the archive able to restore all that the store has now; return that position.
 
-    keep_s: delete what is not needed to restore this far back; 0 to delete no backups.
+    keep_s, report: as for Upkeep. By default no backups are deleted.
     """
     store.check_open()
     if store.options.read_only:
         raise ReadOnly(f"{store.read_only}, and a backup to a URL needs a checkpoint")
     check_apart(archive.url, store.directory, "the store's directory")
-    upkeep = Upkeep(archive, keep_s)
+    upkeep = Upkeep(archive, keep_s, report=report)
     with (
         store.until_closed(),
         upkeep.making_room(store),

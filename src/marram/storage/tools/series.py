@@ -10,6 +10,8 @@ also contain manual backups. They are listed and can be restored, but are never 
 * Every backed-up point within the last `keep_s` seconds stays restorable: a backup is removed only
   when it ends outside that window, and a newer one of the same store starts before the window. No
   backup depends on another. One wrong date does not move the window (window_start()).
+* The folder remembers the retention that each store's runs have last stated, in the name of an
+  empty file. A run that states none keeps the longest of these, and at least DEFAULT_KEEP_S.
 * A new backup starts before the previous one ends, so there is no gap between them.
 * The remains of a backup that a crash or a full disk interrupted are not listed, and the next run
   removes them.
@@ -23,7 +25,8 @@ Threading: one run() at a time for each directory, concurrently with the store's
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+import re
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from itertools import pairwise
 from typing import Final, NamedTuple
@@ -37,7 +40,7 @@ from marram.storage.engines.choice import LSM, state_of
 from marram.storage.engines.contract import Progress
 from marram.storage.store.backup_end import is_scheduled, reach_of, write_record
 from marram.storage.store.clock import wall_time
-from marram.storage.store.directory import remove_store
+from marram.storage.store.directory import make_directory, remove_store
 from marram.storage.store.disk.reserve import NO_SPACE
 from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.history import SKIPPED_EPOCHS
@@ -62,6 +65,9 @@ RENEW_MS: Final = 24 * 3600 * 1000
 _LONG_PAUSE_MS: Final = RENEW_MS * 3 // 2
 # With either engine, opening reads the log into memory.
 LONG_LOG: Final = knob("tools.series.long_log", 256 * 1024 * 1024)
+DEFAULT_KEEP_S: Final = 7 * 24 * 3600
+# The file is hidden, because scripts may take every name that `ls` shows for a backup's.
+_RETENTION: Final = re.compile(r"\.keep-(?P<store>[0-9a-f]+)-(?P<seconds>\d+)\Z", re.ASCII)
 HOLDER: Final = "backup"
 """The name under which the log that the next run needs is retained (History.hold)."""
 PROBE: Final = "probe"
@@ -381,11 +387,19 @@ def outdated(backups: Sequence[Backup], since_ms: int, now_ms: int) -> list[Back
 class BackupSeries:
     """Maintains the scheduled backups of one open store in a directory."""
 
-    def __init__(self, store: Store, root: str, keep_s: int) -> None:
+    def __init__(
+        self,
+        store: Store,
+        root: str,
+        keep_s: int | None,
+        report: Callable[[str], None] = _logger.info,
+    ) -> None:
+        """keep_s: None to state no retention. report: gets a line for each deleted backup."""
         self._store = store
         self._env = store.env
         self._root = root
-        self._keep_ms = keep_s * 1000
+        self._stated_s = keep_s
+        self._report = report
 
     def newest(self) -> Backup | None:
         """Return the backup that the next run extends, and retain the log that this needs."""
@@ -408,6 +422,8 @@ class BackupSeries:
         if self._env.exists(f"{self._root}/{PROBE}"):
             raise InvalidArgument(f"{self._root} has the backups of a URL: name another directory")
         try:
+            if self._stated_s is not None:
+                self._record_retention()
             made = self._add(verifies)
         except OSError as error:
             if error.errno in NO_SPACE:  # or no later run would find room either
@@ -418,6 +434,27 @@ class BackupSeries:
         self._abandon_later(own, made)
         self._prune(own)
         return made
+
+    def _retentions(self) -> list[re.Match[str]]:
+        """Return the names of the files that record a retention."""
+        return list(filter(None, map(_RETENTION.match, _names_in(self._env, self._root))))
+
+    def _keep_ms(self) -> int:
+        """Return the retention that this run applies."""
+        recorded_s = [int(each["seconds"]) for each in self._retentions()]
+        return 1000 * (self._stated_s or max([DEFAULT_KEEP_S, *recorded_s]))
+
+    def _record_retention(self) -> None:
+        """Add the new record before removing the old one, so that a crash leaves at least one."""
+        env, root, store = self._env, self._root, self._store.store_id.hex()
+        name = f".keep-{store}-{self._stated_s}"
+        own = {each.string for each in self._retentions() if each["store"] == store}
+        if name not in own:
+            make_directory(env, root)
+            layout.write_new(env, f"{root}/{name}", lambda file: b"")
+            env.sync_dir(root)
+        for each in own - {name}:
+            env.remove(f"{root}/{each}")
 
     def _add(self, verifies: bool) -> Backup:
         """Extend the newest backup, and start a new one if that fails or is due."""
@@ -459,7 +496,7 @@ class BackupSeries:
 
     def _is_long(self, last: Backup) -> bool:
         """Return whether `last` is so old, or its log so long, that a new backup should start."""
-        if self._store.now_ms() - last.begun_ms >= min(RENEW_MS, self._keep_ms):
+        if self._store.now_ms() - last.begun_ms >= min(RENEW_MS, self._keep_ms()):
             return True
         if last.log_bytes <= LONG_LOG or self._store.engine.name == LSM:
             return last.log_bytes > LONG_LOG  # a new lsm backup is cheap: it links old tables
@@ -482,8 +519,9 @@ class BackupSeries:
         """is_full: the disk is. The pause since the last copy counts then, or it would not end."""
         now_ms = self._env.wall_ms()
         copied_ms = [] if is_full else [each.start_ms for each in own]
-        for each in outdated(own, window_start(copied_ms, self._keep_ms, now_ms), now_ms):
-            _remove(self._env, each.path)
+        for each in outdated(own, window_start(copied_ms, self._keep_ms(), now_ms), now_ms):
+            if _remove(self._env, each.path):
+                self._report(f"deleted the backup {each}")
 
     def _remove_remains(self) -> None:
         """Remove the directories that an interrupted backup or removal left behind."""
@@ -504,8 +542,8 @@ def _check_files(env: Env, backup: Backup) -> None:
         raise Corruption("the file is missing", error.filename) from None
 
 
-def _remove(env: Env, path: str) -> None:
-    """Remove a backup. If it is in use or cannot be removed, only warn: new ones matter more."""
+def _remove(env: Env, path: str) -> bool:
+    """Remove a backup; return whether that worked. A failure only warns: new ones matter more."""
     try:
         lock = DirectoryLock.acquire(env, path, write=False)
         try:
@@ -515,6 +553,8 @@ def _remove(env: Env, path: str) -> None:
         env.remove_dir(path)
     except (Locked, OSError) as error:
         _logger.warning("an old backup stays for now: %s", error)
+        return False
+    return True
 
 
 def _name_of(time_ms: int) -> str:
