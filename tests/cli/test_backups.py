@@ -190,6 +190,8 @@ def test_after_the_store_went_back_a_restore_gives_the_history_written_last(fold
     keys, warnings = folder.restore()
     assert keys == "ab" + later and f"passes over {folder.backup} (up to position 5" in warnings
     assert folder.restore(source=folder.backup) == ("abxyz", "")
+    keys, error = folder.restore("--to", f"1-{2 + len(later)}")
+    assert keys == "abcdef" if later == "cdef" else "two histories have position 3" in error
 
 
 def test_after_a_start_on_an_empty_disk_a_restore_names_both_stores(folder):

@@ -233,7 +233,7 @@ def _add(
     advice = "make a full backup without --add, or run `marram serve --backup-every` there"
     with _open_alone(directory, advice) as store:
         made = BackupSeries(store, root, keep_s, report).run(verifies=True)
-    return made.path, Position(made.epoch, made.stop)
+        return made.path, Position(store.epoch, made.stop)
 
 
 def _upload(

@@ -35,6 +35,8 @@ from marram.storage.store.store import Store
 from marram.storage.tools import long_log
 from marram.storage.tools.backup import _RESERVE_BYTES, backup
 from marram.storage.tools.restore import RestorePoint
+from marram.storage.tools.restore import restore as restore_backup
+from marram.storage.tools.series import BackupSeries, choose
 from marram.storage.tools.verify import verify_directory
 from tests.depth import SEED, deep, drawn, some
 from tests.simulated.disk import MemoryEnv
@@ -578,6 +580,45 @@ def test_a_store_that_was_rolled_back_begins_a_series_and_the_old_one_stays(worl
     assert world.restored() == new.state
     assert world.restored(RestorePoint(0, 1, 12)) == old.state
     assert len(world.archive.series()[0]) == 2 and verify(world.archive, "/scratch").ok
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_folder", [False, True])
+@pytest.mark.parametrize("seed", range(SEED * 100, SEED * 100 + deep(10)))
+def test_after_any_restores_a_position_gives_its_own_history_or_a_refusal(
+    world: World, is_folder: bool, seed: int
+) -> None:
+    """Each store is restored from a position of an earlier one, and may stay idle or fail over."""
+    random, env, states = Random(seed), world.env, dict[RestorePoint, State]()
+
+    def restored(to: RestorePoint) -> Writer:
+        env.advance(10)
+        if not is_folder:
+            return world.restore(to)
+        restore_backup(env, choose(env, "/backups", to).path, target := world.directory(), to=to)
+        return world.open(target)
+
+    writer = world.open(engine=random.choice(ENGINES))
+    writer.write()
+    for step in range(14):
+        store = writer.store
+        if is_folder:
+            BackupSeries(store, "/backups", None).run()
+        else:
+            upload_once(store, world.archive)
+        states[RestorePoint(0, store.epoch, store.last)] = dict(writer.state)
+        if (draw := random.random()) < 0.4:
+            writer = restored(random.choice(list(states)))
+        elif draw < 0.5:
+            store.raise_epoch(store.epoch + 1)
+        writer.write(random.randrange(2), b"step %d " % step)
+    for to, state in states.items():
+        assert restored(to).state == state
+        if any(at.sequence == to.sequence and other != state for at, other in states.items()):
+            with pytest.raises(InvalidArgument, match=r"two histories .* restore .* or "):
+                restored(to._replace(epoch=0))
+        else:
+            assert restored(to._replace(epoch=0)).state == state
 
 
 def test_a_paused_writer_whose_next_segment_was_pruned_sees_that_it_is_replaced(

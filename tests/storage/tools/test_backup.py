@@ -244,8 +244,36 @@ def test_a_position_is_restored_from_the_backup_that_has_its_history(written: Wr
     assert written.restored(choose(env, "/backups", to).path, to) == written.state
     with pytest.raises(InvalidArgument, match="another history"):  # it began after that
         choose(env, "/backups", RestorePoint(epoch=epoch + 1000, sequence=8))
-    newest = choose(env, "/backups", RestorePoint(sequence=last))
-    assert newest.epoch > epoch
+    old, new = backups_in(env, "/backups")
+    with pytest.raises(InvalidArgument, match=f"two histories .* restore {old.path} or {new.path}"):
+        choose(env, "/backups", RestorePoint(sequence=last))
+
+
+@pytest.mark.parametrize("sign", ["a mark", "a future date", "a corrected date"])
+def test_a_clock_that_was_ahead_does_not_pass_the_history_before_a_restore_off_as_the_newest(
+    written: Written, monkeypatch: pytest.MonkeyPatch, sign: str
+) -> None:
+    machine = written.machine
+    written.write(1)
+    backup(written.store, "/copy")
+    written.store.close()
+    right_ms = machine.wall_ms()
+    machine.set_wall_ms(right_ms + 3 * DAY_MS)
+    with closing(open_store("/data", machine, Options())) as store:
+        if sign == "a corrected date":
+            machine.set_wall_ms(right_ms)
+        old = BackupSeries(store, "/backups", None).run()
+    machine.set_wall_ms(right_ms + 1000)
+    restore(machine, "/copy", "/restored")
+    if sign != "a mark":  # 0.8 has left none
+        monkeypatch.setattr(BackupSeries, "_abandon_later", lambda *_: None)
+    with closing(open_store("/restored", machine, Options())) as store:
+        new = BackupSeries(store, "/backups", None).run()
+        machine.advance(DAY_MS if sign == "a future date" else 4 * DAY_MS)
+        with pytest.raises(InvalidArgument, match=f"restore {new.path} or {old.path}"):
+            choose(machine, "/backups", None)
+        machine.advance(3 * DAY_MS)
+        assert BackupSeries(store, "/backups", None).run() == choose(machine, "/backups", None)
 
 
 def test_a_store_removes_no_backup_of_another_one(written: Written) -> None:

@@ -84,8 +84,9 @@ def restore(
     """Make a store in the new or empty directory `target`, as of the point `to` or of the end.
 
     engine: the new store's; None for that of the backup.
-    Raises NotAStore; InvalidArgument if the target is not empty, or no series covers that point;
-    Locked, and what Archive's methods raise. After an error the target is as it was.
+    Raises NotAStore; InvalidArgument if the target is not empty, or if no series covers that
+    point, or two with different data do; Locked, and what Archive's methods raise.
+    After an error the target is as it was.
     """
     found, newest = restorable(archive, only_newest=to is None, skips_damage=to is not None)
     if to is None and found[-1].end != newest:
@@ -94,6 +95,8 @@ def restore(
             archive.url,
             time_text(found[-1].end.wall_ms),
         )
+    if to is not None and not (to.time_ms or to.epoch):
+        _check_one_history(archive, found, to)
     ranges = "; ".join(describe(series) for series in found[-3:])
     refusal = InvalidArgument(
         f"no backup in {archive.url} holds {to}; the newest hold {ranges}. {NEWEST_STATE}"
@@ -111,6 +114,27 @@ def restore(
                 raise
             refusal = error
     raise refusal
+
+
+def _check_one_history(archive: Archive, found: list[Series], to: RestorePoint) -> None:
+    """Raise InvalidArgument if two series have different batches with this sequence number."""
+    copies = [copy for series in found if (copy := _copy_for(archive, series, to))]
+    if len(copies) > 1 and to.sequence:
+        epochs = sorted({_epoch_of_batch(archive, copy, to.sequence) for copy in copies})
+        if len(epochs) > 1:
+            choices = " or ".join(str(Position(epoch, to.sequence)) for epoch in epochs)
+            raise InvalidArgument(
+                f"two histories in {archive.url} have {to}, with different data: restore to "
+                f"{choices}"
+            )
+
+
+def _epoch_of_batch(archive: Archive, copy: Copy, sequence: int) -> int:
+    """Return the epoch of a batch that the log from a copy on has. An epoch has one history."""
+    segments = archive.read(copy.segment)
+    segment = next(each for each in segments if each.end.mark.sequence >= sequence)
+    begun = [frame.epoch for frame in segment.frames if frame.first_sequence <= sequence]
+    return begun[-1] if begun else segment.start.epoch
 
 
 def _copy_for(archive: Archive, series: Series, to: RestorePoint | None) -> Copy | None:
@@ -244,6 +268,7 @@ class _Restore:
         header = header._replace(time_ms=copy.wall_ms + contents.ahead_ms)
         self._log, self._sequence = LogWriter.create(env, target, header, 0), origin.sequence
         played_ms, ahead_ms = 0, contents.ahead_ms  # of the store's clock, before the last segment
+        epochs = set[int]()  # of the segments that end at the position `to`
         with closing(self._log) as log:
             for segment in self._archive.read(copy.segment, series.end.number):
                 end = segment.end
@@ -254,6 +279,8 @@ class _Restore:
                 self._play(segment)
                 if to is None or end.mark.sequence < origin.sequence:
                     continue
+                if end.mark.sequence == to.sequence:
+                    epochs.add(end.epoch)
                 if end.wall_ms > to.time_ms if to.time_ms else end.mark.sequence > to.sequence:
                     break
                 played_ms, ahead_ms = end.time_ms, end.ahead_ms
@@ -268,7 +295,7 @@ class _Restore:
         write_ahead(env, target, self._end.ahead_ms)
         reached = reached_by(self._end)
         if to is not None:
-            reached = cut_log(env, target, header, to, self._archive.url)
+            reached = cut_log(env, target, header, to, self._archive.url, epochs)
             if to.time_ms and (step_ms := abs(self._end.ahead_ms - ahead_ms)):
                 _logger.warning("the clock was set near %s, which may be off by %d ms", to, step_ms)
             later = [each.wall_ms for each in series.copies if each.segment > self._end.number]

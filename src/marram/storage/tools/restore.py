@@ -21,11 +21,13 @@ from __future__ import annotations
 
 import logging
 import re
+from collections.abc import Set
 from datetime import UTC, datetime
 from functools import partial
 from typing import Final, NamedTuple
 
 from marram.errors import Corruption, InvalidArgument, NotAStore
+from marram.foundation.coding.checksum import crc32
 from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
@@ -214,24 +216,29 @@ def _check_usable(
     _logger.warning("the backup is damaged after %s: %s", logs.reached, problem)
 
 
-def check_covered(env: Env, source: str, to: RestorePoint) -> None:
-    """Check that a backup's log contains a point, in the same way as restore().
+def chain_at(env: Env, source: str, to: RestorePoint) -> int | None:
+    """Return a backup's history checksum at a position; None if its log is damaged before that.
 
-    Raises InvalidArgument if it does not; Corruption, OSError.
+    Raises InvalidArgument if the backup does not hold the position; Corruption, OSError.
     """
+    env = readable(env, source)[0]
     reach = reach_of(env, source, reads_all=True)
+    if reach.damage and to.sequence > reach.end.sequence:
+        return None
     logs = Logs(reach.headers, reach.end, reach.record.ahead_ms)
-    if not reach.damage or to.sequence <= reach.end.sequence:  # else restore() reports the damage
-        _find_cut(env, source, logs, reach.headers[0].base_sequence, to)
+    cut = _find_cut(env, source, logs, reach.headers[0].base_sequence, to)
+    return cut.chain if cut.rest is None else crc32(cut.rest.payload, cut.chain)
 
 
-def cut_log(env: Env, directory: str, header: LogHeader, to: RestorePoint, source: str) -> Reached:
+def cut_log(
+    env: Env, directory: str, header: LogHeader, to: RestorePoint, source: str, epochs: Set[int]
+) -> Reached:
     """Cut off what follows a point in the only log of a store that is being restored.
 
-    source: where the log came from, for messages. Raises as check_covered().
+    source, epochs: as for _find_cut(). Raises as chain_at().
     """
     logs = Logs([header], end_of_log(env, directory, header), read_ahead(env, directory))
-    cut = _find_cut(env, directory, logs, header.base_sequence, to, source)
+    cut = _find_cut(env, directory, logs, header.base_sequence, to, source, epochs)
     _end_at(env, directory, cut)
     return cut.reached
 
@@ -302,12 +309,20 @@ def _at_end(logs: Logs) -> _Cut:
 
 
 def _find_cut(
-    env: Env, directory: str, logs: Logs, base: int, to: RestorePoint, source: str = ""
+    env: Env,
+    directory: str,
+    logs: Logs,
+    base: int,
+    to: RestorePoint,
+    source: str = "",
+    epochs: Set[int] = frozenset(),
 ) -> _Cut:
     """Return where to cut the logs for the point `to`.
 
     base: the last batch in the checkpoint. source: for messages, if not the directory.
-    Raises InvalidArgument if the point is before the checkpoint, or after the end of the logs.
+    epochs: those that the store has had at the position `to`, if the logs do not show them all.
+    Raises InvalidArgument if the point is before the checkpoint, after the end of the logs, or a
+    position of another history.
     """
     source, first, end = source or directory, logs.headers[0], logs.end
     time_ms = store_time(to.time_ms, logs.ahead_ms)
@@ -321,9 +336,12 @@ def _find_cut(
         raise refusal("begins", base, last_ms)
     if time_ms > end.time_ms or to.sequence > end.sequence:
         raise refusal("ends", end.sequence, end.time_ms, f". {NEWEST_STATE}")
-    cut, following = _at_end(logs), to.epoch
+    cut = _at_end(logs)
+    seen = {*epochs, *(each.epoch for each in logs.headers if each.base_sequence == to.sequence)}
     for header, reader, frame, payload in frames_of(env, directory, logs.headers, end):
         last = frame.first_sequence + frame.batch_count - 1
+        if frame.first_sequence == to.sequence + 1:
+            seen.add(frame.epoch)
         # Marks end nothing: a program that has opened a backup may have left one of a later time.
         if not frame.batch_count:
             continue
@@ -331,25 +349,26 @@ def _find_cut(
             if sequence < base:  # the checkpoint already has later batches
                 raise refusal("begins", base, last_ms)
             cut = _Cut(header, reader.end, epoch, reader.chain, None, cut.reached)
-            following = frame.epoch
             if not time_ms and frame.first_sequence <= to.sequence:
                 cut = cut._replace(rest=_part_of(frame, payload, to.sequence))
                 sequence, epoch, last_ms = to.sequence, frame.epoch, frame.time_ms
             break
         sequence, epoch, last_ms = last, frame.epoch, frame.time_ms
-    _check_epoch(source, to, epoch, following)
+    _check_epoch(source, to, epoch, seen)
     position = Position(epoch or first.epoch, sequence)
     return cut._replace(reached=Reached(position, to.time_ms or wall_time(last_ms, logs.ahead_ms)))
 
 
-def _check_epoch(source: str, to: RestorePoint, epoch: int, following: int) -> None:
+def _check_epoch(source: str, to: RestorePoint, epoch: int, seen: Set[int]) -> None:
     """Raise InvalidArgument if the position `to` belongs to another history.
 
-    epoch: the epoch of the batch with its sequence number. following: that of the next frame.
+    epoch: the epoch of the batch with its sequence number. seen: the epochs that the store has had
+    from that batch to the next. An epoch that merely lies between them may be another history's.
     """
-    if to.epoch and not epoch <= to.epoch <= following:
+    if to.epoch and to.sequence and (to.epoch < epoch or to.epoch not in {epoch, *seen}):
         raise InvalidArgument(
-            f"{source} holds another history: its batch {to.sequence} is of epoch {epoch}"
+            f"{source} holds another history: its batch {to.sequence} is of epoch {epoch}. "
+            f"To get that batch, restore to {Position(epoch, to.sequence)}"
         )
 
 

@@ -17,6 +17,7 @@ also contain manual backups. They are listed and can be restored, but are never 
   removes them.
 * A folder may have several histories: of another store, of a restored one, or of one that was put
   back to an earlier state. A restore takes the one that was written last, and names the others.
+  If two histories fit the requested point, or the dates cannot say which came last, it refuses.
 
 Not here: making or extending one backup (backup.py), and restoring (restore.py).
 Threading: one run() at a time for each directory, concurrently with the store's writers.
@@ -51,7 +52,7 @@ from marram.storage.tools.restore import (
     SET_BACK,
     Reached,
     RestorePoint,
-    check_covered,
+    chain_at,
     lack_of,
     logs_to_restore,
     time_text,
@@ -258,11 +259,8 @@ def verify_series(
 def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
     """Return the newest backup that covers the point `to`; for None, the one written last.
 
-    A position with an epoch is looked up in the backup's log, because after a restore two histories
-    may have the same sequence number.
-
     Raises NotAStore if there are no backups; InvalidArgument if none covers the point, or those of
-    two stores do; Corruption, OSError.
+    two histories do; Corruption, OSError.
     """
     found, unreadable = _list_backups(env, root)
     if not found:
@@ -270,25 +268,18 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
     if to is None:
         newest = _newest_like(found[-1], found)
         _check_unambiguous(newest, found, to)
+        _check_dates(newest, found, env.wall_ms())
         _check_none_later(root, newest, unreadable)
         _warn_of_others(newest, found)
         return newest
-    refusal: InvalidArgument | None = None
-    for each in reversed(found):
-        if each.holds(to):
-            try:
-                if to.epoch:
-                    check_covered(env, each.path, to)
-            except InvalidArgument as error:
-                refusal = refusal or error
-                continue
-            _check_unambiguous(each, found, to)
-            _warn_of_others(each, [other for other in found if other.holds(to)])
-            if any(_is_set_back(each, other, to) for other in found):
-                _logger.warning(SET_BACK, to)
-            return each
-    if refusal is not None:
-        raise refusal
+    if holding := [each for each in found if each.holds(to)]:
+        is_plain = to.time_ms or (len(holding) == 1 and not to.epoch)
+        chosen = holding[-1] if is_plain else _with_position(env, holding, to)
+        _check_unambiguous(chosen, found, to)
+        _warn_of_others(chosen, holding)
+        if any(_is_set_back(chosen, other, to) for other in found):
+            _logger.warning(SET_BACK, to)
+        return chosen
     ranges = "; ".join(
         f"{each.name}: {time_text(each.start_ms)} to {time_text(each.stop_ms)}, "
         f"positions {each.start} to {each.stop}"
@@ -297,6 +288,30 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
     raise InvalidArgument(
         f"no backup in {root} holds {to}; the newest hold {ranges}. {NEWEST_STATE}"
     )
+
+
+def _with_position(env: Env, holding: Sequence[Backup], to: RestorePoint) -> Backup:
+    """Return the newest of the backups whose logs have a position.
+
+    After a restore, a failover or a disk that was put back, two histories have the same sequence
+    numbers. Raises InvalidArgument if no log has the position, or two logs differ up to it.
+    """
+    chains, refusals = dict[Backup, int | None](), []
+    for each in reversed(holding):
+        try:
+            chains[each] = chain_at(env, each.path, to)
+        except InvalidArgument as error:
+            refusals.append(error)
+    if not chains:
+        raise refusals[0]
+    chosen, *others = chains
+    for other in others:
+        if len({chains[chosen], chains[other]} - {None}) > 1:
+            raise InvalidArgument(
+                f"two histories have {to}, with different data: restore {other.path} or "
+                f"{chosen.path}"
+            )
+    return chosen
 
 
 def _is_set_back(backup: Backup, other: Backup, to: RestorePoint) -> bool:
@@ -338,6 +353,18 @@ def _warn_of_others(chosen: Backup, found: Sequence[Backup]) -> None:
             other,
             why,
         )
+
+
+def _check_dates(newest: Backup, found: Sequence[Backup], now_ms: int) -> None:
+    """Raise InvalidArgument if only a wrong date may put `newest` after another history."""
+    own = [each for each in found if each.store_id == newest.store_id]
+    if others := [each for each in own if each.history != newest.history]:
+        rival = _newest_like(others[-1], found)
+        if newest.is_abandoned or newest.start_ms > now_ms or rival.start_ms > newest.stop_ms:
+            raise InvalidArgument(
+                "the store has two histories, and a clock was wrong, so their dates do not show "
+                f"which is the newer one: restore {rival.path} or {newest.path}"
+            )
 
 
 def _check_none_later(root: str, newest: Backup, unreadable: Sequence[str]) -> None:
@@ -430,9 +457,8 @@ class BackupSeries:
                 self._prune(self._own(), is_full=True)
             raise
         self._store.history.hold(HOLDER, made.stop)
-        own = self._own()
-        self._abandon_later(own, made)
-        self._prune(own)
+        self._abandon_later(made)
+        self._prune(self._own())
         return made
 
     def _retentions(self) -> list[re.Match[str]]:
@@ -508,10 +534,18 @@ class BackupSeries:
         found = backups_in(self._env, self._root)
         return [each for each in found if each.is_scheduled and each.history == history]
 
-    def _abandon_later(self, own: Sequence[Backup], made: Backup) -> None:
-        """Mark the backups that seem newer than `made`: an earlier primary's clock was ahead."""
-        for each in own:
-            if each.epoch < made.epoch and each.ended_ms > made.ended_ms and not each.is_abandoned:
+    def _abandon_later(self, made: Backup) -> None:
+        """Mark the backups that seem newer than `made`, because an earlier clock was ahead.
+
+        That was the clock of an earlier primary, or of this store before a restore.
+        """
+        for each in backups_in(self._env, self._root):
+            if each.history == made.history:
+                seems_newer = each.epoch < made.epoch and each.ended_ms > made.ended_ms
+            else:
+                # The original may still run, and extend its backup at this very time.
+                seems_newer = each.store_id == made.store_id and each.begun_ms > made.ended_ms
+            if seems_newer and each.is_scheduled and not each.is_abandoned:
                 record = reach_of(self._env, each.path).record
                 write_record(self._env, each.path, record._replace(is_abandoned=True))
 
