@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+import marram
 from marram.errors import InvalidArgument, NotAStore
 from marram.foundation.env import posix_env
 from marram.server.config import ServerConfig
@@ -138,6 +139,31 @@ def test_a_stop_does_not_wait_for_a_hanging_bucket(tmp_path: Path, objects: Unre
         ask(running, b"SET", b"a", b"1")
     assert running.server.store.closed is not None and running.server.has_failed
     goes_on.set()
+
+
+@pytest.mark.parametrize("returns", [True, False])
+def test_a_stop_keeps_trying_an_unavailable_bucket_until_its_timeout(
+    tmp_path: Path, objects: Unreliable, returns: bool
+) -> None:
+    timeout_s, outage = DEADLINE_S if returns else 0.05, iter(["down"] * 3)
+    with serving(tmp_path / "a", backup_to=URL, shutdown_timeout_s=timeout_s) as running:
+        backup = running.server.node.upkeep.backups.continuous
+        is_stopping = backup._closing.is_set
+        objects.fault = lambda *_: next(outage, None) if returns and is_stopping() else "down"
+        ask(running, b"SET", b"a", b"1")
+    assert running.server.has_failed != returns and backup._task.join(DEADLINE_S)
+    objects.fault = lambda *_: None
+    with serving(tmp_path / "b", restore_from=URL) as restored:
+        assert ask(restored, b"GET", b"a") == (b"1" if returns else None)
+
+
+def test_a_close_without_a_timeout_gives_up_on_an_unavailable_bucket(
+    tmp_path: Path, objects: Unreliable
+) -> None:
+    db = marram.open(tmp_path, backup_to=URL)
+    objects.fault = lambda *_: "down"
+    with pytest.raises(marram.BackupFailed, match="is down"):
+        db.close()
 
 
 def test_a_stop_uploads_the_rest_although_no_thread_can_be_started(

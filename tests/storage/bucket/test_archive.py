@@ -6,6 +6,7 @@ import contextlib
 import errno
 import os
 import tarfile
+from collections import Counter
 from collections.abc import Callable, Iterator
 from io import BytesIO
 from itertools import count
@@ -19,7 +20,7 @@ from marram.errors import Corruption, InvalidArgument, LogGone, NotAStore, Unsup
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
 from marram.foundation.options import Options
-from marram.storage.bucket import copies, uploader
+from marram.storage.bucket import cloud, copies, uploader
 from marram.storage.bucket.archive import BLOCK, Archive, block_name, segment_name
 from marram.storage.bucket.bucket import Bucket
 from marram.storage.bucket.continuous import ContinuousBackup
@@ -40,6 +41,7 @@ from marram.storage.tools.series import BackupSeries, choose
 from marram.storage.tools.verify import verify_directory
 from tests.depth import SEED, deep, drawn, some
 from tests.simulated.disk import MemoryEnv
+from tests.storage.bucket.endpoint import serving_bucket
 from tests.storage.bucket.unreliable import Unreliable
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "bucket-v1.tar.xz"
@@ -862,6 +864,44 @@ def test_whatever_requests_fail_the_archive_has_all_that_it_claims(
     writer.upload()
     assert world.restored() == writer.state
     assert len(world.archive.series()[0]) == 1
+
+
+def network_faults(random: Random) -> Iterator[str | None]:
+    """Single faults and runs of 503, each followed by some requests that go through."""
+    while True:
+        single = random.choice(["reset", "lost", "cut", "500 InternalError"])
+        yield from [single] if random.random() < 0.8 else ["503 SlowDown"] * random.randint(2, 8)
+        yield from [None] * random.randint(2, 8)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", drawn(ENGINES, "resets"))
+def test_resets_timeouts_and_a_busy_bucket_cost_no_copy_and_no_restore(
+    world: World, engine: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With obstore, over loopback. Only the timeouts take real time, so each method gets one."""
+    monkeypatch.setattr(cloud, "_RETRIES", {"max_retries": 0})
+    monkeypatch.setattr(cloud, "_WAITS_S", (2, 60))
+    monkeypatch.setattr(cloud, "_PAUSES_S", [0] * len(cloud._PAUSES_S))
+    random, counts = Random(SEED), Counter[str]()
+    faults, silent = network_faults(random), {m: random.randint(1, 20) for m in ("PUT", "GET")}
+
+    def fault(method: str) -> str | None:
+        counts[method] += 1
+        return "silence" if counts[method] == silent.get(method) else next(faults)
+
+    with serving_bucket(monkeypatch) as endpoint:
+        endpoint.fault = fault
+        world.archive = Archive(Bucket(world.env, cloud.CloudObjects(posix_env(), "s3://b/app")))
+        writer = world.open(engine=engine)
+        for _ in range(4 + deep(20)):
+            state = writer.write(random.randint(1, 4), every_ms=1000)
+            writer.copy()
+            writer.upkeep(keep_ms=1000)
+            writer = world.restore(purpose=Purpose.TAKE_OVER)
+            assert writer.state == state
+        assert verify(world.archive, "/scratch").ok and len(world.archive.series()[0]) == 1
+    assert counts["POST"] and all(counts[method] > at for method, at in silent.items())
 
 
 def test_the_log_waits_for_the_bucket_and_a_gap_in_it_begins_a_series(world: World) -> None:

@@ -4,78 +4,22 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import os
-import threading
 from collections.abc import Iterator
-from email.message import Message
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from select import select
 
 import pytest
 
 from marram.errors import Forked, InvalidArgument
 from marram.foundation.env import posix_env
+from marram.foundation.env.posix import PosixEnv
 from marram.storage.bucket.cloud import CloudObjects
-
-
-class Endpoint(ThreadingHTTPServer):
-    """Takes every PUT, and answers every GET with 404. headers: of the last request."""
-
-    missing = "NoSuchKey"
-    headers: Message
-
-    def delay_s(self, size_bytes: int) -> float:
-        """How long the answer to a PUT takes."""
-        return 0
-
-
-class _Handler(BaseHTTPRequestHandler):
-    server: Endpoint
-
-    def do_PUT(self) -> None:
-        body = self.rfile.read(int(self.headers["Content-Length"]))
-        has_hung_up, _, _ = select([self.connection], [], [], self.server.delay_s(len(body)))
-        if not has_hung_up:
-            self._answer(200, "")
-
-    def do_GET(self) -> None:
-        self._answer(404, f"<Error><Code>{self.server.missing}</Code><Message>no</Message></Error>")
-
-    def _answer(self, code: int, body: str) -> None:
-        self.server.headers = self.headers
-        self.send_response(code)
-        self.send_header("Content-Length", str(len(body)))
-        self.send_header("ETag", '"1"')
-        self.end_headers()
-        self.wfile.write(body.encode())
-
-    def log_message(self, *arguments: object) -> None:
-        pass
+from marram.storage.bucket.objects import BucketUnavailable
+from tests.storage.bucket.endpoint import Endpoint, serving_bucket
 
 
 @pytest.fixture
 def endpoint(monkeypatch: pytest.MonkeyPatch) -> Iterator[Endpoint]:
-    """The endpoint of S3 and of Azure. Both get keys, so that no metadata service is asked."""
-    with Endpoint(("127.0.0.1", 0), _Handler) as server:
-        for name in list(os.environ):
-            if name.startswith("AZURE_") or name.lower().endswith("_proxy"):
-                monkeypatch.delenv(name)
-        url = f"http://127.0.0.1:{server.server_port}"
-        for name, value in {
-            "AWS_ENDPOINT_URL": url,
-            "AWS_ACCESS_KEY_ID": "id",
-            "AWS_SECRET_ACCESS_KEY": "secret",
-            "AZURE_STORAGE_ENDPOINT": url,
-            "AZURE_STORAGE_ACCOUNT_NAME": "account",
-            "AZURE_STORAGE_ACCOUNT_KEY": "a2V5",
-            "AZURE_ALLOW_HTTP": "true",
-        }.items():
-            monkeypatch.setenv(name, value)
-        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-        thread.start()
+    with serving_bucket(monkeypatch) as server:
         yield server
-        server.shutdown()
-        thread.join()
 
 
 def test_a_put_has_a_checksum_unless_the_environment_says_no(
@@ -85,7 +29,7 @@ def test_a_put_has_a_checksum_unless_the_environment_says_no(
     checksum = base64.b64decode(endpoint.headers["x-amz-checksum-sha256"])
     assert checksum == hashlib.sha256(b"body").digest()
     monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", "WHEN_REQUIRED")
-    assert CloudObjects(posix_env(), "s3://bucket/app").create("a", b"body")
+    assert CloudObjects(posix_env(), "s3://bucket/app").create("b", b"body")
     assert "x-amz-checksum-sha256" not in endpoint.headers
 
 
@@ -163,3 +107,43 @@ def test_an_upload_waits_longer_only_while_the_bucket_answers(
     endpoint.delay_s = lambda size: sizes.append(size) or size * 0.015  # the link is slow
     assert objects.create("a", bytes(100)) and objects.create("b", bytes(101))
     assert sizes == [100, 2, 100, 101]
+
+
+class Hurried(PosixEnv):
+    """Records its pauses, and skips them."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.pauses_s: list[float] = []
+
+    def wait(self, seconds: float) -> None:
+        self.pauses_s.append(seconds)
+
+
+def test_only_a_failure_that_may_pass_is_repeated_and_only_for_some_seconds(
+    endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("marram.storage.bucket.cloud._RETRIES", {"max_retries": 0})
+    env = Hurried()
+    objects = CloudObjects(env, "s3://bucket/app")
+    passing = ["reset", "503 Busy", "429 Busy", "400 RequestTimeout", "409 OperationAborted"]
+    for fault in [*passing, "403 AccessDenied", "501 NotImplemented", "507 StorageFull"]:
+        env.pauses_s.clear()
+        endpoint.fault = lambda method, fault=fault: fault
+        with pytest.raises(OSError, match="a request to s3://bucket/app failed") as raised:
+            objects.create("a", b"body")
+        assert isinstance(raised.value, BucketUnavailable) == (fault in passing), fault
+        assert 5 < sum(env.pauses_s) < 10 if fault in passing else not env.pauses_s
+    assert caplog.text.count("it is repeated") == 1
+
+
+def test_a_read_ends_with_its_second_timeout(
+    endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("marram.storage.bucket.cloud._RETRIES", {"max_retries": 0})
+    monkeypatch.setenv("AWS_READ_TIMEOUT", "20ms")
+    env = Hurried()
+    endpoint.fault = lambda method: "silence"
+    with pytest.raises(BucketUnavailable, match="TimedOut"):
+        CloudObjects(env, "s3://bucket/app").read("a")
+    assert len(env.pauses_s) == 1

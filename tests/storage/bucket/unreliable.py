@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 
+from marram.storage.bucket.objects import BucketUnavailable
+
 Fault = Callable[[str, str], str | None]
 """Called with the operation and the name before each request. It may wait, and returns one of:
 
     None       the request goes through
     "refused"  it fails, and has no effect
+    "down"     likewise, for a reason that may pass
     "lost"     it has its effect, but the answer is lost
     "repeated" the answer is lost, and the client library asks again by itself
     "busy"     the name is reported as taken although it is not, as by S3's 409
@@ -61,6 +64,8 @@ class Unreliable:
         fault = self.fault(operation, name)
         if fault == "refused":
             raise OSError("the bucket refuses")
+        if fault == "down":
+            raise BucketUnavailable("the bucket is down")
         return fault
 
     def _answer(self, fault: str | None) -> None:

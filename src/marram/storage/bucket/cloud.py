@@ -3,7 +3,11 @@
 The endpoint and the keys come from the environment, under each cloud's usual names. Without keys
 obstore asks the machine's metadata service for some, unless AWS_EC2_METADATA_DISABLED forbids it.
 
-Every request ends: one that gets no answer fails after the first of _WAITS_S. But the wait for an
+A request is repeated after a reset, a timeout or the answer that the bucket is busy, because its
+failure would cost a whole copy or restore. obstore's own retries last only half a second, and leave
+out a conditional upload after a reset. Repeating that is safe: callers recognize their own objects.
+
+Every attempt ends: one that gets no answer fails after the first of _WAITS_S. But the wait for an
 upload's answer includes the time of sending it, so a slow link looks like a silent bucket. After a
 timeout a tiny upload tells them apart. Only if that is answered, the upload is repeated with the
 next longer wait. Later uploads begin with the wait that the link's last speed calls for.
@@ -21,22 +25,26 @@ from __future__ import annotations
 import logging
 import os
 import re
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from errno import ENOSPC
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, TypeVar
 
 from marram.errors import Forked, InvalidArgument
 from marram.foundation.env.api import Env
-from marram.storage.bucket.objects import missing_package
+from marram.storage.bucket.objects import BucketUnavailable, missing_package
 from marram.storage.tools.series import PROBE
+
+T = TypeVar("T")
 
 _logger = logging.getLogger("marram.backup")
 
 _WAITS_S: Final = (15, 45, 150, 600)
 _LARGE_BYTES: Final = 1 << 20  # the time of a smaller upload says little about the link's speed
 _RETRIES: Final = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
+_PAUSES_S: Final = (0.1, 0.2, 0.5, *[1.0] * 7)
+"""The pauses between the attempts at a request. They stay short, because a stop waits for them."""
 _ENDPOINTS: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _KEY_SOURCES: Final = (
     "AWS_ACCESS_KEY_ID",
@@ -64,6 +72,17 @@ _CLIENT_OPTIONS: Final = (
 _ONE_WORD: Final = re.compile(r"_(ACCESS_KEY(_ID)?|ACCOUNT_NAME|TOKEN|REGION|ENDPOINT(_URL)?)\Z")
 _NO_BUCKET: Final = re.compile("NoSuchBucket|ContainerNotFound")
 _FULL: Final = re.compile("QuotaExceeded|StorageFull")
+# obstore has no classes for these failures, but names them in the causes that its message lists.
+_TIMED_OUT: Final = re.compile(r"kind: Timeout\b|TimedOut")
+_TRANSIENT: Final = re.compile(
+    r"HttpError \{|status: (408|429|50[0234])\b"
+    r'|[>"](RequestTimeout|SlowDown|InternalError|ConditionalRequestConflict|OperationAborted)[<"]'
+)
+_LASTING: Final = re.compile("InvalidCertificate|BadScheme")
+
+
+class _TimedOut(BucketUnavailable):
+    """A request has got no answer in time."""
 
 
 class CloudObjects:
@@ -94,23 +113,21 @@ class CloudObjects:
             raise InvalidArgument(f"{url} cannot be used: {_reason(error)}") from None
         self._store = self._stores[_WAITS_S[0]]
         self._byte_s = 0.0  # how long a byte of the last large upload took
+        self._has_warned = False  # since the last request that succeeded
 
     def create(self, name: str, data: bytes) -> bool:
         """See Objects."""
         for wait_s in (each for each in _WAITS_S[:-1] if each > 1.5 * len(data) * self._byte_s):
-            timeout_ns = self._env.monotonic_ns() + wait_s * 10**9
-            try:
+            with suppress(_TimedOut):
                 return self._put(name, data, wait_s)
-            except OSError:
-                if self._env.monotonic_ns() < timeout_ns:
-                    raise
             self._put(PROBE, b"1\n", _WAITS_S[0])
             _logger.warning("an upload to %s took over %g s, and is repeated", self.url, wait_s)
         return self._put(name, data, _WAITS_S[-1])
 
     def read(self, name: str) -> bytes | None:
         """See Objects."""
-        with self._asking():
+
+        def request() -> bytes | None:
             try:
                 return bytes(self._store.get(name).bytes())
             except FileNotFoundError as error:
@@ -118,16 +135,22 @@ class CloudObjects:
                     raise
                 return None
 
+        return self._repeated(request)
+
     def sizes(self, folder: str, after: str = "") -> dict[str, int]:
         """See Objects."""
-        with self._asking():
+
+        def request() -> dict[str, int]:
             pages = self._store.list(folder, offset=f"{folder}/{after}" if after else None)
-            found = {each["path"]: each["size"] for page in pages for each in page}
+            return {each["path"]: each["size"] for page in pages for each in page}
+
+        found = self._repeated(request)
         return {path.removeprefix(f"{folder}/"): found[path] for path in sorted(found)}
 
     def delete(self, names: Sequence[str]) -> None:
         """See Objects."""
-        with self._asking():
+
+        def request() -> None:
             try:
                 self._store.delete(list(names))
             except FileNotFoundError:  # only S3 ignores a missing object
@@ -135,15 +158,39 @@ class CloudObjects:
                     with suppress(FileNotFoundError):
                         self._store.delete(name)
 
+        self._repeated(request)
+
     def _put(self, name: str, data: bytes, wait_s: int) -> bool:
-        began_ns = self._env.monotonic_ns()
-        taken = self._errors.AlreadyExistsError, self._errors.PreconditionError
-        with self._asking(), suppress(*taken):
-            self._stores[wait_s].put(name, data, mode="create", use_multipart=False)
+        def request() -> bool:
+            began_ns = self._env.monotonic_ns()
+            try:
+                self._stores[wait_s].put(name, data, mode="create", use_multipart=False)
+            except (self._errors.AlreadyExistsError, self._errors.PreconditionError) as error:
+                # S3 also refuses a name while an earlier attempt is in flight, which may yet fail.
+                if _TRANSIENT.search(str(error)):
+                    raise
+                return False
             if len(data) > _LARGE_BYTES:
                 self._byte_s = (self._env.monotonic_ns() - began_ns) / 1e9 / len(data)
             return True
-        return False
+
+        return self._repeated(request, timeouts=0)
+
+    def _repeated(self, request: Callable[[], T], timeouts: int = 1) -> T:
+        """Make a request until it succeeds, or fails for good. timeouts: how many to outlast."""
+        for pause_s in _PAUSES_S:
+            try:
+                return self._attempt(request)
+            except BucketUnavailable as error:
+                timeouts -= isinstance(error, _TimedOut)
+                if timeouts < 0:
+                    raise
+                # A stop may give up before the last attempt, and its log must have the cause.
+                if pause_s == _PAUSES_S[-1] and not self._has_warned:
+                    self._has_warned = True
+                    _logger.warning("%s; it is repeated", error)
+            self._env.wait(pause_s)
+        return self._attempt(request)
 
     def _client(self, wait_s: int) -> Any:
         from obstore.store import from_url
@@ -168,18 +215,19 @@ class CloudObjects:
         retries: Any = _RETRIES
         return from_url(self.url, config=config, client_options=options, retry_config=retries)
 
-    @contextmanager
-    def _asking(self) -> Iterator[None]:
-        """Raise OSError for whatever ends a request, or Forked before it."""
+    def _attempt(self, request: Callable[[], T]) -> T:
+        """Make a request once. Raises OSError for whatever ends it, or Forked before it."""
         self._check_process()
         CloudObjects._pid = self._env.pid()
         try:
-            yield
+            result = request()
         except BaseException as error:
             if not self._is_failure(error):
                 raise
             text = f"a request to {self.url} failed: {_reason(error)}{self._hint}"
-            raise (OSError(ENOSPC, text) if _FULL.search(text) else OSError(text)) from None
+            raise _error_for(text, str(error)) from None
+        self._has_warned = False
+        return result
 
     def _is_failure(self, error: BaseException) -> bool:
         """Whether obstore has failed. Its panics are no Exceptions, and their class is private."""
@@ -194,6 +242,15 @@ class CloudObjects:
             )
 
 
+def _error_for(text: str, causes: str) -> OSError:
+    """Return the error with this text whose class fits obstore's whole message."""
+    if _FULL.search(text):
+        return OSError(ENOSPC, text)
+    if _LASTING.search(causes) or not _TRANSIENT.search(causes):
+        return OSError(text)
+    return _TimedOut(text) if _TIMED_OUT.search(causes) else BucketUnavailable(text)
+
+
 def _reason(error: BaseException) -> str:
     """Return obstore's message as one line, without the dump of its causes that follows it."""
     text, _, causes = str(error).partition("\n\nDebug source:")
@@ -201,5 +258,5 @@ def _reason(error: BaseException) -> str:
     answer = re.search(r"<Code>(.*?)</Code>.*?<Message>(.*?)</Message>", text)
     if answer is not None:
         return f"{answer[1]}: {answer[2]}"
-    innermost = re.findall(r'message: "(.*?)"|(TimedOut)', causes)
+    innermost = re.findall(r'message: "(.*?)"|(TimedOut|InvalidCertificate)', causes)
     return ": ".join([text[:500], *("".join(each) for each in innermost[-1:])])

@@ -8,6 +8,9 @@ A store that does not lead, such as a follower in a cluster, uploads nothing. It
 the archive ends, to keep the log from there on. But when it stops, it uploads the committed writes
 that the archive lacks, because its shard may have no leader that could.
 
+A close with a timeout keeps trying until then while the bucket is unavailable. Any other failure,
+such as a wrong key, ends it at once.
+
 When a shared store is handed over, nothing waits for these threads. A segment that is still in
 flight has only synced batches, so the next process finds it in its own history, and goes on.
 
@@ -31,6 +34,7 @@ from typing import TYPE_CHECKING, Final
 from marram.errors import Interrupted, InvalidArgument, StoreFailed, UnsupportedFormat
 from marram.foundation.env.api import Task
 from marram.storage.bucket.archive import Archive
+from marram.storage.bucket.objects import BucketUnavailable
 from marram.storage.bucket.plan import lack_text
 from marram.storage.bucket.segment import End
 from marram.storage.bucket.upkeep import Upkeep
@@ -89,7 +93,9 @@ class ContinuousBackup:
         self._uploader = Uploader(store, archive, self._is_leading)
         self._upkeep = Upkeep(archive, keep_s, self._check_going_on)
         self._closing = threading.Event()
+        self._has_timeout = False  # whether the caller of the close will give up in time
         self._is_given_up = False
+        self._was_unavailable = False  # the bucket, at the last failure since _finish() began
         self._has_tried = threading.Event()
         self._refusal: Exception | None = None  # a mistake that the first attempt has found
         self._task: Task | None = None
@@ -152,8 +158,12 @@ class ContinuousBackup:
                 self._env.wait(_POLL_S)
         return _TOO_SLOW
 
-    def begin_close(self) -> bool:
-        """Begin the work of close() without waiting for it; return whether it has ended."""
+    def begin_close(self, *, has_timeout: bool = True) -> bool:
+        """Begin the work of close() without waiting for it; return whether it has ended.
+
+        has_timeout: the caller will give up by a close() with a timeout.
+        """
+        self._has_timeout = has_timeout
         if not self._closing.is_set():
             self._wanted = self._store.committed
             self._closing.set()
@@ -168,11 +178,13 @@ class ContinuousBackup:
         atexit.unregister(self.close)
         if self._store.closed is not None:  # as in a forked child, which has none of the threads
             return ""
-        self.begin_close()
+        self.begin_close(has_timeout=timeout_s is not None)
         self._is_given_up = self._task is not None and not self._task.join(timeout_s)
         if self._safe >= self._wanted or self._refusal is not None or not self._is_responsible():
             return ""
-        why = _TOO_SLOW if self._is_given_up else self._last_error()
+        why = self._last_error()
+        if self._is_given_up:
+            why = f"{_TOO_SLOW}: {why}" if why else _TOO_SLOW
         why = why or "only a leader can upload them, and this node is none"
         text = lack_text(self._url, why)
         _logger.error("%s", text)
@@ -248,6 +260,9 @@ class ContinuousBackup:
                 self._closing.wait(min(due_s - self._now_s(), _POLL_S))
             if self._refusal is None and self._store.closed is None and self._is_responsible():
                 self._finish()
+                while self._may_finish_later():
+                    self._env.wait(_POLL_S)
+                    self._finish()
         except BaseException as error:
             self._errors["upload"] = f"the backup's thread has ended: {error!r}"
             self._failures += 1
@@ -290,6 +305,7 @@ class ContinuousBackup:
 
     def _finish(self) -> None:
         """Upload the rest; then wait for the job, so that short runs get their copies too."""
+        self._was_unavailable = False
         if not self._is_leading():
             self._attempt("watch", self._upload_for_leader)
             return
@@ -300,6 +316,11 @@ class ContinuousBackup:
         is_unfinished = self._new_copy is not None or self._safe < 0
         if is_unfinished and not self.replaced and not self._errors["upload"]:
             self._attempt("upload", self._upload_last_copy)
+
+    def _may_finish_later(self) -> bool:
+        """Whether the archive lacks writes only because of an outage, and the close has time."""
+        has_time = self._has_timeout and not self._is_given_up and self._store.closed is None
+        return has_time and self._was_unavailable and self._safe < self._wanted
 
     def _upload_rest(self) -> None:
         self._uploader.check_soon()
@@ -342,6 +363,7 @@ class ContinuousBackup:
 
     def _failed(self, kind: str, error: Exception) -> None:
         text = str(error) or type(error).__name__
+        self._was_unavailable = isinstance(error, BucketUnavailable)
         is_mistake = isinstance(error, InvalidArgument | UnsupportedFormat)
         is_replaced = isinstance(error, Replaced)
         is_first = not self._has_tried.is_set()

@@ -29,6 +29,10 @@ from marram.storage.tools.backup import check_room, make_folder
 CLOUDS: Final = ("s3", "gs", "az")
 
 
+class BucketUnavailable(OSError):
+    """A request has failed for a reason that may pass, such as a reset or a busy bucket."""
+
+
 class Objects(Protocol):
     """The objects below one URL."""
 
