@@ -166,6 +166,29 @@ def test_a_close_without_a_timeout_gives_up_on_an_unavailable_bucket(
         db.close()
 
 
+def test_a_replicas_stop_does_not_wait_for_its_request(tmp_path: Path, objects: Unreliable) -> None:
+    hangs, goes_on = threading.Event(), threading.Event()
+    objects.fault = lambda *_: hangs.set() or (goes_on.wait(DEADLINE_S) and "down")
+    with marram.open(tmp_path) as db:
+        place = Archive.open(posix_env(), URL)
+        backup = ContinuousBackup(db._store, place, 1, 0, lambda: continuous.Standing.REPLICA)
+        backup.start(has_moved=True)
+        assert hangs.wait(DEADLINE_S) and backup.begin_close() and not backup.close(0)
+        goes_on.set()
+        assert backup._task.join(DEADLINE_S)
+
+
+def test_a_run_that_ends_with_its_copy_has_recorded_its_retention(
+    tmp_path: Path, objects: Unreliable, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(continuous.Upkeep, "is_due", lambda *_: False)
+    with marram.open(tmp_path) as db:
+        db[b"a"] = b"1"
+        db.checkpoint()
+    marram.open(tmp_path, backup_to=URL, backup_keep_days=30).close()
+    assert objects.names("keep") == ["keep/2592000"]
+
+
 def test_a_stop_uploads_the_rest_although_no_thread_can_be_started(
     tmp_path: Path, objects: Unreliable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -421,7 +444,8 @@ def test_a_late_backup_is_one_of_the_servers_problems(
         assert goes_on.wait(DEADLINE_S)
 
     monkeypatch.setattr(continuous, "_LATE_S", 0.05)
-    monkeypatch.setattr("marram.server.node.maintenance.backups._LATE_S", -3601)
+    if place == "folder":  # for a bucket, this would report the lack before the round is late
+        monkeypatch.setattr("marram.server.node.maintenance.backups._LATE_S", -3601)
     monkeypatch.setattr("marram.storage.tools.series.BackupSeries._prune", hang)
     folder = {"backup_dir": str(tmp_path / "backups"), "backup_every": "1h"}
     with serving(tmp_path, **({"backup_to": URL} if place == "bucket" else folder)) as running:

@@ -167,7 +167,9 @@ class ContinuousBackup:
         if not self._closing.is_set():
             self._wanted = self._store.committed
             self._closing.set()
-        return self._task is None or self._task.join(0)
+        # A replica has nothing to upload, so its stop need not wait for a request in flight.
+        is_watching = self._round_began_s < math.inf and self._standing() is Standing.REPLICA
+        return is_watching or self._task is None or self._task.join(0)
 
     def close(self, timeout_s: float | None = None) -> str:
         """Upload the rest, check the archive, finish a copy, and stop; give up after the timeout.
@@ -407,6 +409,9 @@ class ContinuousBackup:
             self._failed("job", error)
 
     def _copy(self, end: End) -> None:
+        # A short run ends with its copy, before any upkeep. The upkeep reports a lasting failure.
+        with suppress(OSError):
+            self._upkeep.record_retention()
         self._new_copy = self._uploader.upload_copy(end, lambda *_: self._check_going_on())
 
     def _check_going_on(self) -> None:

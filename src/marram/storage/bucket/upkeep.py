@@ -88,7 +88,7 @@ class Upkeep:
             finally:
                 # Recording comes second because it needs room, and follows even if the keys may
                 # not delete: a later command may have keys that do.
-                self._record_retention()
+                self.record_retention()
             self._pruned_ms = end.packed_ms
         if self._first > end.number + 1:  # the bucket was emptied, and the numbers began again
             self._first = 1
@@ -105,6 +105,13 @@ class Upkeep:
             if is_done:
                 self._first = last + 1
         self._blocks = end.number // BLOCK
+
+    def record_retention(self) -> None:
+        """Make the archive remember the stated retention, if there is one. Raises OSError."""
+        if self._keep_s and (recorded_s := self._recorded_s()) != {self._keep_s}:
+            self._bucket.ensure(f"{KEEP}/{self._keep_s}", b"")
+            for earlier_s in recorded_s - {self._keep_s}:
+                self._bucket.objects.delete([f"{KEEP}/{earlier_s}"])
 
     @contextmanager
     def making_room(self, store: Store) -> Iterator[None]:
@@ -138,12 +145,6 @@ class Upkeep:
     def _recorded_s(self) -> set[int]:
         """Return the retention that the archive remembers; several after an interrupted change."""
         return {int(name) for name in self._bucket.objects.sizes(KEEP) if name.isdecimal()}
-
-    def _record_retention(self) -> None:
-        if self._keep_s and (recorded_s := self._recorded_s()) != {self._keep_s}:
-            self._bucket.ensure(f"{KEEP}/{self._keep_s}", b"")
-            for earlier_s in recorded_s - {self._keep_s}:
-                self._bucket.objects.delete([f"{KEEP}/{earlier_s}"])
 
     def _prune(self, now_ms: int) -> None:
         """Delete what the window that ends at this time of the wall clock does not need."""
