@@ -235,8 +235,7 @@ class Life:
         run = self.random.choice(self.runs)
         self._check_time(run.time_ms - self.random.choice([0, 1, self.random.randrange(1000)]))
         if self.has_command:
-            promised = [each.time_ms for each in self.runs if self._is_promised(each.time_ms)]
-            self._check_time(min(promised, default=run.time_ms))
+            self._check_time(self.env.wall_ms() - KEEP_MS + 60_000)
         if self.has_follower and len(run.timeline) > 1:
             self._check_time(self.random.choice(run.timeline[1:][-4:])[0])
 
