@@ -178,15 +178,12 @@ def test_a_replicas_stop_does_not_wait_for_its_request(tmp_path: Path, objects: 
         assert backup._task.join(DEADLINE_S)
 
 
-def test_a_run_that_ends_with_its_copy_has_recorded_its_retention(
+def test_the_retention_is_recorded_without_waiting_for_the_upkeep(
     tmp_path: Path, objects: Unreliable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(continuous.Upkeep, "is_due", lambda *_: False)
-    with marram.open(tmp_path) as db:
-        db[b"a"] = b"1"
-        db.checkpoint()
-    marram.open(tmp_path, backup_to=URL, backup_keep_days=30).close()
-    assert objects.names("keep") == ["keep/2592000"]
+    with marram.open(tmp_path, backup_to=URL, backup_keep_days=30):
+        assert objects.names("keep") == ["keep/2592000"]
 
 
 def test_a_stop_uploads_the_rest_although_no_thread_can_be_started(

@@ -92,6 +92,7 @@ class ContinuousBackup:
         self._on_replaced = on_replaced
         self._uploader = Uploader(store, archive, self._is_leading)
         self._upkeep = Upkeep(archive, keep_s, self._check_going_on)
+        self._has_stated_retention = False
         self._closing = threading.Event()
         self._has_timeout = False  # whether the caller of the close will give up in time
         self._is_given_up = False
@@ -301,6 +302,11 @@ class ContinuousBackup:
             self._upload_s = self._now_s() - started_s
         if uploader.damage and not damage:
             self._failures += 1
+        if not self._has_stated_retention:
+            # A short run may end before its first upkeep, which repeats this and reports a failure.
+            self._has_stated_retention = True
+            with suppress(OSError):
+                self._upkeep.record_retention()
         if new is not None and uploader.list_copy(new):
             self._new_copy = None
             uploader.upload()  # which checks the copy
@@ -409,9 +415,6 @@ class ContinuousBackup:
             self._failed("job", error)
 
     def _copy(self, end: End) -> None:
-        # A short run ends with its copy, before any upkeep. The upkeep reports a lasting failure.
-        with suppress(OSError):
-            self._upkeep.record_retention()
         self._new_copy = self._uploader.upload_copy(end, lambda *_: self._check_going_on())
 
     def _check_going_on(self) -> None:
