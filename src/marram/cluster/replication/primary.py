@@ -394,6 +394,11 @@ class ReplicaFeed:
             due_ns = min(due_ns, self._open_ns)
         return due_ns
 
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether the replica's disk has all that ours had at its login."""
+        return self.phase is Phase.TAIL and self.durable >= self._newest.sequence
+
     def lag(self, now_ns: int) -> Lag:
         """How far the replica's disk is behind ours. Until it acknowledges, by the whole log."""
         return self._timeline.behind(self.durable, now_ns)

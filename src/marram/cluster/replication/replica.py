@@ -323,6 +323,12 @@ class Follower:
         )
 
     @property
+    def has_caught_up(self) -> bool:
+        """Whether the link works, and this disk has all that the upstream had at the login."""
+        welcome = self._welcome if self.state is State.STREAMING else None
+        return welcome is not None and self._durable >= welcome.newest.sequence
+
+    @property
     def frame_limit_bytes(self) -> int:
         """The largest frame to accept now. It is small until the upstream is authenticated."""
         return (
