@@ -265,9 +265,9 @@ STATES = {
         "node {b} at b:7379 does not have the same password", "correct the password file",
         unready="", takes_writes=True, alerts="NodesDisagree"),
     "a voter does not follow": State(
-        break_link, "c", "upstream_down",
+        break_link, "c", "upstream_down node_not_following",
         "node {c} at c:7379 does not follow node {a} at a:7379", "the leader's frame port",
-        unready="", takes_writes=True, alerts="MemberMissing UpstreamDown"),
+        unready="c", takes_writes=True, alerts="MemberMissing UpstreamDown"),
     "a node was removed": State(
         remove_node, "c", "removed",
         "this node was removed from its cluster", "Delete the file `member`",

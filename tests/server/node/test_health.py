@@ -196,7 +196,7 @@ def test_a_follower_that_gets_heartbeats_but_no_log_is_reported(net):
     net.worlds["c"].node.replication.upstream_connection._transport.pause()
     net.advance(10_000)
     (problem,) = problems(net, "a")
-    assert "at c:7379 votes, but does not follow" in problem
+    assert "at c:7379 does not follow" in problem
 
 
 def test_the_log_is_fetched_at_the_leaders_own_address_and_not_by_the_contacts_name(net):

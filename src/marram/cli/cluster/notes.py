@@ -37,7 +37,14 @@ from marram.errors import Error, ProtocolError
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import wire_to_text
 
-_OWN: Final = ("tls_refused", "certificate_expired", "damaged", "thread_failed", "backup_fails")
+_OWN: Final = (
+    "tls_refused",
+    "certificate_expired",
+    "damaged",
+    "thread_failed",
+    "backup_fails",
+    "node_not_following",
+)
 """The problems that a follower may have itself, while its leader sees none."""
 _LIMITS: Final = (
     b"maxmemory",

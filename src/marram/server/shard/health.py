@@ -5,6 +5,11 @@ store (node/reports/problems.py), or at a leader the lack of a majority. A node 
 failed withdraws at once (membership.py). Any other stays a member, and recovers when its problem is
 over.
 
+A member without such a problem reports whether it is *behind*: it has not caught up with a leader
+since its start, or in the last three seconds. So every node knows which followers to offer for
+reads. A change of leader takes less time, and must not count: clients fetch their slot maps just
+then, and would drop their connections to the followers.
+
 A leader that has no room, or soon will have none, hands over only if a majority can accept writes
 without it, and to one of those members. They need far more free space than the leader's threshold,
 so that leadership does not bounce between members that are nearly full. A leader with a damaged
@@ -34,7 +39,12 @@ from marram.server.shard.member import MemberState
 from marram.server.shard.mesh import Mesh
 
 NO_MAJORITY: Final = "cannot commit writes: no majority of the voters is able to store them"
+NOT_FOLLOWING: Final = "does not follow the leader, or is still catching up"
+AWAIT_FOLLOWER: Final = "Stop no other node yet. If that lasts, run `marram doctor` on that node"
 
+_BEHIND: Final = f"{NOT_FOLLOWING}. {AWAIT_FOLLOWER}"
+"""The trouble of a member that is behind. Releases before 0.9 show it like any other trouble."""
+_BEHIND_NS: Final = 3 * 10**9
 _FRESH_NS: Final = 3 * 10**9  # an older report does not count: its sender may be frozen
 _STALL_TIMEOUTS: Final = 4
 _SHORT_BYTES: Final = 8 << 20  # with less spare disk space, a leader tries to hand over
@@ -59,6 +69,8 @@ class HealthReports:
         self._is_short = False
         self._reports: dict[bytes, tuple[int, Health]] = {}  # by member: (when received, report)
         self._now = state.replication.node.env.monotonic_ns
+        self._is_behind = False  # as of the last tick
+        self._behind_from_ns = self._now()
 
     def heard(self, member: bytes, report: Health) -> None:
         """Record a member's report."""
@@ -70,7 +82,11 @@ class HealthReports:
 
     def trouble_of(self, member: bytes) -> str:
         """Why another member cannot write, and what to do about it; "" if no trouble is known."""
-        return self._reports[member][1].trouble if member in self._reports else ""
+        return "" if self.is_behind(member) else self._reported(member)
+
+    def is_behind(self, member: bytes) -> bool:
+        """Whether another member has reported that it is behind."""
+        return self._reported(member).startswith(NOT_FOLLOWING)
 
     def has_room(self, member: bytes) -> bool:
         """Whether a member has recently reported that it could lead."""
@@ -79,8 +95,19 @@ class HealthReports:
         at_ns, report = self._reports[member]
         return report.has_room and self._now() - at_ns < _FRESH_NS
 
+    def tick(self, now_ns: int, *, has_checked: bool) -> None:
+        """Report after each check for problems.
+
+        A node that is behind reports at every tick, so that a new connection gets that at once.
+        """
+        if self._state.has_caught_up:
+            self._behind_from_ns = now_ns + _BEHIND_NS
+        was_behind, self._is_behind = self._is_behind, now_ns >= self._behind_from_ns
+        if has_checked or was_behind or self._is_behind:
+            self.report()
+
     def report(self) -> None:
-        """After each check for problems: send the report, and hand over if necessary."""
+        """Send the report, and hand over if necessary."""
         was_short = self._is_short
         self.own, self._is_short = self._check()
         for peer in self._mesh.reached():
@@ -114,6 +141,9 @@ class HealthReports:
         what = "its disk has finished no sync" if is_disk_stalled else "no majority has got its log"
         return f"{what} for {limit_ms} ms"
 
+    def _reported(self, member: bytes) -> str:
+        return self._reports[member][1].trouble if member in self._reports else ""
+
     def _can_others_write(self) -> bool:
         """Whether a majority could accept writes without this node."""
         fit = {peer.node_id: 1 for peer in self._mesh.reached() if self.has_room(peer.node_id)}
@@ -127,7 +157,7 @@ class HealthReports:
             return Health(False, str(problem)), problem.reason != "disk_hangs"
         if (damage := problems.of_damage()) is not None:
             return Health(False, str(damage)), True
-        trouble = "" if problem is None else str(problem)
+        trouble = _BEHIND if self._is_behind else str(problem or "")
         for each in problems.lasting():
             if each.reason == "no_majority":
                 trouble = trouble or f"{NO_MAJORITY}. {each.advice}"

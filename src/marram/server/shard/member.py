@@ -128,6 +128,12 @@ class MemberState:
         return self.election.leader
 
     @property
+    def has_caught_up(self) -> bool:
+        """Whether this node is the leader, or follows it and has all that it had at the login."""
+        link = self.replication.upstream_connection
+        return self.leader == self.node_id or (link is not None and link.follower.has_caught_up)
+
+    @property
     def is_seeking(self) -> bool:
         """Whether commands are being held back until there is a leader."""
         return bool(self.replication.node.clients.is_leaderless)

@@ -65,8 +65,7 @@ class MemberReplication(Replication):
         super().stop(then)
 
     def _tick_role(self, now_ns: int, *, has_checked: bool) -> None:
-        if has_checked:
-            self.membership.health.report()
+        self.membership.health.tick(now_ns, has_checked=has_checked)
         self.membership.tick(now_ns)
         self.sentinel.announce(self.primary.get("resp", ""))
 

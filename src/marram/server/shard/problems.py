@@ -3,6 +3,9 @@
 A follower knows which nodes it reaches, and what they report of their stores. Only the leader knows
 which nodes follow it, and so whether a majority can store a write.
 
+A voter has the problem `node_not_following` until it has all that its leader had at its login,
+because it cannot acknowledge a new write before. Any later lag is no problem: load causes that too.
+
 The advice never names a command that this server would refuse, or one that could lose data in the
 present state: while other nodes are known to run, it does not mention `marram cluster recover`.
 
@@ -18,11 +21,11 @@ from typing import Final
 
 from marram.cluster.replication.member_messages import NO_SHARD
 from marram.cluster.replication.quorum import reached
-from marram.server.node.reports.problems import DAMAGED, Note, Problem
+from marram.server.node.reports.problems import DAMAGED, CatchingUp, Note, Problem
 from marram.server.replication.hooks import Mismatch
 from marram.server.replication.problems import CHECK_LINKS, of_replica, of_server
 from marram.server.replication.record import HOW_TO_REJOIN, removal
-from marram.server.shard.health import NO_MAJORITY
+from marram.server.shard.health import AWAIT_FOLLOWER, NO_MAJORITY, NOT_FOLLOWING
 from marram.server.shard.membership import Membership
 from marram.server.shard.shard import HOW_TO_ALLOW_SHARDS
 
@@ -152,10 +155,15 @@ def _of_nodes(membership: Membership) -> Iterator[Problem]:
             text = f"{membership.name_of(node)} runs, but could not lead: {why}"
             advice = "Open its frame port to all other nodes, and check its --announce"
             yield Problem("node_down", text, advice, node)
-        elif membership.leads and node in members.voting and not membership.is_followed_by(node):
-            text = f"{membership.name_of(node)} votes, but does not follow the leader"
-            advice = "If that lasts, `marram doctor` on that node says why"
-            yield Problem("node_not_following", text, advice, node)
+        elif membership.leads and node in members.voting and not _has_caught_up(membership, node):
+            text = f"{membership.name_of(node)} {NOT_FOLLOWING}"
+            yield Problem("node_not_following", text, AWAIT_FOLLOWER, node)
+
+
+def _has_caught_up(membership: Membership, node: bytes) -> bool:
+    """At the leader: whether both the link and the node's own report say so."""
+    link = membership.link_to(node) if membership.is_followed_by(node) else None
+    return link is not None and link.feed.has_caught_up and not membership.health.is_behind(node)
 
 
 def _advice_for_absent(membership: Membership, node: bytes) -> str:
@@ -184,6 +192,11 @@ def _of_leadership(membership: Membership) -> Iterator[Problem]:
             text = f"{membership.name_of(me)} does not follow in epoch {membership.epoch} yet"
             yield Problem("upstream_down", text, "If that lasts, check its disk and its log", me)
         yield from of_replica(membership.replication, advice, membership.name_of(me), me)
+        # A full store cannot catch up, and must not block the rollout that gives it room.
+        is_awaited = me in membership.roster.members.voting and not membership.problems.of_store()
+        if is_awaited and not membership.has_caught_up:
+            text = f"{membership.name_of(me)} {NOT_FOLLOWING}"
+            yield CatchingUp("node_not_following", text, AWAIT_FOLLOWER, me)
     else:
         fit = {
             node: 1

@@ -135,6 +135,15 @@ class Note(Problem):
         return ""
 
 
+class CatchingUp(Problem):
+    """A follower's own problem until it has caught up, as after any restart.
+
+    /readyz fails even if no request does, so that a rollout waits before it stops the next node.
+    """
+
+    __slots__ = ()
+
+
 class Problems:
     """Finds a server's problems and notes, remembers when each began, and logs them.
 
@@ -183,14 +192,15 @@ class Problems:
         return self._logged.values()
 
     def why_not_ready(self, *, for_reads: bool = False, as_leader: bool = False) -> str:
-        """The oldest problem that makes requests fail, with its advice; "" if there is none.
+        """The oldest problem that makes requests fail, or is CatchingUp; "" if there is none.
 
         as_leader: no other server can take the clients, so the limit on their number is ignored.
         A proxy would otherwise close the connections that work.
         """
         counted = (ALL,) if for_reads else (ALL, WRITES)
         for each in self.present():
-            if each.refuses in counted and not (as_leader and each.reason == "too_many_clients"):
+            counts = each.refuses in counted or isinstance(each, CatchingUp)
+            if counts and not (as_leader and each.reason == "too_many_clients"):
                 return str(each)
         return ""
 

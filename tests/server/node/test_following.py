@@ -1,0 +1,128 @@
+"""A follower counts for rollouts, and is offered for reads, only once it has caught up."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from marram.foundation.protocol.replies import OK
+from marram.server.replication.upstream_connection import UpstreamConnection
+from tests.server.node.replicas import Net
+from tests.server.node.test_health import fill, membership
+
+pytestmark = pytest.mark.slow
+
+VALUE_BYTES = 100_000
+VALUES = 20
+
+
+@pytest.fixture
+def net() -> Iterator[Net]:
+    """The voters a, b and c. The founder a leads."""
+    made = Net()
+    for name in "abc":
+        made.world(name, cluster="new" if name == "a" else "a", options={"replica_log_bytes": 1})
+    made.advance(4000)
+    yield made
+    for world in made.worlds.values():
+        world.store.close()
+
+
+class SlowLink:
+    """From now on, the leader's log reaches c only as far as the test lets it."""
+
+    def __init__(self, net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
+        self._net = net
+        self._received = UpstreamConnection.received
+        self._held = b""
+
+        def hold(connection: UpstreamConnection, link: int, data: bytes) -> None:
+            if connection is self._connection and (self._held or len(data) > VALUE_BYTES):
+                self._held += data
+            else:
+                self._received(connection, link, data)
+
+        monkeypatch.setattr(UpstreamConnection, "received", hold)
+
+    @property
+    def _connection(self) -> Any:
+        return self._net.worlds["c"].node.replication.upstream_connection
+
+    def deliver(self, values: int) -> None:
+        """Deliver the bytes of so many values, one in each tick."""
+        for _ in range(values):
+            data, self._held = self._held[:VALUE_BYTES], self._held[VALUE_BYTES:]
+            self._received(self._connection, self._connection.link, data)
+            self._net.advance(100)
+
+
+def write_values(net: Net) -> None:
+    for number in range(VALUES):
+        assert net.worlds["a"].client()("SET", number, bytes(VALUE_BYTES)) == OK
+        net.advance(50)
+
+
+def return_behind(net: Net, *, needs_copy: bool = False) -> None:
+    """Start c again, after it has missed VALUES writes."""
+    net.stop("c")
+    write_values(net)
+    if needs_copy:
+        assert net.worlds["a"].client()("SAVE") == OK
+    net.world("c", machine=net.worlds["c"].machine)
+    net.advance(500)
+
+
+def reasons(net: Net, name: str) -> set[str]:
+    return {each.reason for each in membership(net, name).problems.present()}
+
+
+def unready(net: Net) -> str:
+    return "".join(n for n in "abc" if membership(net, n).problems.why_not_ready(for_reads=True))
+
+
+@pytest.mark.parametrize("needs_copy", [False, True])
+def test_a_voter_is_ready_once_it_has_what_the_leader_had_at_its_login(
+    net: Net, monkeypatch: pytest.MonkeyPatch, needs_copy: bool
+) -> None:
+    link = SlowLink(net, monkeypatch)
+    return_behind(net, needs_copy=needs_copy)
+    write_values(net)
+    for _ in range(VALUES - 1):
+        link.deliver(1)
+        assert reasons(net, "a") == {"node_not_following"} <= reasons(net, "c")
+        assert unready(net) == "c" and not membership(net, "a").problems.why_not_ready()
+    link.deliver(5)
+    assert net.worlds["a"].node.replication.full_syncs == 2 + needs_copy
+    assert net.worlds["c"].store.last < net.worlds["a"].store.last
+    assert not any(reasons(net, name) for name in "abc")
+
+
+def test_a_leader_needs_no_report_to_see_that_a_voter_catches_up(
+    net: Net, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A voter of release 0.8 does not report it."""
+    SlowLink(net, monkeypatch)
+    monkeypatch.setattr(membership(net, "a").health, "heard", lambda *_: None)
+    return_behind(net)
+    assert reasons(net, "a") == {"node_not_following"}
+
+
+def test_a_follower_that_lags_under_load_is_no_problem(
+    net: Net, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    link = SlowLink(net, monkeypatch)
+    for _ in range(4):
+        write_values(net)
+        link.deliver(2)
+        assert not any(reasons(net, name) for name in "abc")
+    assert net.worlds["a"].store.last - net.worlds["c"].store.last > 3 * VALUES
+
+
+def test_a_full_follower_does_not_block_the_rollout_that_gives_it_room(net: Net) -> None:
+    fill(net, "c")
+    write_values(net)
+    net.advance(4000)
+    assert {"disk_full", "upstream_down"} <= reasons(net, "c")
+    assert not unready(net)
