@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
+from marram.errors import StoreFailed
 from marram.foundation.protocol.replies import OK
 from marram.server.replication.upstream_connection import UpstreamConnection
 from tests.server.node.replicas import Net
 from tests.server.node.test_health import fill, membership
+from tests.simulated.faulty import Fault
 
 pytestmark = pytest.mark.slow
 
@@ -27,7 +30,8 @@ def net() -> Iterator[Net]:
     made.advance(4000)
     yield made
     for world in made.worlds.values():
-        world.store.close()
+        with suppress(StoreFailed):
+            world.store.close()
 
 
 class SlowLink:
@@ -126,3 +130,80 @@ def test_a_full_follower_does_not_block_the_rollout_that_gives_it_room(net: Net)
     net.advance(4000)
     assert {"disk_full", "upstream_down"} <= reasons(net, "c")
     assert not unready(net)
+
+
+# -- slot maps -------------------------------------------------------------------------------------
+
+
+def check_offered(net: Net, expected: str, at: str) -> None:
+    """At these nodes, each kind of slot map offers exactly those of a, b and c for reads."""
+    for name in at:
+        client = net.worlds[name].client()
+        ((_, _, *in_slots),) = client("CLUSTER", "SLOTS")
+        in_shards = [node for shard in client("CLUSTER", "SHARDS") for node in shard[b"nodes"]]
+        lines = client("CLUSTER", "NODES").splitlines()
+        for hosts in (
+            {host for host, *_ in in_slots},
+            {node[b"ip"] for node in in_shards if node[b"health"] == b"online"},
+            {line.split()[1][:1] for line in lines if b"fail" not in line},
+        ):
+            assert b"".join(sorted(hosts - {b"d"})).decode() == expected, name
+
+
+def add_shard(net: Net) -> None:
+    net.world("d", cluster="new", beside="a")
+    net.advance(3000)
+
+
+def stop(net: Net) -> None:
+    net.stop("c")
+
+
+def cut_off(net: Net) -> None:
+    for name in "ab":
+        net.cut(net.worlds[name], net.worlds["c"])
+
+
+def fail_store(net: Net) -> None:
+    net.worlds["c"].env.add(Fault("sync_data"))
+    net.unsynced.add(net.worlds["c"])
+    assert net.worlds["a"].client()("SET", "k", "v") == OK
+    net.advance(100)
+    net.worlds["c"].store.group_commit.flush()
+    assert net.worlds["c"].store.failure is not None
+
+
+@pytest.mark.parametrize("fault", [stop, cut_off, fail_store, return_behind])
+def test_no_slot_map_offers_a_node_that_does_not_follow(
+    net: Net, monkeypatch: pytest.MonkeyPatch, fault: Callable[[Net], None]
+) -> None:
+    add_shard(net)
+    SlowLink(net, monkeypatch)
+    fault(net)
+    net.advance(4500)
+    check_offered(net, "ab", at="abcd" if fault is return_behind else "abd")
+    monkeypatch.undo()
+    net.heal()
+    net.crash("c", survival=1, seed=1)
+    net.advance(3000)
+    check_offered(net, "abc", at="abcd")
+
+
+def test_a_handover_takes_no_follower_out_of_a_slot_map(net: Net) -> None:
+    """Clients fetch their maps just then, and drop the connections to nodes that are missing."""
+    add_shard(net)
+    net.delay_ms = lambda: 30
+    net.worlds["a"].client()("CLUSTER", "HANDOVER")
+    for _ in range(100):
+        net.advance(20)
+        check_offered(net, "abc", at="".join(n for n in "abcd" if membership(net, n).leader))
+    assert not membership(net, "a").leads
+
+
+def test_a_node_whose_store_has_failed_serves_no_stale_read(net: Net) -> None:
+    client = net.worlds["c"].client()
+    assert (client("READONLY"), client("GET", "k")) == (OK, None)
+    fail_store(net)
+    net.advance(2000)
+    for words in (("GET", "k"), ("SCAN", 0), ("DBSIZE",)):
+        assert client.error(*words).startswith("MOVED")

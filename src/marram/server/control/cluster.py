@@ -179,7 +179,7 @@ def _line(member: GroupMember, shard: ShardMembers, epoch: int) -> bytes:
     leads = member is leader
     words = ["myself"] if member.is_own else []
     words.append("master" if leads else "slave")
-    if not member.is_heard:
+    if not (member.is_heard and member.is_sound):
         words.append("fail")
     of = b"-" if leads or leader is None else _id(leader)
     link = "connected" if member.is_heard else "disconnected"

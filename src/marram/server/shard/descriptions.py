@@ -24,6 +24,7 @@ class GroupMember(NamedTuple):
     lag: the number of batches that its disk lacks; None if this server does not know.
     position: the sequence number of the newest batch on its disk; 0 if this server does not know.
     is_following: it receives the leader's log, or is the leader; None if this server does not know.
+    is_sound: False for a follower that is known to be down, behind, or in trouble (health.py).
     """
 
     node: str
@@ -36,11 +37,13 @@ class GroupMember(NamedTuple):
     lag: int | None = None
     position: int = 0
     is_following: bool | None = None
+    is_sound: bool = True
 
     @property
     def has_data(self) -> bool:
-        """Whether it is known to have the shard's data. A learner may still be copying it."""
-        return self.role != "learner" or self.is_own or bool(self.is_following)
+        """Whether it is known to have the shard's present data. A learner may still be copying."""
+        has_copy = self.role != "learner" or self.is_own or bool(self.is_following)
+        return has_copy and self.is_sound
 
 
 class ShardMembers(NamedTuple):

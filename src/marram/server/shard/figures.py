@@ -16,6 +16,7 @@ from marram.foundation.coding.slots import Slots
 from marram.server.replication.address import read_addresses
 from marram.server.shard.descriptions import GroupMember, ShardMembers, Standing
 from marram.server.shard.membership import Membership
+from marram.server.shard.shard import DOWN
 
 
 class Figures:
@@ -60,6 +61,7 @@ class Figures:
                     lag,
                     position,
                     is_following,
+                    leader in (b"", member) or membership.health.is_sound(member),
                 )
             )
         return found
@@ -74,8 +76,9 @@ class Figures:
             for number, (node, text) in enumerate(info.members):
                 host, _, port = read_addresses(text).get("resp", ":0").rpartition(":")
                 role = "voter" if number else "leader"
+                address, is_up = text.removesuffix(DOWN), not text.endswith(DOWN)
                 members.append(
-                    GroupMember(node, host.strip("[]"), int(port), text, role, False, True)
+                    GroupMember(node, host.strip("[]"), int(port), address, role, False, is_up)
                 )
             found.append(ShardMembers(shard_id, membership.shard.slots_of(shard_id), members))
         return found

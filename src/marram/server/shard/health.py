@@ -88,6 +88,13 @@ class HealthReports:
         """Whether another member has reported that it is behind."""
         return self._reported(member).startswith(NOT_FOLLOWING)
 
+    def is_sound(self, member: bytes) -> bool:
+        """Whether a member is connected, keeps reporting, and is neither behind nor in trouble."""
+        if member == self._state.node_id:
+            return not self.own.trouble
+        is_silent = member in self._reports and self._now() - self._reports[member][0] >= _FRESH_NS
+        return self._mesh.has(member) and not is_silent and not self._reported(member)
+
     def has_room(self, member: bytes) -> bool:
         """Whether a member has recently reported that it could lead."""
         if member not in self._reports:

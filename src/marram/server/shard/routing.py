@@ -60,7 +60,7 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
             return f"ERR {option} option of SORT denied in Cluster mode."
     if membership.leads or membership.is_seeking:
         return ""
-    if session.is_readonly and not writes and not membership.is_joining:  # it has no data yet
+    if session.is_readonly and not writes and _serves_stale_reads(membership):
         return ""
     address = membership.address_of(_next_node(membership)).get("resp")
     if membership.leader == membership.node_id:
@@ -70,6 +70,11 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
     if writes and not slots:
         return READ_ONLY
     return redirect(slots.pop() if slots else 0, address)
+
+
+def _serves_stale_reads(membership: Membership) -> bool:
+    """A node that joins has no data yet, and one whose store has failed gets no more."""
+    return not membership.is_joining and membership.replication.node.store.failure is None
 
 
 def _next_node(membership: Membership) -> bytes:
