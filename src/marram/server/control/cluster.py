@@ -64,6 +64,11 @@ def _digits(node: str) -> bytes:
     return node.encode().ljust(40, b"0")
 
 
+def _id_in(word: bytes) -> str:
+    """An id or a prefix of one, without the zeros that _digits() may have added."""
+    return wire_to_text(word[:32] + word[32:].rstrip(b"0"))
+
+
 def _id(member: GroupMember) -> bytes:
     return _digits(member.node)
 
@@ -252,16 +257,16 @@ def _status(context: Context, args: Args) -> Reply:
 
 def _remove(context: Context, args: Args) -> Reply:
     if len(args) == 3:
-        _cluster(context).remove(wire_to_text(args[2]))
+        _cluster(context).remove(_id_in(args[2]))
     elif [word.upper() for word in args[3:]] == [b"FORCE"]:
-        _cluster(context).give_up(wire_to_text(args[2]))
+        _cluster(context).give_up(_id_in(args[2]))
     else:
         raise CommandError(SYNTAX)
     return OK
 
 
 def _replace(context: Context, args: Args) -> Reply:
-    _cluster(context).replace(wire_to_text(args[2]), wire_to_text(args[3]))
+    _cluster(context).replace(_id_in(args[2]), _id_in(args[3]))
     return OK
 
 
@@ -327,7 +332,7 @@ def _hear(context: Context, args: Args) -> Reply:
 def _handover(context: Context, args: Args) -> Answer:
     if len(args) > 3:
         raise CommandError("ERR wrong number of arguments for 'cluster|handover' command")
-    return _cluster(context).hand_over(*map(wire_to_text, args[2:]))
+    return _cluster(context).hand_over(*map(_id_in, args[2:]))
 
 
 # -- sessions --------------------------------------------------------------------------------------

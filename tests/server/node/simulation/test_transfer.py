@@ -28,21 +28,26 @@ def other(shard: Shard, *, votes: bool = True) -> Host:
     return next(h for h in shard.members if h is not shard.leader and shard.node_id(h) in ids)
 
 
+def id_of(host: Host) -> str:
+    """A node's id as CLUSTER MYID prints it, with Redis's 40 digits."""
+    return host.shard.ask(host, "CLUSTER", "MYID").decode()
+
+
 def hand_over(shard: Shard, leader: Host) -> None:
     assert shard.ask(leader, "CLUSTER", "HANDOVER") == OK
 
 
 def hand_over_to_one(shard: Shard, leader: Host) -> None:
-    assert shard.ask(leader, "CLUSTER", "HANDOVER", shard.node_id(other(shard)).hex()) == OK
+    assert shard.ask(leader, "CLUSTER", "HANDOVER", id_of(other(shard))) == OK
 
 
 def remove(shard: Shard, leader: Host) -> None:
-    assert shard.ask(leader, "CLUSTER", "REMOVE", shard.node_id(leader).hex()) == OK
+    assert shard.ask(leader, "CLUSTER", "REMOVE", id_of(leader)) == OK
 
 
 def replace(shard: Shard, leader: Host) -> None:
-    old, new = shard.node_id(leader), shard.node_id(other(shard, votes=False))
-    assert shard.ask(leader, "CLUSTER", "REPLACE", old.hex(), new.hex()) == OK
+    old, new = id_of(leader), id_of(other(shard, votes=False))
+    assert shard.ask(leader, "CLUSTER", "REPLACE", old, new) == OK
 
 
 def run_short_of_space(shard: Shard, leader: Host) -> None:
