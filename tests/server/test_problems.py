@@ -229,7 +229,7 @@ STATES = {
         unready="", takes_writes=True, alerts="Down MemberMissing"),
     "the majority is down": State(
         stop("cb"), "a", "node_down no_leader",
-        "no leader: this node reaches 1 of 3 voters", "`marram cluster recover --help`",
+        "no leader: this node reaches 1 of 3 voters", "Start the other nodes",
         unready="a", takes_writes=False, alerts="Down NoLeader WritesRefused"),
     "the leader is cut off": State(
         cut_leader_off, "a", "no_leader",
@@ -319,8 +319,7 @@ def test_every_tool_reports_the_same_problems(shard: Shard, cli: Cli, state: Sta
     for command in (["cluster", "status"], ["doctor"]):
         done = cli(*command, "--connect", f"{state.at}:7379")
         assert (done.code, says in done.text, advises in done.text) == (1, True, True), done
-        assert "promote" not in done.text
-        assert ("recover" in done.text) == ("recover" in advises)
+        assert "promote" not in done.text and "recover" not in done.text
     assert reasons(shard.worlds[state.at]) == set(state.reasons.split())
     for name, world in shard.running().items():
         assert bool(world.node.replication.problems.why_not_ready()) == (name in state.unready)

@@ -320,7 +320,7 @@ def lagging_replica(figures: Figures) -> Finding | None:
             Level.NOW,
             "replica alone",
             f"the primary is not connected: {info.get('link_trouble') or info['link_state']}",
-            "check the primary, or `marram promote` this replica",
+            "if that lasts, check the primary",
         )
     behind = {f"{info.get('primary_address', 'its primary')}": info.get("lag_seconds", 0)}
     for fields in replicas_in(info):

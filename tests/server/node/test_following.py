@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any
@@ -207,3 +208,67 @@ def test_a_node_whose_store_has_failed_serves_no_stale_read(net: Net) -> None:
     net.advance(2000)
     for words in (("GET", "k"), ("SCAN", 0), ("DBSIZE",)):
         assert client.error(*words).startswith("MOVED")
+
+
+# -- the log ---------------------------------------------------------------------------------------
+
+
+def errors(caplog: pytest.LogCaptureFixture) -> list[str]:
+    return [each.getMessage() for each in caplog.records if each.levelno >= logging.ERROR]
+
+
+def advice(net: Net, name: str) -> str:
+    return " ".join(each.advice for each in net.worlds[name].node.replication.problems.present())
+
+
+def test_a_slow_rolling_restart_logs_no_error(net: Net, caplog: pytest.LogCaptureFixture) -> None:
+    net.delay_ms = lambda: 350
+    for name in "abc":
+        if membership(net, name).leads:
+            net.worlds[name].client()("CLUSTER", "HANDOVER")
+            net.advance(8000)
+        net.restart(name)
+        net.advance(12_000)
+        assert not any(reasons(net, each) for each in "abc")
+    assert "MASTERDOWN" in caplog.text and "cannot commit writes" in caplog.text
+    assert not errors(caplog) and "cluster recover" not in caplog.text
+
+
+def test_a_long_full_copy_logs_no_error(
+    net: Net, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    link = SlowLink(net, monkeypatch)
+    return_behind(net, needs_copy=True)
+    for _ in range(12):
+        link.deliver(1)
+        net.advance(1000)
+    assert "commit_unknown" in reasons(net, "c") and not errors(caplog)
+
+
+def test_a_lost_majority_is_an_error_with_its_last_resort_after_ten_checks(
+    net: Net, caplog: pytest.LogCaptureFixture
+) -> None:
+    for name in "ba":
+        net.stop(name)
+    net.advance(8900)
+    assert not errors(caplog) and "recover" not in advice(net, "c")
+    net.advance(5000)
+    (error,) = errors(caplog)
+    assert error.count("cluster recover") == advice(net, "c").count("cluster recover") == 1
+
+
+def test_a_replica_advises_its_promotion_only_while_its_primary_stays_away(net: Net) -> None:
+    primary, replica = net.world("p"), net.world("r", of="p")
+    primary.client()("SET", "k", "v")
+    net.advance(2000)
+    net.stop("p")
+    net.advance(8900)
+    assert advice(net, "r") == "If that lasts, check the primary"
+    net.advance(2000)
+    assert "marram promote" in advice(net, "r")
+    net.delay_ms = lambda: 500
+    net.world("p", machine=primary.machine)
+    follower = replica.node.replication.upstream_connection.follower
+    while follower.state.name != "LOGIN":
+        net.advance(100)
+    assert advice(net, "r") == "If that lasts, check the primary"

@@ -323,6 +323,11 @@ class Follower:
         )
 
     @property
+    def is_answered(self) -> bool:
+        """Whether the upstream has answered on the present link."""
+        return self.state not in (State.WAITING, State.CONNECTING, State.GREETING, State.STOPPED)
+
+    @property
     def has_caught_up(self) -> bool:
         """Whether the link works, and this disk has all that the upstream had at the login."""
         welcome = self._welcome if self.state is State.STREAMING else None

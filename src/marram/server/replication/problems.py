@@ -12,13 +12,14 @@ from itertools import chain
 from typing import Final
 
 from marram.server.node.features.access_notes import of_access
-from marram.server.node.reports.problems import Note, Problem
+from marram.server.node.reports.problems import CatchingUp, Note, Problem
 from marram.server.replication.role import ServerRole
 
 CHECK_LINKS: Final = (
     "Check the disks of the other servers and the links to them: on a slow link, a large write "
     "delays all later ones"
 )
+_PROMOTE: Final = "If the primary is lost, `marram promote` this replica"
 
 
 def find_problems(replication: ServerRole, own: Iterable[Problem]) -> Iterator[Problem]:
@@ -73,10 +74,13 @@ def of_replica(
     if not link.is_streaming:
         why = link.follower.trouble or "it is still connecting, or taking a full copy"
         text = f"{name} does not follow {link.name}: {why}"
-        yield Problem("upstream_down", text, advice, node_id)
+        may_promote = not (replication.node.is_member or replication.why_no_data or link.is_ahead)
+        last_resort = _PROMOTE if may_promote and not link.follower.is_answered else ""
+        yield Problem("upstream_down", text, advice, node_id, last_resort=last_resort)
     if replication.read_refusal:
         advice = "It serves reads once it has caught up"
-        yield Problem("commit_unknown", replication.read_refusal, advice, node_id)
+        kind = CatchingUp if replication.node.is_member else Problem
+        yield kind("commit_unknown", replication.read_refusal, advice, node_id)
 
 
 def _of_lost_writes(replication: ServerRole) -> Iterator[Problem]:
@@ -137,4 +141,4 @@ def _advice_for_replica(replication: ServerRole) -> str:
         )
     if replication.why_no_data:
         return "Check the primary, and that --replica-of names its frame port, by default 7381"
-    return "Check the primary, or `marram promote` this replica"
+    return "If that lasts, check the primary"

@@ -165,7 +165,7 @@ class HealthReports:
         if (damage := problems.of_damage()) is not None:
             return Health(False, str(damage)), True
         trouble = _BEHIND if self._is_behind else str(problem or "")
-        for each in problems.lasting():
+        for each in problems.logged():
             if each.reason == "no_majority":
                 trouble = trouble or f"{NO_MAJORITY}. {each.advice}"
         spare_bytes = problems.spare_bytes

@@ -29,7 +29,7 @@ from marram.server.shard.health import AWAIT_FOLLOWER, NO_MAJORITY, NOT_FOLLOWIN
 from marram.server.shard.membership import Membership
 from marram.server.shard.shard import HOW_TO_ALLOW_SHARDS
 
-_FIX_VOTERS: Final = "Fix the other voters: `marram cluster status` says what is wrong with each"
+_FIX_VOTERS: Final = "If that lasts, fix the other voters: `marram cluster status` says how"
 _AFTER_CLONING: Final = "To add a cloned machine to the shard, start it with an empty directory"
 _MISMATCHES: Final = {
     Mismatch.PASSWORD: (
@@ -81,10 +81,11 @@ def _not_joined(membership: Membership) -> Problem:
         why, advice = f"{membership.contact} {failure.why}", _MISMATCHES[failure.mismatch][1]
     elif failure is not None:
         why = failure.why
+    last_resort = ""
     if link is None and not (failure and failure.mismatch) and membership.roster.members.all_nodes:
-        advice += ". If most of its nodes were moved, see `marram cluster recover --help`"
+        last_resort = "If most of its nodes were moved, see `marram cluster recover --help`"
     text = f"this server has not joined its shard yet: {why}"
-    return Problem("not_joined", text, advice, membership.node_id)
+    return Problem("not_joined", text, advice, membership.node_id, last_resort=last_resort)
 
 
 def _of_disks(membership: Membership) -> Iterator[Problem]:
@@ -222,17 +223,16 @@ def _no_leader(membership: Membership) -> Problem:
     failures = [membership.addresses.failure_of(node) for node in absent]
     mismatches = [each.mismatch for each in failures if each and each.mismatch is not None]
     connected = len(voters) - len(absent)
+    last_resort = ""
     if 2 * connected > len(voters):
         advice = "They should elect one within seconds; if not, their logs say why"
     elif mismatches:
         advice = f"Other nodes are running, and may have one. {_MISMATCHES[mismatches[0]][1]}"
     else:
-        advice = (
-            "Start the other nodes, or fix the network. Only if a majority is lost for ever, see "
-            "`marram cluster recover --help`"
-        )
+        advice = "Start the other nodes, or fix the network"
+        last_resort = "Only if a majority is lost for ever, see `marram cluster recover --help`"
     text = f"no leader: this node reaches {connected} of {len(voters)} voters"
-    return Problem("no_leader", text, advice)
+    return Problem("no_leader", text, advice, last_resort=last_resort)
 
 
 def _of_changes(membership: Membership) -> Iterator[Problem]:

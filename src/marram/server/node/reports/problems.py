@@ -10,6 +10,9 @@ in REASONS and yield it from one of the functions that find problems.
 * Work that is overdue is a problem, like work that has failed.
 * A problem is logged once when two checks in a row have found it, and once when it is over. So an
   ordinary election, which takes milliseconds, logs none.
+* A problem that makes requests fail is logged as an error, unless a slow handover or restart can
+  cause it too. That kind is a warning at first, and an error once ten checks in a row have found
+  it. Only then does any problem's advice name its last resort, such as `marram cluster recover`.
 
 A finding that a working installation may have, as during a rollout, is a Note. The same functions
 yield it, and it is logged alike. `status`, `doctor` and the console show it in place of "All is
@@ -24,6 +27,7 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
@@ -86,6 +90,15 @@ AMPLE_BYTES: Final = 32 << 20
 DAMAGED: Final = "has a damaged file"
 """How the text of that problem begins, also in a health report."""
 _CHECK_NS: Final = 10**9
+_LOGGED_CHECKS: Final = 2
+_LASTING_CHECKS: Final = 10
+_MAY_PASS: Final = (
+    "commit_unknown",
+    "leader_cannot_write",
+    "no_leader",
+    "no_majority",
+    "not_joined",
+)
 _HANG_S: Final = 3  # a sync that takes longer is a problem
 _WRITE_BYTES: Final = 64 << 10  # a batch for which there should be room
 _REJECTING_NS: Final = 5 * 10**9  # for so long a refused connection or write counts as a problem
@@ -103,6 +116,7 @@ class Problem(NamedTuple):
     reason: one of REASONS. text: what is wrong. advice: what to do, as a sentence.
     node: in a cluster, the id of the node that the problem is about; b"" for the whole shard.
     since_ms: when this server first noticed it, by the wall clock.
+    last_resort: a sentence that is added to the advice if the problem lasts. It may lose data.
     """
 
     reason: str
@@ -110,6 +124,7 @@ class Problem(NamedTuple):
     advice: str
     node: bytes = b""
     since_ms: int = 0
+    last_resort: str = ""
 
     @property
     def refuses(self) -> str:
@@ -121,7 +136,8 @@ class Problem(NamedTuple):
 
     def as_json(self) -> dict[str, Any]:
         """The problem as plain values, for CLUSTER STATUS and the statistics."""
-        return self._asdict() | {"node": self.node.hex(), "refuses": self.refuses}
+        fields = {name: value for name, value in self._asdict().items() if name != "last_resort"}
+        return fields | {"node": self.node.hex(), "refuses": self.refuses}
 
 
 class Note(Problem):
@@ -139,6 +155,7 @@ class CatchingUp(Problem):
     """A follower's own problem until it has caught up, as after any restart.
 
     /readyz fails even if no request does, so that a rollout waits before it stops the next node.
+    It is never logged as an error, because a full copy may take any time.
     """
 
     __slots__ = ()
@@ -176,7 +193,7 @@ class Problems:
         self._rejected = 0  # connections, as of the last check
         # By (reason, node):
         self._since_ms: dict[tuple[str, bytes], int] = {}
-        self._checked: set[tuple[str, bytes]] = set()  # found by the last check
+        self._checks: Counter[tuple[str, bytes]] = Counter()  # how many in a row have found it
         self._logged: dict[tuple[str, bytes], Problem] = {}
 
     def present(self) -> list[Problem]:
@@ -187,7 +204,7 @@ class Problems:
         """The present notes, the oldest first."""
         return [each for each in self._findings() if isinstance(each, Note)]
 
-    def lasting(self) -> Iterable[Problem]:
+    def logged(self) -> Iterable[Problem]:
         """The problems and notes that the last two checks have both found."""
         return self._logged.values()
 
@@ -222,10 +239,15 @@ class Problems:
         now_ms, before = self._node.env.wall_ms(), self._since_ms
         found = [
             each._replace(since_ms=before.get((each.reason, each.node), now_ms))
-            for each in self._find()
+            for each in map(self._advised, self._find())
         ]
         self._since_ms = {(each.reason, each.node): each.since_ms for each in found}
         return sorted(found, key=lambda each: each.since_ms)
+
+    def _advised(self, problem: Problem) -> Problem:
+        if problem.last_resort and self._checks[problem.reason, problem.node] >= _LASTING_CHECKS:
+            return problem._replace(advice=f"{problem.advice}. {problem.last_resort}")
+        return problem
 
     # -- this server's own problems ----------------------------------------------------------------
 
@@ -309,11 +331,16 @@ class Problems:
     def _log(self, found: dict[tuple[str, bytes], Problem]) -> None:
         for key in [key for key in self._logged if key not in found]:
             _logger.info("resolved: %s", self._logged.pop(key).text)
+        self._checks = Counter({key: self._checks[key] + 1 for key in found})
         for key, problem in found.items():
-            if key in self._checked and key not in self._logged:
+            is_error = problem.refuses and not isinstance(problem, CatchingUp)
+            error_at = _LASTING_CHECKS if problem.reason in _MAY_PASS else _LOGGED_CHECKS
+            if is_error and self._checks[key] == error_at:
+                _logger.error("%s", self._advised(problem))
+            elif self._checks[key] == _LOGGED_CHECKS:
+                _logger.warning("%s", problem)
+            if self._checks[key] == _LOGGED_CHECKS:
                 self._logged[key] = problem
-                _logger.log(logging.ERROR if problem.refuses else logging.WARNING, "%s", problem)
-        self._checked = set(found)
 
 
 def _is_at_limit(store: Store) -> bool:
