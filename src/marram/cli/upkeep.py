@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from marram.storage.tools.verify import Report
 
 EXIT_DAMAGED = 1
+_PAUSE_MAX_MS = 5000
 _IF_DIFFERENT = (
     "Let a node of the majority lead, and then replace the others. Keep their directories, which "
     "may have keys that the majority lacks"
@@ -112,7 +113,16 @@ def print_by_shard(results: list[dict[str, Any]]) -> None:
 @store_options
 @json_option
 @key_option
-def verify(location: Location, as_json: bool, key_file: str) -> int:
+@click.option(
+    "--pause-writes-ms",
+    "pause_ms",
+    type=click.IntRange(0, _PAUSE_MAX_MS),
+    default=0,
+    metavar="MS",
+    help=f"In a cluster, pause each shard's writes for so long, at most {_PAUSE_MAX_MS}, so that "
+    "its nodes can be compared while clients write. Try 500 [0].",
+)
+def verify(location: Location, as_json: bool, key_file: str, pause_ms: int) -> int:
     """Read every byte of a store and check it.
 
     The exit code is 1 if anything is wrong. Nothing is changed. If a server has the store open, use
@@ -125,7 +135,7 @@ def verify(location: Location, as_json: bool, key_file: str) -> int:
     from marram.cli.cluster.each_node import shards_at
 
     if shards := shards_at(location):
-        found = [_verify_shard(shard, is_quiet=as_json) for shard in shards]
+        found = [_verify_shard(shard, pause_ms, is_quiet=as_json) for shard in shards]
         ok = all(each["ok"] for each in found)
         if as_json:
             print_json(found[0] if len(found) == 1 else {"ok": ok, "shards": found})
@@ -150,13 +160,13 @@ def verify(location: Location, as_json: bool, key_file: str) -> int:
     return 0 if report.ok else EXIT_DAMAGED
 
 
-def _verify_shard(shard: Shard, *, is_quiet: bool) -> dict[str, object]:
+def _verify_shard(shard: Shard, pause_ms: int, *, is_quiet: bool) -> dict[str, object]:
     """Return the fields of --json: the leader's figures, with the problems of all nodes."""
     from marram.cli.cluster.each_node import compare_data, verify_node
 
     reports = {name: verify_node(node) for name, node in shard.nodes.items()}
     problems = [f"{name}: {each}" for name, report in reports.items() for each in report.problems]
-    alike, left_out = compare_data(shard.nodes) if len(reports) > 1 else ([], {})
+    alike, left_out = compare_data(shard.nodes, pause_ms) if len(reports) > 1 else ([], {})
     groups = [", ".join(names) for names in alike]
     if len(groups) > 1:
         problems.append(f"the data of {' differs from that of '.join(groups)}. {_IF_DIFFERENT}")
@@ -166,6 +176,10 @@ def _verify_shard(shard: Shard, *, is_quiet: bool) -> dict[str, object]:
             _print_report(report, None)
         _echo_lines(f"equal data: {', '.join(names)}" for names in alike if len(names) > 1)
         _echo_lines(f"not compared: {name}: {why}" for name, why in left_out.items())
+        if any("is at position" in why for why in left_out.values()):
+            click.echo(
+                f"If clients are writing, {'raise' if pause_ms else 'add'} --pause-writes-ms"
+            )
         if len(groups) > 1:
             click.echo(f"Error: {problems[-1]}", err=True)
     return _report_fields(next(iter(reports.values()))) | {

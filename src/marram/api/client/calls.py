@@ -15,6 +15,7 @@ Threading: pure functions over immutable values.
 from __future__ import annotations
 
 import os
+from collections import ChainMap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import inf
 from typing import Any, Final, NamedTuple, TypeVar
@@ -304,6 +305,30 @@ def digest(*point: bytes) -> Call[list[bytes]]:
     """VERIFY DIGEST: the digest, a mark and a time. point: the last two, from another server."""
     command = (b"VERIFY", b"DIGEST", *point)
     return Call([command], lambda replies: list(map(_bytes, _fields(replies[0], 3))), extra_s=inf)
+
+
+def digest_on_arrival(mark: str, time_ms: int, wait_ms: int) -> Call[list[bytes]]:
+    """digest() at a mark, after waiting at most wait_ms for the server to reach it."""
+    wait = (b"WAITPOS", mark.rpartition("-")[0].encode(), b"%d" % wait_ms)
+    call = digest(mark.encode(), b"%d" % time_ms)
+    return Call([wait, *call.commands], lambda replies: call.read(replies[1:]), extra_s=inf)
+
+
+def pause_writes(pause_ms: int) -> Call[None]:
+    """CLIENT PAUSE, and a wait until all earlier writes are on the server's disk."""
+    return Call(
+        [(b"CLIENT", b"PAUSE", b"%d" % pause_ms, b"WRITE"), *sync().commands], lambda _: None
+    )
+
+
+def mark_and_time() -> Call[tuple[str, int]]:
+    """INFO: the mark of the newest durable batch, and the time of the store's clock."""
+
+    def read(replies: list[Reply]) -> tuple[str, int]:
+        info = ChainMap(*info_sections(_info_text(replies[0])).values())
+        return info["history_mark"], info["server_time_usec"] // 1000 + info["clock_ahead_ms"]
+
+    return Call([(b"INFO",)], read)
 
 
 def sync() -> Call[None]:

@@ -3,8 +3,9 @@
 Each node has its own files, so each is asked, one at a time. A node that cannot be reached is a
 warning and no failure: `marram cluster status` reports those.
 
-Nothing holds writes back, so the nodes of a busy shard are seldom at one position. Their data is
-then not compared.
+Data can be compared only at one position, where the nodes of a busy shard seldom are. So on request
+the leader gets a CLIENT PAUSE, during which all nodes take a snapshot. They read it afterwards. The
+pause always runs to its timeout: CLIENT UNPAUSE would also end a pause that an operator has begun.
 
 Not here: the commands, and what they print (cli/upkeep.py, cli/compact.py).
 Threading: the main thread.
@@ -12,17 +13,22 @@ Threading: the main thread.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
 from typing import NamedTuple
 
 import click
 
 from marram.api.client import calls
+from marram.api.client.connection import Connection
 from marram.api.client.schemes import is_foreign
 from marram.api.client.url import Target
-from marram.cli.cluster.each_shard import run_at
+from marram.cli.cluster.each_shard import connected, receive, run_at, send
 from marram.cli.cluster.status import Json, addresses, ask_status, name_of, status_of, target_at
 from marram.cli.options import Location
 from marram.errors import ConnectionLost, Error, InvalidArgument
+from marram.storage.store.clock import APART_MS
 from marram.storage.tools.verify import Report
 
 
@@ -74,19 +80,51 @@ def verify_node(node: Target) -> Report:
         return Report(problems=[f"not verified: {error}"])
 
 
-def compare_data(nodes: dict[str, Target]) -> tuple[list[list[str]], dict[str, str]]:
+def compare_data(nodes: dict[str, Target], pause_ms: int) -> tuple[list[list[str]], dict[str, str]]:
     """Return the names of the nodes, grouped by equal data; and why each other was not compared.
 
-    The first node that has a digest sets the position and the time for the others.
+    pause_ms: how long the first node, which is the leader, pauses its writes. With 0, the first
+    node that has a digest sets the position and the time for the others.
     """
     alike: dict[bytes, list[str]] = {}
     left_out: dict[str, str] = {}
     point: list[bytes] = []
-    for name, node in nodes.items():
+    with ExitStack() as stack:
         try:
-            digest, *point = run_at(node, calls.digest(*point))
-            alike.setdefault(digest, []).append(name)
+            begun = _begin_digests(nodes, pause_ms, stack) if pause_ms else {}
         except Error as error:
-            is_old = "wrong number of arguments" in str(error)
-            left_out[name] = "its release has no digest" if is_old else str(error)
+            return [], dict.fromkeys(nodes, f"the pause has failed: {error}")
+        for name, node in nodes.items():
+            try:
+                digest, *point = begun[name]() if begun else run_at(node, calls.digest(*point))
+                alike.setdefault(digest, []).append(name)
+            except Error as error:
+                is_old = "wrong number of arguments" in str(error)
+                left_out[name] = "its release has no digest" if is_old else str(error)
     return list(alike.values()), left_out
+
+
+def _begin_digests(
+    nodes: dict[str, Target], pause_ms: int, stack: ExitStack
+) -> dict[str, Callable[[], list[bytes]]]:
+    """Pause the writes, and ask all nodes at once. Each function waits for one node's digest.
+
+    stack: closes the connections. Raises Error.
+    """
+    # Log in first, which can take longer than the pause.
+    connections = {name: stack.enter_context(connected(node)) for name, node in nodes.items()}
+    mark, time_ms = _pause(next(iter(connections.values())), pause_ms)
+    call = calls.digest_on_arrival(mark, time_ms, pause_ms)
+    for connection in connections.values():
+        send(connection, call)
+    return {name: partial(receive, each, call) for name, each in connections.items()}
+
+
+def _pause(leader: Connection, pause_ms: int) -> tuple[str, int]:
+    """Pause the writes. Return the mark of the last one, and the time for the digests."""
+    send(leader, pause := calls.pause_writes(pause_ms))
+    receive(leader, pause)
+    send(leader, ask := calls.mark_and_time())
+    mark, now_ms = receive(leader, ask)
+    # A node may drop expired keys until it takes its snapshot, so all must leave those keys out.
+    return mark, now_ms + pause_ms + APART_MS

@@ -82,9 +82,24 @@ def _own_claims(leader: Target) -> tuple[list[list[int]], list[Claim]]:
 
 def run_at(node: Target, call: Call[T], *, leads: bool = False) -> T:
     """Make a call at one node. leads: fail unless that is a leader. Raises Error."""
-    with closing(Connection(node, _REPLY_S, leads=leads)) as connection:
-        request = b"".join(map(encode_command, call.commands))
-        replies = connection.exchange(request, len(call.commands), call.extra_s)
+    with connected(node, leads=leads) as connection:
+        send(connection, call)
+        return receive(connection, call)
+
+
+def connected(node: Target, *, leads: bool = False) -> closing[Connection]:
+    """A connection for send() and receive(). The arguments and errors are those of run_at()."""
+    return closing(Connection(node, _REPLY_S, leads=leads))
+
+
+def send(connection: Connection, call: Call[T]) -> None:
+    """Begin a call, without waiting for its replies. Raises ConnectionLost."""
+    connection.send(b"".join(map(encode_command, call.commands)))
+
+
+def receive(connection: Connection, call: Call[T]) -> T:
+    """Return the result of the call that send() has begun. Raises Error."""
+    replies = connection.exchange(b"", len(call.commands), call.extra_s)
     if refusals := [reply.text for reply in replies if isinstance(reply, ErrorReply)]:
-        raise InvalidArgument(f"{node.address}: {refusals[0].removeprefix('ERR ')}")
+        raise InvalidArgument(f"{connection.address}: {refusals[0].removeprefix('ERR ')}")
     return call.read(replies)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import json
 from contextlib import ExitStack, redirect_stderr, redirect_stdout
-from functools import partial
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 from unittest.mock import patch
@@ -40,13 +39,13 @@ def marram(host: Host, *words: str) -> Done:
         monotonic_ns=lambda: shard.time.now_ms * 10**6,
     )
 
-    def connect(target: Target, *_: object, **__: object) -> SimpleNamespace:
+    def connect(target: Target, *_: object, **__: object) -> _Connection:
         connection = Connection(shard.hosts[target.host])
         for reply in exchange(connection, ("HELLO", "3"), ("SELECT", str(target.keyspace))):
             if isinstance(reply, ErrorReply):
                 connection.close()
                 raise ServerError(reply.text)
-        return SimpleNamespace(exchange=partial(_exchange, connection), close=connection.close)
+        return _Connection(connection)
 
     with ExitStack() as stack, redirect_stdout(out), redirect_stderr(err):
         for module in ("status", "each_shard"):
@@ -63,13 +62,32 @@ def exchange(connection: Connection, *commands: Words) -> list[Any]:
     """Send commands, and let time pass until all are answered. Raises ConnectionLost."""
     replies: list[Any] = []
     connection.send(*((words, replies.append) for words in commands))
-    if not connection.host.shard.time.until(lambda: len(replies) == len(commands), 10_000, 1):
+    return _await(connection, replies, len(commands))
+
+
+def _await(connection: Connection, replies: list[Any], count: int) -> list[Any]:
+    if not connection.host.shard.time.until(lambda: len(replies) == count, 10_000, 1):
         connection.close()
     if any(isinstance(reply, ErrorReply) and reply.code == "LOST" for reply in replies):
         raise ConnectionLost(f"cannot connect to {connection.host}:7379")
     return replies
 
 
-def _exchange(connection: Connection, request: bytes, *_: object) -> list[Any]:
-    commands = RequestParser().feed(request)
-    return exchange(connection, *(tuple(word.decode() for word in each) for each in commands))
+class _Connection:
+    """Stands in for the commands' Connection."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.address = f"{connection.host}:7379"
+        self.close = connection.close
+        self._connection = connection
+        self._replies: list[Any] = []
+
+    def send(self, request: bytes) -> None:
+        self._replies = []
+        commands = [tuple(map(bytes.decode, each)) for each in RequestParser().feed(request)]
+        self._connection.send(*((words, self._replies.append) for words in commands))
+
+    def exchange(self, request: bytes, count: int, *_: object) -> list[Any]:
+        if request:
+            self.send(request)
+        return _await(self._connection, self._replies, count)

@@ -211,7 +211,8 @@ def test_doctor_checks_a_follower_and_lists_once_what_all_have(shard: Shard) -> 
     assert shown.count("no backups are scheduled") == 1
 
 
-def test_verify_names_the_node_whose_data_differs(shard: Shard) -> None:
+@pytest.mark.parametrize("pause_ms", ["0", "100"])
+def test_verify_names_the_node_whose_data_differs(shard: Shard, pause_ms: str) -> None:
     a, _, c = shard.members
     assert marram(a, "verify").out.splitlines()[-1].count(":7379") == 3
     assert c.server is not None
@@ -223,7 +224,7 @@ def test_verify_names_the_node_whose_data_differs(shard: Shard) -> None:
 
     store, c.server.replication.write_frame = c.server.store, also_plant
     assert shard.ask(a, "SET", "k", "v") == OK
-    done = marram(a, "verify")
+    done = marram(a, "verify", "--pause-writes-ms", pause_ms)
     assert done.code == 1 and "differs from that of node" in done.err
     assert "c:7379. Let a node of the majority lead" in done.err
 
@@ -232,9 +233,34 @@ def test_a_node_at_another_position_is_not_compared(shard: Shard) -> None:
     shard.network.cut("a", "c")
     assert shard.ask(shard.leader, "SET", "k", "v") == OK
     done = marram(shard.hosts["a"], "verify")
-    equal, other = done.out.splitlines()[-2:]
+    equal, other, advice = done.out.splitlines()[-3:]
     assert done.code == 0 and equal.startswith("equal data") and "c:7379" not in equal
     assert other.startswith("not compared") and "c:7379: this server is at position" in other
+    assert advice.endswith("add --pause-writes-ms")
+
+
+def test_a_pause_lets_verify_compare_all_nodes_while_clients_write(shard: Shard) -> None:
+    a, _, c = shard.members
+    a.sync_ms, c.sync_ms = lambda: 15, lambda: 40
+    shard.add_writers(4, pause_ms=5)
+    shard.add_expiring_keys(pause_ms=20)
+    shard.time.advance(100)
+    assert marram(a, "verify", "--json").json["not_compared"]
+    for host in shard.members:
+        found = marram(host, "verify", "--json", "--pause-writes-ms", "300").json
+        assert found["ok"] and not found["not_compared"], found
+        # The command has ended without a word to the leader, as if it had been killed.
+        written = shard.counters.outcomes["INCR", "OK"]
+        shard.time.advance(400)
+        assert shard.counters.outcomes["INCR", "OK"] > written
+    assert {outcome for _, outcome in shard.counters.outcomes} == {"OK"}
+
+
+def test_the_pause_has_a_limit_and_needs_its_permission(shard: Shard) -> None:
+    a = shard.hosts["a"]
+    assert shard.ask(a, "ACL", "SETUSER", "default", "-client|pause") == OK
+    assert marram(a, "verify", "--pause-writes-ms", "5001").code == 2
+    assert marram(a, "verify", "--pause-writes-ms", "5000").out.count("NOPERM") == 3
 
 
 # -- "All is well" ---------------------------------------------------------------------------------
