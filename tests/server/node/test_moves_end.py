@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -10,7 +11,8 @@ from marram.cluster.sharding.moves import Moves
 from marram.foundation.coding.slots import ALL_SLOTS, slot_of
 from marram.foundation.protocol.replies import ErrorReply
 from marram.foundation.protocol.resp import encode
-from tests.server.node.harness import Client
+from marram.server.shard import slot_migration
+from tests.server.node.harness import PENDING, Client
 from tests.server.node.replicas import Net
 from tests.server.node.test_shards import begin, move, net, shard, shard_leader
 
@@ -174,3 +176,79 @@ def test_the_source_frees_its_log_after_a_move_was_cancelled_while_catching_up(n
     assert not a.world.store.history.stats()["followers"]
     move(net, b, "0-16383")
     assert b("DBSIZE") == 5000
+
+
+# -- beside a bulk writer --------------------------------------------------------------------------
+
+
+class Race:
+    """All slots move from a to b, while a client writes. In a step, b imports ten changes."""
+
+    STEP_MS = 50
+
+    def __init__(self, net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setattr(slot_migration, "_COUNT", 10)
+        self.net = net
+        self.a, self.b = begin(net, "ab").values()
+        self.stalls = self.a.world.node.upkeep.stalls
+        self.acknowledged = 0
+        self.waited = self.longest_wait = 0  # in steps
+        fill(self.a, 500)
+        net.delay_ms = lambda: self.STEP_MS // 2
+        self.b("CLUSTER", "TAKE", "0-16383")
+
+    def step(self, writes: int) -> None:
+        """Increment a counter so often, or until a write has to wait."""
+        for _ in range(writes):
+            reply = self.a.result() if self.waited else self.a("INCR", "n")
+            self.waited = self.waited + 1 if reply is PENDING else 0
+            if not isinstance(reply, int):
+                break
+            self.acknowledged = reply
+        self.longest_wait = max(self.longest_wait, self.waited)
+        self.net.advance(self.STEP_MS)
+
+    def run(self, writes: int, until: Callable[[], object]) -> None:
+        for _ in range(1000):
+            if until():
+                return
+            self.step(writes)
+        raise AssertionError("it does not end within 1000 steps")
+
+
+@pytest.mark.parametrize(("writes", "is_stalled"), [(4, False), (10, True), (25, True)])
+def test_a_move_ends_beside_any_writer_and_stalls_only_a_fast_one(
+    net: Net, monkeypatch: pytest.MonkeyPatch, writes: int, is_stalled: bool
+) -> None:
+    race = Race(net, monkeypatch)
+    race.run(writes, until=lambda: shard(net, "b").own)
+    assert int(race.b("GET", "n")) == race.acknowledged
+    assert bool(race.stalls.count) == is_stalled and not race.stalls.is_on
+    assert race.longest_wait <= 10
+
+
+def test_a_write_waits_for_an_import_for_two_seconds_at_most(
+    net: Net, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    race = Race(net, monkeypatch)
+    race.run(25, until=lambda: race.stalls.count and not race.stalls.is_on)
+    race.step(1000)
+    race.run(1, until=lambda: race.longest_wait > 10 and not race.waited)
+    assert race.longest_wait == 2000 // Race.STEP_MS
+
+
+@pytest.mark.parametrize("end", ["cancelled", "cut off"])
+def test_an_import_that_stands_still_stalls_no_writer(
+    net: Net, monkeypatch: pytest.MonkeyPatch, end: str
+) -> None:
+    race = Race(net, monkeypatch)
+    race.run(25, until=lambda: race.stalls.count)
+    if end == "cancelled":
+        race.b("CLUSTER", "TAKE", "NOTHING")
+    else:
+        net.cut(race.a.world, race.b.world)
+    net.advance(2200)
+    before = race.acknowledged
+    for _ in range(10):
+        race.step(25)
+    assert race.acknowledged == before + 250

@@ -8,6 +8,7 @@ TIME and CLUSTER GIVE (shard_leader.py).
     ask       the source logs that it gives the slots away, and returns a position after that
     take      once all changes up to there are here, one batch makes the slots this shard's
 
+If writers would keep the target from catching up, the source stalls them (maintenance/stalls.py).
 When gossip shows the source that the target has the slots, it deletes their keys (OrphanSweeper).
 
 Why nothing is lost:
@@ -58,11 +59,11 @@ from marram.foundation.coding.event import Event, change_of, from_fields, read_f
 from marram.foundation.coding.slots import NO_SLOTS, Slots, slot_of, slot_of_range
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply, Reply
+from marram.server.node.features.feeds import is_last
 from marram.server.shard.own_slots import OwnSlots
 from marram.server.shard.shard import KEYSPACES_IN_USE, ONE_SHARD_ONLY
 from marram.server.shard.shard_connections import ShardConnections
 from marram.storage.store.clock import APART_MS
-from marram.storage.store.read.feed import ANSWER_BYTES
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -235,8 +236,7 @@ class SlotImporter:
             self._retry_later(arrival, str(error))
             return
         if arrival is self._arrival:
-            size = sum(len(event.value or b"") for event in events)
-            self._next(arrival, is_caught_up=len(events) < _COUNT and size < ANSWER_BYTES)
+            self._next(arrival, is_caught_up=is_last(events, _COUNT))
 
     def _apply(self, arrival: Arrival, onward: bytes, events: list[Event]) -> None:
         """Apply the changes that have arrived. Raises Error, ValueError."""

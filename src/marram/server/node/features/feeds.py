@@ -40,11 +40,12 @@ from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.node.deferred import UNBLOCKED, Answer, Deferred
 from marram.server.node.features.feed_tail import ByPrefix, RecentChanges
+from marram.server.node.maintenance.stalls import ImportPace
 from marram.server.node.maintenance.upkeep import Upkeep
 from marram.server.node.session import Session
 from marram.server.node.state import NodeState
 from marram.server.node.work import Work
-from marram.storage.store.read.feed import Feed
+from marram.storage.store.read.feed import ANSWER_BYTES, Feed
 
 _INLINE_BYTES: Final = knob("node.feeds.inline_bytes", 1 << 20)
 """A feed at most this far behind the end of the log is read on the node's thread."""
@@ -91,6 +92,7 @@ class _Reader:
     deferred: the pending reply, or None.
     is_reading: a background thread is reading `feed` right now.
     due: reply even without events, once it has read up to this batch; None while it may wait.
+    pace: slows the writers down, if the reader is another shard that imports slots (stalls.py).
     """
 
     __slots__ = (
@@ -101,6 +103,7 @@ class _Reader:
         "feed",
         "is_reading",
         "number",
+        "pace",
         "position",
         "request",
     )
@@ -115,6 +118,11 @@ class _Reader:
         self.deferred: Deferred | None = None
         self.due: int | None = None
         self.is_reading: bool = False
+        self.pace: ImportPace | None = None
+
+    def read_to(self) -> int:
+        """The batch up to which it has read. That also grows during a read in the background."""
+        return (self.feed or self.position).sequence
 
     @property
     def is_copying(self) -> bool:
@@ -182,6 +190,9 @@ class Feeds:
             self._hold_log()
             self.on_change()
         reader.request, reader.asked_ms = request, self._node.now_ms
+        if session.user is self._node.users.member and request.position is not None:
+            reader.pace = reader.pace or ImportPace(reader.read_to, self._node.env)
+            self._upkeep.stalls.await_import(reader.pace)
         if reader.feed is not None:  # a client of several shards must start over on all of them
             reader.feed.set_may_copy(request.may_copy)
         may_wait = request.wait_ms is not None and not self.is_stopping
@@ -200,6 +211,7 @@ class Feeds:
         if reader is None:
             return
         reader.deferred = None
+        self._upkeep.stalls.forget_import(reader.pace)
         self._stop_waiting(reader)
         if reader.feed is not None:
             self._work.do(reader.feed.close, lambda _: None)  # after any read in flight
@@ -425,6 +437,10 @@ class Feeds:
         deferred, reader.deferred = reader.deferred, None
         if deferred is None:
             return
+        if reader.pace and (
+            isinstance(outcome, Exception) or is_last(outcome, reader.request.limit)
+        ):
+            self._upkeep.stalls.forget_import(reader.pace)
         if isinstance(outcome, Exception):
             reader.cursor = None
             self._node.settle(deferred, ErrorReply(self._node.refusal(outcome)))
@@ -441,6 +457,11 @@ class Feeds:
         """Take a reader off the lists of pending requests."""
         self._behind.pop(reader, None)
         self._following.remove(reader.request.scope, reader)
+
+
+def is_last(events: list[Event], limit: int) -> bool:
+    """Whether a reply to an import of slots had room for more, and so has reached the log's end."""
+    return len(events) < limit and sum(len(event.value or b"") for event in events) < ANSWER_BYTES
 
 
 def _outcome(read: Callable[[], T]) -> T | Exception:

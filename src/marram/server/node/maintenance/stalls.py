@@ -8,6 +8,10 @@ If the last flush has failed, waiting would not help, and the store refuses writ
 A stall and a CLIENT PAUSE are independent, whichever begins or ends first. Every stall is counted,
 with its duration.
 
+Writers also wait for another shard that imports slots from this one, or a bulk load would outrun
+that import for ever. Once it has read the log for two seconds, they may add one batch for every two
+that it reads. They never wait for it longer than two seconds at a time, nor while it stands still.
+
 Not here: holding the commands (clients.py).
 Threading: the node's thread.
 """
@@ -15,6 +19,7 @@ Threading: the node's thread.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from marram.foundation.env.api import Env
@@ -24,8 +29,9 @@ from marram.storage.store.store import Store
 _logger = logging.getLogger("marram.server.node")
 
 LOOK_S: Final = 0.01
-"""How often a stall checks whether it is over."""
+"""How often a stall checks whether it is over, and an import whether it is outrun."""
 _LONG_MS: Final = 1000  # a stall this long is logged
+_PATIENCE_MS: Final = 2000  # with an import of slots
 
 
 class Gate(Protocol):
@@ -36,12 +42,37 @@ class Gate(Protocol):
         ...
 
 
+class ImportPace:
+    """How far the log may grow beside an import. limit: the last batch that writers may add."""
+
+    def __init__(self, read_to: Callable[[], int], env: Env) -> None:
+        """read_to: returns the batch up to which the import has read the log."""
+        self.limit: float = 0
+        self._read_to = read_to
+        self._env = env
+        self._read = read_to()
+        self._began_ns = self._advanced_ns = env.monotonic_ns()
+
+    def is_outrun(self, last: int, stalled_ms: int) -> bool:
+        """Whether writers must wait. last: the newest batch. stalled_ms: their wait so far."""
+        read, now_ns = self._read_to(), self._env.monotonic_ns()
+        if read > self._read:
+            self.limit += (read - self._read) / 2
+            self._read, self._advanced_ns = read, now_ns
+        then_ns = now_ns - _PATIENCE_MS * 1_000_000
+        is_new, stands_still = self._began_ns > then_ns, self._advanced_ns < then_ns
+        if is_new or stands_still or stalled_ms >= _PATIENCE_MS:
+            self.limit = max(self.limit, last)
+        return last > self.limit
+
+
 class Stalls:
     """Begins, ends and counts write stalls."""
 
     def __init__(self, store: Store, env: Env, loop: Loop, gate: Gate) -> None:
         self.count: int = 0
         self._awaits_replica = False
+        self._imports: set[ImportPace] = set()
         self._store = store
         self._env = env
         self._loop = loop
@@ -70,9 +101,22 @@ class Stalls:
         if is_awaited:
             self._begin()
 
+    def await_import(self, pace: ImportPace) -> None:
+        """Keep the writers from outrunning an import, from now until forget_import()."""
+        if pace not in self._imports:
+            pace.limit = self._store.last
+            self._imports.add(pace)
+            self._poll_soon()
+
+    def forget_import(self, pace: ImportPace | None) -> None:
+        """An import has caught up, or has ended."""
+        self._imports -= {pace}
+
     def look(self) -> None:
-        """Check the engine, and begin or end a stall."""
-        if self._store.room.must_wait() or self._awaits_replica:
+        """Check the engine and the imports, and begin or end a stall."""
+        last, stalled_ms = self._store.last, self._present_ms()
+        outrun = [pace for pace in self._imports if pace.is_outrun(last, stalled_ms)]
+        if self._store.room.must_wait() or self._awaits_replica or outrun:
             self._begin()
         else:
             self.end()
@@ -85,7 +129,9 @@ class Stalls:
         self._began_ns = None
         self._ended_ms += took_ms
         if took_ms >= _LONG_MS:
-            _logger.warning("writers waited %d ms for flushes, compactions or replicas", took_ms)
+            _logger.warning(
+                "writers waited %d ms for flushes, compactions, replicas or moving slots", took_ms
+            )
         self._gate.stall(False)
 
     def reset(self) -> None:
@@ -98,14 +144,18 @@ class Stalls:
             self._began_ns = self._env.monotonic_ns()
             self.count += 1
             self._gate.stall(True)
+        self._poll_soon()
+
+    def _poll_soon(self) -> None:
         if not self._is_polling:
             self._is_polling = True
             self._loop.call_later(LOOK_S, self._poll)
 
     def _poll(self) -> None:
         self._is_polling = False
-        if self._began_ns is not None:
+        if self._began_ns is not None or self._imports:
             self.look()
+            self._poll_soon()
 
     def _present_ms(self) -> int:
         if self._began_ns is None:
