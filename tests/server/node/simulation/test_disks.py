@@ -369,6 +369,8 @@ def test_a_moved_cluster_is_advised_to_recover_its_newest_node(shard: Shard) -> 
         host.is_apart = True  # the rules know of no recovery
     c.start()
     shard.time.advance(500)
+    assert "marram cluster recover" not in found_at(c)["not_joined"]
+    shard.time.advance(10_000)
     assert "marram cluster recover" in found_at(c)["not_joined"]
     c.kill()
     a.start()
