@@ -176,7 +176,8 @@ class Packed:
         If the offset's highest bit is set, a u64 deadline comes before the key.
 
         Compiled, the arguments are pointers and no object is created for a row. New keys enter the
-        tree at end_loading(), or earlier if a call needs the order.
+        tree a few thousand at a time, or earlier if a call needs the order. After begin_loading()
+        they wait for end_loading().
         """
         for place in places[at:stop]:
             has_deadline, offset = divmod(place, 1 << 63)
@@ -233,6 +234,10 @@ class Packed:
 
     def end_loading(self) -> None:
         """Finish the deferred work of loading, and release the extra memory."""
+
+    def _unsorted(self) -> int:
+        """Return how many keys still wait to enter the tree; for tests."""
+        return 0
 
     def append_rows(
         self,

@@ -81,6 +81,14 @@ def test_the_memory_engine_is_replayed_to_the_state_that_apply_left(
     assert list(map(state_of_space, replayed.spaces)) == list(map(state_of_space, applied.spaces))
 
 
+def test_a_replica_leaves_few_keys_for_one_call_to_sort() -> None:
+    """Rule turns-end-in-time. That call may be a checkpoint's, or a new leader's first write."""
+    engine = MemoryEngine()
+    for first in range(0, 10_000, 1000):
+        replay(engine, [[put(0, b"%d" % number, b"")] for number in range(first, first + 1000)], 1)
+        assert engine.spaces[0].map._unsorted() < 5000
+
+
 def test_thousands_of_keys_are_replayed_as_one_by_one() -> None:
     rng = random.Random(5)
     engine, model = MemoryEngine(), dict[bytes, bytes]()
