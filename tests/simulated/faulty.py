@@ -89,6 +89,7 @@ class FaultyEnv:
 
     def __init__(self, inner: Env, *faults: Fault) -> None:
         self.inner = inner
+        self.read_bytes = 0  # from all files
         self._lock = threading.Lock()
         self._faults = list(faults)  # the list and the counts in it: guarded by _lock
 
@@ -233,7 +234,9 @@ class _FaultyFile:
 
     def read(self, size: int, offset: int) -> bytes:
         self._env._call("read", self.path)
-        return self._inner.read(size, offset)
+        data = self._inner.read(size, offset)
+        self._env.read_bytes += len(data)
+        return data
 
     def expect(self, size: int, offset: int) -> bytes:
         return self._inner.expect(size, offset)

@@ -19,6 +19,7 @@ from marram.foundation.options import Options
 from marram.storage.log.format import FRAME_MAGIC
 from marram.storage.store import opening, recovery
 from marram.storage.store.history import Mark
+from marram.storage.store.replica.rollback import truncate
 from marram.storage.store.store import Store
 from marram.storage.tools.convert import convert
 from marram.storage.tools.verify import verify_directory
@@ -56,6 +57,33 @@ def busy_store(env: MemoryEnv, engine: str = "memory", seed: int = 1, **options:
 
 
 # -- marks -----------------------------------------------------------------------------------------
+
+
+def test_a_seek_reads_little_after_a_recovery_and_after_a_rollback() -> None:
+    env = FaultyEnv(MemoryEnv())
+    with closing(open_store(env, "memory", checkpoint_log_bytes=0)) as store:
+        marks = []
+        for _ in range(100):
+            put(store, b"key", bytes(30_000))
+            marks.append(store.history.newest())
+    with closing(open_store(env, "memory", checkpoint_log_bytes=0)) as store:
+        for mark in marks[-3], marks[-4]:
+            store.env.read_bytes = 0
+            assert store.history.mark(mark.sequence) == mark
+            assert 0 < store.env.read_bytes < 500_000
+            truncate(store, mark.sequence)
+        assert [store.history.mark(mark.sequence) for mark in marks[:-4]] == marks[:-4]
+
+
+def test_a_seek_indexes_the_log_before_an_end_that_is_indexed_already() -> None:
+    env = FaultyEnv(MemoryEnv())
+    with closing(open_store(env, "memory", checkpoint_log_bytes=0)) as store:
+        for _ in range(100):
+            put(store, b"key", bytes(30_000))
+        store.history.index_end()
+        mark, store.env.read_bytes = store.history.mark(store.last - 1), 0
+        assert store.history.mark(store.last - 1) == mark
+        assert 0 < store.env.read_bytes < 500_000
 
 
 def test_a_mark_is_of_its_own_batch_while_another_thread_commits(monkeypatch) -> None:

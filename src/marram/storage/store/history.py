@@ -7,6 +7,10 @@ The kept logs follow one another without a gap, up to the current one. Only dura
 from them, and each is checked: damage raises Corruption with file and offset, and nothing after it
 is returned.
 
+Each log has a sparse index in memory, so that finding a position does not read the log from its
+start. Recovery and readers add the places that they pass, and a replica those that it writes. A new
+leader needs that, because it commits nothing before it has found its followers' positions.
+
 Old logs are dropped, the oldest first. "Kept logs" are those that recovery does not need:
 
     the oldest log is needed by       it is dropped
@@ -28,8 +32,8 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from bisect import bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from bisect import bisect_right, insort
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakSet
 
@@ -113,7 +117,7 @@ class KeptLog:
         self.ended_ms: int = 0  # when it ended, by the store's clock
         self.is_dropped: bool = False  # removed for its age or size, not with its history
         self.is_trimmed: bool = False  # its file is known to be no longer than `end`
-        self.places: list[LogOffset] = []  # a sparse index, filled by readers; ascending
+        self.places: list[LogOffset] = []  # a sparse index for seeking; ascending
 
     @property
     def base(self) -> Mark:
@@ -132,8 +136,12 @@ class History:
         options: Options,
         positions: LogPositions,
         headers: Sequence[LogHeader],
+        places: Mapping[int, list[LogOffset]],
     ) -> None:
-        """headers: those of all logs, ascending and without a gap; the current one is last."""
+        """headers: those of all logs, ascending and without a gap; the current one is last.
+
+        places: by the number of a log, the index that recovery has made of it.
+        """
         self._env = env
         self._directory = directory
         self._limit_bytes = options.replica_log_bytes
@@ -150,6 +158,7 @@ class History:
         self._dropped_needed = 0
         for header in headers:
             self._follow(header)
+            self._logs[-1].places = places.get(header.number, [])
 
     # -- what there is -----------------------------------------------------------------------------
 
@@ -204,6 +213,13 @@ class History:
             self._tails.add(tail)
         return tail
 
+    def index_end(self) -> None:
+        """Add the end of the durable log to its index, so that a reader can begin near there."""
+        number, end, sequence, epoch, chain = self._positions.point
+        log = self._logs[-1]
+        if number == log.header.number:
+            self._passed(log, end, sequence, epoch, chain)
+
     def open_frame(self, time_ms: int) -> Frame | None:
         """Return the open commit group as a frame of this time. Under the store's lock.
 
@@ -217,11 +233,10 @@ class History:
         pending = frames[0]
         if len(pending.pieces) != pending.count:
             return None
-        number, end, sequence, epoch, chain = positions.point
-        if number == self._logs[-1].header.number:  # no reader may pass here, but one may skip here
-            self._passed(self._logs[-1], end, sequence, epoch, chain)
+        # A group that is sent ahead is not read from the log, so no reader would index it.
+        self.index_end()
         payload = b"".join(pending.pieces)
-        chain = crc32(payload, chain)
+        chain = crc32(payload, positions.point[-1])
         return Frame(pending.first, pending.count, pending.epoch, time_ms, payload, chain)
 
     def copy(
@@ -313,7 +328,9 @@ class History:
             kept = self._logs[: len(self._logs) - len(gone)]
             # A new object for the log that is cut, so that its readers get LogGone: they may be
             # past the cut.
-            self._logs = [*kept[:-1], KeptLog(kept[-1].header)]
+            log = KeptLog(kept[-1].header)
+            log.places = [at for at in kept[-1].places if at.offset <= header.previous_end]
+            self._logs = [*kept[:-1], log]
             self._follow(header)
         return gone
 
@@ -395,10 +412,10 @@ class History:
 
     def _passed(self, log: KeptLog, offset: int, sequence: int, epoch: int, chain: int) -> None:
         """Add a LogOffset to the log's index now and then, to make later seeks short."""
-        if offset - (log.places[-1].offset if log.places else 0) >= _NOTED_EVERY:
+        at = bisect_right(log.places, (offset, _NO_END))
+        if offset - (log.places[at - 1].offset if at else 0) >= _NOTED_EVERY:
             with self._lock:
-                if not log.places or log.places[-1].offset < offset:
-                    log.places.append(LogOffset(offset, sequence, epoch, chain))
+                insort(log.places, LogOffset(offset, sequence, epoch, chain))
 
     def _drop_damaged(self, log: KeptLog, error: Corruption) -> None:
         """Drop a damaged log, and all before it, because the history has no gaps."""
@@ -627,10 +644,10 @@ class LogTail:
                     frame = self._rest(frame)
                 frames.append(frame)
                 left -= len(frame.payload)
-                self._history._passed(self._log, scan.end, scan.sequence, scan.epoch, scan.chain)
         except Corruption as error:
             self._history._drop_damaged(self._log, error)
             raise
+        self._history._passed(self._log, scan.end, scan.sequence, scan.epoch, scan.chain)
         return left
 
     def _rest(self, frame: Frame) -> Frame:
