@@ -26,7 +26,7 @@ BUGS = {
         "a_write_that_takes_long_to_send",
         "only a whole message restarts a replica's timeout",
         "server/replication/upstream_connection.py",
-        "self.follower.heard_ns = self._now()",
+        "self.follower.heard_ns = now_ns  # rule silence-by-bytes",
         "pass",
     ),
     "handle asks no other node": Bug(

@@ -107,9 +107,9 @@ BUGS = {
         "cluster",
         "a follower acknowledges batches that it has not synced",
         "server/replication/upstream_connection.py",
-        "self.do(self.follower.appended(store.last, self._now()))",
-        "self.do(self.follower.appended(store.last, self._now()))\n"
-        "        self.do(self.follower.synced(store.last, self._now()))",
+        "self.do(self.follower.appended(self._store.last, self._now()))",
+        "self.do(self.follower.appended(self._store.last, self._now()))\n"
+        "        self.do(self.follower.synced(self._store.last, self._now()))",
     ),
     "slot with two owners": Bug(
         "shards",

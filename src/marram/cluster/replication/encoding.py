@@ -82,7 +82,10 @@ class _Layout:
         self.is_large = REST in fields.values()
         self.has_payload = fields.pop("payload", None) is not None
         self.fields = tuple(fields.items())
-        self.head_bytes = sum(field.size for field in fields.values())  # before a payload
+        # HOT: a replica that catches up may get a message for each write. So the numbers before a
+        # payload, which must be in the order of the class, are unpacked in one call.
+        codes = [{U32: "I", U64: "Q"}[field] for field in fields.values() if self.has_payload]
+        self.head = struct.Struct("<" + "".join(codes))
 
 
 # Never reuse a kind.
@@ -195,7 +198,7 @@ _BY_CLASS: Final = {layout.make: layout for layout in _LAYOUTS}
 _BY_KIND: Final = {layout.kind: layout for layout in _LAYOUTS}
 _LARGE: Final = {layout.kind for layout in _LAYOUTS if layout.is_large}
 _WITH_PAYLOAD: Final = {layout.kind for layout in _LAYOUTS if layout.has_payload}
-_HEAD_MAX: Final = _FRAME.size + max(_BY_KIND[kind].head_bytes for kind in _WITH_PAYLOAD)
+_HEAD_MAX: Final = _FRAME.size + max(_BY_KIND[kind].head.size for kind in _WITH_PAYLOAD)
 """Bytes before a payload, at most."""
 
 
@@ -273,19 +276,21 @@ def _message(
     if (layout := _BY_KIND.get(kind)) is None:
         raise ValueError("unknown")
     at = start + _FRAME.size
-    payload_at = at + layout.head_bytes if layout.has_payload else stop
+    payload_at = at + layout.head.size if layout.has_payload else stop
     if layout.has_payload and payload_at >= stop and not rest:
         raise ValueError("no payload")
     head = bytes(data[at:payload_at])
     if crc32(head, crc32(data[start : start + _START.size])) != checksum:
         raise ValueError("the checksum does not match")
+    if layout.has_payload:
+        numbers, piece = layout.head.unpack(head), data[payload_at:stop]
+        if max(numbers) > messages.NUMBER_MAX:
+            raise ValueError(f"the number {max(numbers)}")
+        return layout.make(*numbers, b"".join((piece, *rest)) if rest else bytes(piece))
     reader = Reader(head)
     values = {name: field.read(reader) for name, field in layout.fields}
     if reader.left:
         raise ValueError(f"{reader.left} bytes too many")
-    if layout.has_payload:
-        piece = data[payload_at:stop]
-        values["payload"] = b"".join((piece, *rest)) if rest else bytes(piece)
     return layout.make(**values)
 
 
