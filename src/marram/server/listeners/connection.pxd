@@ -44,6 +44,9 @@ cdef class Connection(PendingReplies):
     cdef bint _may_have_push
     cdef list _held
     cdef Py_ssize_t _held_bytes
+    cdef Py_ssize_t _stretch_bytes
+    cdef long long _stretch_position
+    cdef long long _resumes_at
     cdef Py_ssize_t _age_s
     cdef Py_ssize_t _idle_s
     cdef Py_ssize_t _slow_s
@@ -78,6 +81,8 @@ cdef class Connection(PendingReplies):
 
     @cython.locals(entry=_Held)
     cdef _hold(self, long long position, long long heartbeat, bytes data, Py_ssize_t replies)
+    cdef _keep_pace(self, Py_ssize_t size_bytes)
+    cdef bint _is_ahead(self) except -1
     cdef _queue_push(self, bytes data, long long position)
     cpdef _resume(self, int reason)
     cdef _end_with_reply(self)
@@ -88,6 +93,7 @@ cdef class Connection(PendingReplies):
     cdef _stop_requests(self)
     cpdef _run_rest(self, list todo)
     cdef _deferred_over(self)
+    cdef bint _is_turn_over(self) except -1
     cdef _end_turn(self, list rest)
     cdef _close_if_done(self)
     cpdef _idle_limit_s(self)

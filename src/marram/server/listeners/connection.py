@@ -23,8 +23,10 @@ empty; when the last reason is cleared, _resume() continues with _todo and _unre
     DEFERRED   a command will reply later (BLPOP, WAIT)    that reply is there
     WRITES     the transport has over WRITE_HIGH_BYTES     the transport calls resume_writing()
     HELD       _held has over HELD_HIGH_BYTES              it is down to half, or the log fails
-    TURN       TURN_REQUESTS ran in one go, or a resume    the loop's next turn begins
-               left bytes in _unread
+               or a bulk load is ahead of the replicas     they have caught up by a stretch
+    TURN       TURN_REQUESTS ran in one go, the turn's     the loop's next turn begins
+               time is over, or a resume left bytes in
+               _unread
     LAST       finish() is called (see 3)                  bytes arrive, and it is the only reason
     CLOSING    the connection is to close (see 3)          never
     DRAINING   with CLOSING, after a protocol error        the server stops
@@ -106,6 +108,8 @@ FAREWELL: Final = 128  # it has announced its close to a handle (farewell.py)
 WRITE_HIGH_BYTES: Final = knob("listeners.connection.write_high_bytes", 256 << 10)
 # The limit of replies that wait for commits.
 HELD_HIGH_BYTES: Final = knob("listeners.connection.held_high_bytes", 1 << 20)
+# While commits wait for replicas, a client's requests run at most two such stretches ahead of them.
+STRETCH_BYTES: Final = knob("listeners.connection.stretch_bytes", 2 << 20)
 # The limit of replies in _out, beyond which they are flushed early.
 OUT_HIGH_BYTES: Final = knob("listeners.connection.out_high_bytes", 256 << 10)
 # Requests that run in one go.
@@ -240,7 +244,10 @@ class Connection(PendingReplies):
         "_reading",
         "_reads_past_limit",
         "_registry",
+        "_resumes_at",
         "_slow_s",
+        "_stretch_bytes",
+        "_stretch_position",
         "_sure_pieces",
         "_sure_replies",
         "_todo",
@@ -287,6 +294,9 @@ class Connection(PendingReplies):
         # waits_for_position and waits_for_heartbeat are those of the first entry that is not sure.
         self._held: list[_Held] = []
         self._held_bytes = 0
+        self._stretch_bytes = 0  # of requests, in the present stretch
+        self._stretch_position = 0  # the store's newest batch when that began
+        self._resumes_at = 0  # the same for the stretch before it
         self._age_s = 0
         self._idle_s = 0
         self._slow_s = 0
@@ -397,7 +407,11 @@ class Connection(PendingReplies):
             first = held[0]
             self.waits_for_position, self.waits_for_heartbeat = first.position, first.heartbeat
             self._committer.hold(self)
-        if self.stalled & HELD and self._held_bytes <= HELD_HIGH_BYTES // 2:
+        if (
+            self.stalled & HELD
+            and self._held_bytes <= HELD_HIGH_BYTES // 2
+            and not self._is_ahead()
+        ):
             self._resume(HELD)
         if self._eof or self.stalled & CLOSING:
             self._close_if_done()
@@ -631,6 +645,23 @@ class Connection(PendingReplies):
         if self._held_bytes > HELD_HIGH_BYTES:
             self.stalled |= HELD
 
+    def _keep_pace(self, size_bytes: int) -> None:
+        """Count bytes of requests that have run, and stall if they are far ahead of the replicas.
+
+        HELD_HIGH_BYTES alone allows 200,000 SETs of any size. Every other client's write would wait
+        behind those, and all of them would fail once that takes longer than the ack timeout.
+        """
+        self._stretch_bytes += size_bytes
+        if self._stretch_bytes >= STRETCH_BYTES:
+            self._stretch_bytes = 0
+            self._resumes_at, self._stretch_position = self._stretch_position, self._positions.last
+            if self._is_ahead():
+                self.stalled |= HELD
+
+    def _is_ahead(self) -> bool:
+        """Whether replies are held, and the stretch before the last one is not committed yet."""
+        return len(self._held) > 0 and self._positions.committed < self._resumes_at
+
     def _queue_push(self, data: bytes, position: int) -> None:
         """Queue a push, in order with the replies. It is flushed in a later callback."""
         if self.transport.is_closing() or self.stalled & (DRAINING | FAREWELL):
@@ -778,6 +809,10 @@ class Connection(PendingReplies):
         if self._is_finishing or self._registry.closing:
             self.close_when_sent()
         self._resume(DEFERRED)
+
+    def _is_turn_over(self) -> bool:
+        """Whether to call _end_turn() now. While a script blocks the loop, no next turn comes."""
+        return self._node.script_caller is None and self._committer.is_turn_over()
 
     def _end_turn(self, rest: list[Any]) -> None:
         """Let other clients run; continue with `rest` in the loop's next turn."""
