@@ -19,12 +19,19 @@ import marram
 from marram.cluster.replication.encoding import encode_hello
 from marram.cluster.replication.messages import Hello
 from marram.foundation.env import posix_env
-from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
+from marram.foundation.protocol.frames import (
+    FrameReplyParser,
+    Op,
+    Status,
+    encode_ok,
+    encode_request,
+)
 from marram.foundation.protocol.replies import OK, ErrorReply
+from marram.server.listeners.connection import HELD, STRETCH_BYTES
 from marram.server.replication import upstream_connection as upstream_module
 from tests.cli.redis_process import redis_process
 from tests.ports import free_port
-from tests.server.serving import DEADLINE_S, Client, GatedEnv, Running, serving
+from tests.server.serving import DEADLINE_S, Client, GatedEnv, Running, serving, wire
 from tests.server.test_frames import Frames
 from tests.server.test_http import Web
 from tests.simulated.faulty import Fault, FaultyEnv
@@ -333,6 +340,31 @@ def test_a_missed_ack_level_is_reported_whatever_follows_the_write(
         env.open_gate()
     assert answer.status == 500
     assert answer.code == "outcome_unknown"
+
+
+@pytest.mark.parametrize("listener", ["resp", "frame"])
+def test_a_bulk_load_runs_only_a_little_ahead_of_the_replicas(
+    servers: Servers, listener: str
+) -> None:
+    primary, env = gated(servers, min_acks=1, ack_timeout_s=DEADLINE_S)
+    value, count = bytes(STRETCH_BYTES // 20), 80
+    request, reply = wire(b"SET", b"k", value), b"+OK\r\n"
+    if listener == "frame":
+        request, reply = encode_request(Op.PUT, b"k", value), encode_ok()
+
+    def ahead_once_stopped(server: Any) -> int:
+        ahead = server.store.last - server.store.committed
+        is_held = any(each.stalled & HELD for each in server.clients.connections)
+        return ahead if is_held or ahead == count else 0
+
+    with primary.connect(listener) as loader, ThreadPoolExecutor(1) as pool:
+        env.close_gate()
+        pool.submit(loader.send, request * count)
+        until(lambda: primary.call(ahead_once_stopped))
+        ahead = primary.call(ahead_once_stopped)
+        env.open_gate()
+        assert loader.read(len(reply) * count) == reply * count
+    assert ahead <= 50
 
 
 def test_what_a_slow_disk_has_not_taken_is_bounded(

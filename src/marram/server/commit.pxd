@@ -1,6 +1,7 @@
 cimport cython
 
 from marram.foundation.native.sockets cimport SocketBatch
+from marram.storage.store.clock cimport ask
 from marram.storage.store.commit.group_commit cimport GroupCommit
 from marram.storage.store.commit.positions cimport LogPositions
 from marram.storage.store.commit.wait_queue cimport Waiter
@@ -28,6 +29,7 @@ cdef class Committer:
     cdef object _loop
     cdef list _waiting
     cdef public bint in_turn
+    cdef public long long turn_ends_ns
     cdef public bint is_armed
     cdef bint _writing
     cdef Waiter _log_waiter
@@ -41,6 +43,8 @@ cdef class Committer:
 
     cpdef long long heartbeat_to_wait_for(self)
     cpdef note_client(self, client)
+    @cython.locals(now_ns="long long")
+    cpdef bint is_turn_over(self) except -1
     cpdef bint may_delay(self) except -1
     cpdef long long delay_limit_ns(self) except? -1
 

@@ -59,6 +59,8 @@ from marram.foundation.env.api import Env, Task
 from marram.foundation.knobs import knob
 from marram.foundation.native.sockets import SocketBatch
 from marram.server.logs import event
+from marram.server.node.loop import TURN_NS
+from marram.storage.store.clock import ask
 from marram.storage.store.commit.group_commit import GroupCommit
 from marram.storage.store.commit.positions import LogPositions
 from marram.storage.store.commit.wait_queue import Waiter
@@ -152,6 +154,7 @@ class Committer:
         "positions",
         "request_heartbeat",
         "socket_batch",
+        "turn_ends_ns",
     )
 
     def __init__(self, store: Store, env: Env, loop: asyncio.AbstractEventLoop) -> None:
@@ -170,6 +173,7 @@ class Committer:
         self._loop = loop
         self._waiting: list[PendingReplies] = []
         self.in_turn: bool = False  # a listener is running commands, and calls write() afterwards
+        self.turn_ends_ns: int = 0  # 0 until is_turn_over() is first asked in a turn
         self.is_armed: bool = False  # write() is scheduled, or the turn's end will call it
         self._writing = False  # the sync thread has a job
         self._log_waiter = Waiter(0, True)
@@ -187,6 +191,20 @@ class Committer:
         if client is not self.client:
             self.client = client
             self.is_alone = False
+
+    def is_turn_over(self) -> bool:
+        """Whether pipelines must leave their rest for the next turn (rule turns-end-in-time).
+
+        All connections share the time. It counts from the turn's first call, so that a turn of
+        short pipelines never reads the clock.
+        """
+        now_ns = ask(self.group_commit.monotonic_ns)
+        if not self.turn_ends_ns:
+            self.turn_ends_ns = now_ns + TURN_NS
+            # An epoll listener resets the time itself, which saves a callback.
+            if not self.in_turn:
+                self._loop.call_soon(self._reset_turn)
+        return now_ns >= self.turn_ends_ns
 
     def may_delay(self) -> bool:
         """Whether write() should wait for more requests: several clients write, and none reads."""
@@ -288,6 +306,9 @@ class Committer:
         self.socket_batch.close()
 
     # -- private -----------------------------------------------------------------------------------
+
+    def _reset_turn(self) -> None:
+        self.turn_ends_ns = 0
 
     def _may_sync(self) -> bool:
         """Count a group, and return whether the loop may block for its sync."""

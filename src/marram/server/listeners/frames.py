@@ -79,12 +79,14 @@ class FrameConnection(Connection):
         if not self._becomes_link(requests):
             self._committer.note_client(self)
             self._run_rest(requests)
+            if self._held and self._positions.bound is not None:
+                self._keep_pace(len(data))
 
     def _run(self, requests: list[FrameRequest]) -> None:
         since = self._positions.last
         self._node.begin_turn()
         for index, request in enumerate(requests):
-            if index == TURN_REQUESTS:
+            if index == TURN_REQUESTS or (index and self._is_turn_over()):
                 self._end_turn(requests[index:])
                 break
             answer = self._answer(request)

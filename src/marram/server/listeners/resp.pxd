@@ -30,6 +30,7 @@ cdef Py_ssize_t _TURN_REQUESTS
 cdef Py_ssize_t _SEND_BYTES
 cdef Py_ssize_t _LONG_SEND_BYTES
 cdef Py_ssize_t _SLOT_BYTES
+cdef Py_ssize_t _UNTIMED
 cdef int _OWN_READS
 cdef object _NO_REPLY
 cdef object _OK
@@ -49,6 +50,7 @@ cdef class RespConnection(Connection):
     @cython.locals(
         node=Node, session=Session, positions=LogPositions, out=list, count=Py_ssize_t,
         at=Py_ssize_t, expected=Py_ssize_t, position="long long", transport=EpollTransport,
+        may_be_slow=bint,
     )
     cpdef _run(self, list requests)
 

@@ -18,6 +18,8 @@ turns then, and replies are sent as soon as they may be.
   waited in a buffer while the server was paused. Other clients may write and close without reading.
 * Replies are sent in order, at the end of the turn. Once they exceed OUT_HIGH_BYTES they are sent
   earlier, so that a slow reader is noticed before all of its requests have run.
+* A pipeline continues in the next turn once this one's time is over (rule turns-end-in-time). Every
+  ready client still runs at least one request.
 * connection_lost() is called exactly once, and never during a turn.
 * If many clients send in quick succession, a turn that finds only a few of them ready waits briefly
   for more. Larger turns cost less per request, here and in a client program that has many
@@ -100,6 +102,7 @@ _CLOSE_NS: Final = 30_000
 _GATHER_NS: Final = 40_000
 _SHARERS_MAX: Final = 256  # a commit delay expects no more clients: the loop has other work, too
 _BACKOFF_MAX: Final = 255  # so many commit delays are skipped after many that were in vain
+_UNTIMED: Final = 15  # a mask: so many constant-time commands in a row skip the clock
 _OWN_READS: Final = 8  # after a read that fills a batch's slot, so many bypass the batch
 # Limits of one send. Otherwise a send to a fast reader on loopback can block the loop for 10 ms.
 _PIECES: Final = knob("listeners.resp.pieces", 64)
@@ -160,6 +163,8 @@ class RespConnection(Connection):
         self._run(parser.feed(data))
         if parser.error is not None or self._authenticated != self.session.authenticated:
             self._check_parser()
+        if self._held and self._positions.bound is not None:
+            self._keep_pace(len(data))
 
     def _run(self, requests: list[list[bytes]]) -> None:
         node, session, positions, out = self._node, self.session, self._positions, self._out
@@ -195,6 +200,10 @@ class RespConnection(Connection):
                 self._out_replies += 1
                 if self._out_bytes > _OUT_HIGH_BYTES:
                     self.flush()  # this stalls the connection if the transport is full
+            # HOT: the clock is read after each command that may be slow, but rarely after others.
+            may_be_slow = session.last_row is None or not session.last_row.fast
+            if (may_be_slow or not at & _UNTIMED) and at < count and self._is_turn_over():
+                break
         if at < count and not self.stalled:
             self._end_turn(requests[at:])
         elif at < count and not self.stalled & _CLOSING:
@@ -655,12 +664,12 @@ class EpollListener:
     def turn(self) -> None:
         """Run the requests of all ready sockets, have the log written, and send the replies."""
         committer = self._committer
-        committer.in_turn = True
+        committer.in_turn, committer.turn_ends_ns = True, 0
         try:
             if not self._serve_only_client():
                 self._serve_all()
         finally:
-            committer.in_turn = False
+            committer.in_turn, committer.turn_ends_ns = False, 0
             to_answer, self.to_answer = self.to_answer, []
             positions = committer.positions
             try:
