@@ -5,6 +5,7 @@
     contenders.py   the embedded stores by their published names, and the rows that they get
     queues.py       marram's queue of jobs and its peers, behind one interface
     clusters.py     starts three nodes of marram or of etcd; slow_syncs.c delays their syncs
+    watched_cluster.py   three nodes that are stopped and replaced, while a client times its writes
     load.py         one load generator for all protocols
     etcd_hosts.py   a cluster of etcd on test hosts
     seaweed.py      starts an S3 server

@@ -63,7 +63,7 @@ class Table(NamedTuple):
     """A table. unit: what its figures count. also: a peer whose ratio is shown, too.
 
     variant: a contender that has a column but no ratio, such as marram interpreted.
-    ratio: what a ratio above 1 says of marram.
+    ratio: what a ratio above 1 says of marram; "" if all columns are marram's, and have no ratio.
     is_count: the figures count events, and may be 0. It shows their sums, and no ratio.
     worst: show only so many rows, those with the lowest ratios; 0 for all rows.
     """
@@ -161,6 +161,13 @@ def _table(table: Table, result: Result) -> str:
     peers = [
         peer for peer in table.peers if any(peer in result.figures[r.name] for r in table.rows)
     ]
+    if not table.ratio:
+        names = [table.rows[0].ours, *peers]
+        amounts = [
+            [row.title, *(_amount(result.figures[row.name][name]) for name in names)]
+            for row in table.rows
+        ]
+        return _markdown([table.unit, *names], amounts)
     has_also = bool(table.also) and len(peers) > 1
     variants = [table.variant] if table.variant else []
     head = [table.unit, "marram", *variants, *(_BINDINGS.get(peer, peer) for peer in peers)]

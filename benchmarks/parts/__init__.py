@@ -22,6 +22,7 @@ from benchmarks.parts import (
     protocols,
     replicas,
     server,
+    size,
     tasks,
     workers,
 )
@@ -44,6 +45,7 @@ PARTS = (
     pauses.PART,
     replicas.PART,
     cluster.PART,
+    size.PART,
     network.PART,
     failover.PART,
     postgres.PART,

@@ -25,7 +25,7 @@ from marram.lab.prove.others import postgres_programs
 from tests.network.hosts import lacking
 
 PROGRAMS = dict.fromkeys(("server", "pauses", "everyday", "workers", "failover"), "redis-server")
-PROGRAMS |= {"cluster": "etcd", "network": "etcd", "protocols": "etcd"}
+PROGRAMS |= {"cluster": "etcd", "network": "etcd", "protocols": "etcd", "size": "redis-cli"}
 
 
 def skip_if_it_cannot_run(name: str) -> None:
