@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from marram.server.node.loop import TURN_NS
-from tests.server.node.harness import World
+from tests.server.node.harness import World, defaults
 from tests.server.node.replicas import Net
 from tests.server.node.test_push import shard, wires_of
 
@@ -59,7 +59,9 @@ def test_a_replica_returns_to_its_loop_while_it_catches_up(net, monkeypatch, is_
     assert frame_times(replica, before) == frame_times(primary, before)
 
 
-def test_a_new_leader_reads_only_the_end_of_its_log(net):
+def test_a_new_leader_reads_only_the_end_of_its_log(net, monkeypatch):
+    # Without this, the lsm engine of these tests would begin a new log after each write.
+    monkeypatch.delitem(defaults, "memtable_bytes", raising=False)
     leader, successor, behind = shard(net)
     for _ in range(100):
         leader.client()("SET", "k", bytes(10_000))
