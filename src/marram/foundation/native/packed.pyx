@@ -290,8 +290,7 @@ cdef class Packed:
                 ):
                     self.put(place[:sizes[0]], place[sizes[0]:sizes[0] + sizes[1]], deadline_ms)
                 at += 1
-        # A replica would otherwise leave a million keys to the first call that needs their order,
-        # which then holds the GIL for a third of a second (rule turns-end-in-time).
+        # Otherwise one later call on a replica would sort a million keys (rule turns-end-in-time).
         if map.tree.late_count >= _BULK and not map.table.is_loading:
             insert_late(&map.tree)
         return 0

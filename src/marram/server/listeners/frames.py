@@ -86,6 +86,7 @@ class FrameConnection(Connection):
         since = self._positions.last
         self._node.begin_turn()
         for index, request in enumerate(requests):
+            # Unlike resp.py, this reads the clock for each request: one costs far more here anyway.
             if index == TURN_REQUESTS or (index and self._is_turn_over()):
                 self._end_turn(requests[index:])
                 break
