@@ -10,7 +10,7 @@ from statistics import median
 import pytest
 
 from marram.foundation.protocol.frames import Op, encode_ok, encode_request
-from marram.server.node.loop import TURN_NS
+from marram.server.commit import TURN_NS
 from tests.server.serving import GatedEnv, serving, wire
 
 CLIENTS, REQUESTS = 4, 200

@@ -42,6 +42,12 @@ numbered: a read notes `next_heartbeat`, and waits until `confirmed` has reached
 reads between two heartbeats wait for the same one. `next_heartbeat` is 0 on a server that does not
 lead a shard, and on a leader that is its shard's only voter.
 
+Rule turns-end-in-time: a run of requests or of replicated batches returns to the loop after about
+TURN_NS, and continues in a later turn. The loop also answers the other nodes' heartbeats, so a long
+turn would cause an election. A count is no such bound: the same work takes many times as long
+while other threads have the GIL, or other processes the cores. A single command or message is never
+interrupted.
+
 Not here: what is in a group, and the log (storage/store/commit/group_commit.py).
 Threading: the event loop's thread, except for _write_groups(), which is the sync thread.
 """
@@ -59,7 +65,6 @@ from marram.foundation.env.api import Env, Task
 from marram.foundation.knobs import knob
 from marram.foundation.native.sockets import SocketBatch
 from marram.server.logs import event
-from marram.server.node.loop import TURN_NS
 from marram.storage.store.clock import ask
 from marram.storage.store.commit.group_commit import GroupCommit
 from marram.storage.store.commit.positions import LogPositions
@@ -72,6 +77,8 @@ STILL_REPLICATING: Final = (
     "this is still replicating: too few replicas had it in time; it may yet reach them, or be lost"
 )
 
+TURN_NS: Final = 20_000_000
+"""See rule turns-end-in-time. A write takes several turns at the leader and at a follower."""
 _STREAK_GROUPS: Final = 8
 """After so many groups in a row, one client counts as alone, or all clients as only writing."""
 _LARGE_GROUP_BYTES: Final = knob("server.commit.large_group_bytes", 4 << 20)

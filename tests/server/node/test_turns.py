@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from marram.server.node.loop import TURN_NS
+from marram.server.commit import TURN_NS
 from tests.server.node.harness import World, defaults
 from tests.server.node.replicas import Net
 from tests.server.node.test_push import shard, wires_of
