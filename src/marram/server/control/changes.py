@@ -107,7 +107,10 @@ def _changes(context: Context, args: Args) -> Answer:
         member.membership.shard.check_whole(slots)
     flags = None if slots is None else slots.flags
     scope = Scope(context.session.keyspace, prefix, flags, moves)
-    request = ChangesRequest(scope, after, position, may_copy, count, wait_ms, mark is not None)
+    is_import = context.session.user is context.node.users.member
+    request = ChangesRequest(
+        scope, after, position, may_copy, count, wait_ms, mark is not None, is_import
+    )
     return context.node.feeds.read(context.session, request)
 
 

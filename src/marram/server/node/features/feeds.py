@@ -71,6 +71,7 @@ class ChangesRequest(NamedTuple):
     limit: the maximum number of events.
     wait_ms: how long to wait for the first event; 0 for no limit, None for not at all.
     wants_mark: the reply is to have the mark of its cursor.
+    is_import: another shard asks, which imports slots. Only such a reader may slow writers down.
     """
 
     scope: Scope
@@ -80,6 +81,7 @@ class ChangesRequest(NamedTuple):
     limit: int
     wait_ms: int | None
     wants_mark: bool
+    is_import: bool
 
 
 class _Reader:
@@ -190,7 +192,7 @@ class Feeds:
             self._hold_log()
             self.on_change()
         reader.request, reader.asked_ms = request, self._node.now_ms
-        if session.user is self._node.users.member and request.position is not None:
+        if request.is_import and request.position is not None:
             reader.pace = reader.pace or ImportPace(reader.read_to, self._node.env)
             self._upkeep.stalls.await_import(reader.pace)
         if reader.feed is not None:  # a client of several shards must start over on all of them
