@@ -202,8 +202,8 @@ def test_a_url_needs_no_password_in_it(
 
 def test_the_documented_acl_rules_are_enough_for_redis_pys_cluster_client(tmp_path: Path) -> None:
     redis = pytest.importorskip("redis")
-    page = (ROOT / "docs" / "cluster.md").read_bytes()
-    (rights,) = re.findall(rb"redis-py's `RedisCluster` also needs `(.*?)`", page)
+    page = (ROOT / "docs" / "cluster-clients.md").read_bytes()
+    (rights,) = re.findall(rb"For redis-py, `(.*?)`", page.replace(rb"\|", b"|"))
     with serving(tmp_path, frame_port=0, cluster="new") as server, server.connect() as admin:
         rules = (b"app on >pw ~* +@read +@write " + rights).split()
         until(lambda: server.call(Server.why_not_ready) is None, "the node to lead")
