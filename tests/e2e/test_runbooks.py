@@ -1,4 +1,4 @@
-"""docs/runbooks.md, done literally: its commands run in a shell, on real processes."""
+"""docs/runbooks*.md, done literally: their commands run in a shell, on real processes."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ _MARRAM = f'marram() {{ "{sys.executable}" -m marram.cli.main "$@"; }}\n'
 
 def steps(title: str) -> list[tuple[str, str, str]]:
     """(prompt, command, what it prints) of a section."""
-    section = (
-        (ROOT / "docs" / "runbooks.md").read_text().split(f"## {title}\n")[1].split("\n## ")[0]
-    )
+    pages = [page.read_text() for page in (ROOT / "docs").glob("runbooks*.md")]
+    (page,) = [page for page in pages if f"## {title}\n" in page]
+    section = page.split(f"## {title}\n")[1].split("\n## ")[0]
     found = _STEP.findall(section)
     assert found
     return found

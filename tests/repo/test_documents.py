@@ -43,7 +43,12 @@ ABOUT_ALL_PARTS = (  # so these pages have no status of their own
     "handles.md",
     "how-it-works.md",
     "install.md",
+    "known-faults.md",
     "limits.md",
+    "limits-backups.md",
+    "limits-clusters.md",
+    "limits-jobs.md",
+    "limits-library.md",
     "server-tutorial.md",
     "symptoms.md",
     "tuning.md",
@@ -286,6 +291,18 @@ def test_a_page_of_the_manual_is_short_enough_to_read_at_once() -> None:
         if words > PAGE_WORDS_MAX:
             too_long[page] = words
     assert too_long == {}, "split the page or cut a topic; don't squeeze its sentences"
+
+
+def test_a_guide_ends_with_its_guarantees_and_then_its_warnings() -> None:
+    for page in manual():
+        sections = re.findall(r"^## (.+)", (ROOT / page).read_text(), re.MULTILINE)
+        ending = [title for title in ("Guarantees", "Warnings") if title in sections]
+        assert sections[len(sections) - len(ending) :] == ending, page
+
+
+def test_one_page_has_all_known_faults() -> None:
+    pages = [page.name for page in DOCS.rglob("*.md") if "# Known faults\n" in page.read_text()]
+    assert pages == ["known-faults.md"]
 
 
 def test_the_manual_has_one_word_for_a_time_to_live() -> None:

@@ -204,9 +204,10 @@ def test_no_example_of_the_manual_escapes_the_tests() -> None:
         prose = re.sub(r"(?ms)^```.*?^```$", "", (ROOT / page).read_text())
         if page not in (
             "docs/buckets.md",
-            "docs/cluster.md",
+            "docs/cluster-clients.md",
             "docs/kubernetes.md",
             "docs/runbooks.md",
+            "docs/runbooks-recovery.md",
         ):  # other tests read their indented steps
             escaping += [f"{page}: {line}" for line in re.findall(r"\n\n {4}(.*)", prose)]
     assert escaping == []

@@ -22,7 +22,8 @@ for success, 1 for a failure, 2 for bad usage, and 130 after Ctrl-C."""
 SERVE = "See [the server](server.md), and [configuration](configuration.md) for its options."
 PROCEDURES = {
     "marram cluster recover": "Follow the runbook for [a lost majority]"
-    "(runbooks.md#the-majority-is-lost) or [a lost shard](runbooks.md#a-shard-is-lost). "
+    "(runbooks-recovery.md#the-majority-is-lost) or [a lost shard]"
+    "(runbooks-recovery.md#a-shard-is-lost). "
     "The directory begins a new epoch, and the writes that it lacks are lost.",
     "marram cluster replace": "Follow [the runbook](runbooks.md#replace-a-node). "
     "The shard has all its voters throughout.",

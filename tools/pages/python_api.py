@@ -34,7 +34,7 @@ ERRORS = """[Errors](errors.md) explains each exception. All derive from `marram
 have further base classes:"""
 
 PREFACES = {
-    "Collections": """The guide says [what is atomic](collections.md#atomicity). Where Python
+    "Collections": """The guide says [what is atomic](collections.md#warnings). Where Python
 raises `KeyError` or `ValueError`, these raise the subclasses `NotFound` and `InvalidArgument`."""
 }
 

@@ -1,7 +1,7 @@
 """What an operator, or a disk, may do to one node of a healthy shard.
 
 A mistake gets the host, and may return another one that it has set up. The operator (operations.py)
-then starts both. What docs/cluster.md says that no node can notice is left out.
+then starts both. The mistakes that no node can notice (docs/limits-clusters.md) are left out.
 """
 
 from __future__ import annotations
