@@ -12,8 +12,8 @@ docs/formats/bucket.md has the names, the bytes and the reasons.
     copies.py      the files of a copy: uploading them from a store, downloading them
     uploader.py    appends a store's log to an archive; decides which of two writers goes on
     upkeep.py      joins small segments, and deletes what is no longer needed
-    continuous.py  the threads that do all this in the background, and their figures
-    plan.py        a program's arguments for them, in a form that another process can take
+    continuous.py  the threads that do all this in the background, with statistics
+    plan.py        a program's backup options, in a form that another process can receive
     restore.py     turns an archive into a store, takes over from its writer, and verifies it
     follower.py    reads new segments, for a replica
 

@@ -7,12 +7,12 @@
     keep/2592000                           the retention that was last stated, in seconds
     probe                                  shows whether the bucket honours conditions
 
-Names sort by segment, and a block by its last one. So one listing from a number on has all that is
-needed from there. The names alone say which copy a restore begins with.
+Names sort by segment, and a block by its last one. So a listing that starts at a segment's number
+finds every object that holds a later segment. The names alone say which copy a restore begins with.
 
 * A missing number is a *hole*. Reading across one is Corruption, and so is a segment that does not
   continue the one before it. Only the writer can see the loss of the newest segments.
-* A block counts instead of its single segments, which may be deleted while they are being read.
+* Readers prefer a block to its single segments, which may be deleted while they are being read.
 
 Not here: writing (uploader.py, upkeep.py), and the files of a copy (copies.py).
 Threading: any thread. An Archive has no state.
@@ -45,16 +45,19 @@ BLOCK: Final = 300
 """How many segments a block has. This is a part of the format."""
 
 STALE_NS: Final = 600 * 10**9
-"""Rule names-stay-taken: a single segment is deleted an hour after it was made, at the earliest. So
-for this long after a reader or writer has seen where the log ends, a free name for the next segment
-means that there is none. Later it must list the log, because the name may be free *again*."""
+"""How long a reader or writer may trust the end of the log that it has last seen.
+
+Rule names-stay-taken: a single segment is deleted no earlier than an hour after it was made. So
+within STALE_NS, a missing next segment has never existed. After that the log must be listed again,
+because the segment may have been joined into a block and deleted.
+"""
 
 _SEGMENTS: Final = re.compile(r"(\d{12})(-joined)?\Z", re.ASCII)
 _COPY: Final = re.compile(r"(\d{12})-(\d{1,19})-(\d{1,19})\Z", re.ASCII)
 
 
 def numbered(number: int) -> str:
-    """Return a segment's number as the names of all objects begin with it."""
+    """Format a segment's number as the prefix of an object's name."""
     return f"{number:012}"
 
 
@@ -71,7 +74,8 @@ def block_name(number: int) -> str:
 class Copy(NamedTuple):
     """A copy of a store's whole state.
 
-    segment: the first one to play after it. sequence: its position. wall_ms: its time.
+    segment: the first segment to replay on top of the copy.
+    sequence, wall_ms: the position and the wall-clock time at which the copy was made.
     """
 
     segment: int
@@ -85,19 +89,19 @@ class Copy(NamedTuple):
 
     @property
     def is_initial(self) -> bool:
-        """Whether it is a new store's empty copy, the only kind that is listed before its log."""
+        """Whether this is a new store's empty copy. Only that copy may exist before its log."""
         return (self.segment, self.sequence) == (1, 0)
 
 
 class Series(NamedTuple):
-    """An unbroken chain of segments, and its copies, the oldest first. There is at least one."""
+    """An unbroken chain of segments, with one or more copies, the oldest first."""
 
     copies: list[Copy]
     end: End
 
 
 class Listing(NamedTuple):
-    """The log's objects: the sizes of single segments by number, and of blocks by their last."""
+    """The sizes of the log's objects, by segment number. A block has its last segment's number."""
 
     singles: dict[int, int]
     blocks: dict[int, int]
@@ -138,7 +142,10 @@ class Archive:
     # -- what there is -----------------------------------------------------------------------------
 
     def check_place(self, advice: str) -> None:
-        """Raise InvalidArgument for a store or a folder of backups, which would look empty."""
+        """Raise InvalidArgument if the URL names a store or a folder of scheduled backups.
+
+        Such a directory would otherwise look like an empty archive.
+        """
         env, url = self.bucket.env, self.url
         if not is_url(url) and (is_series(env, url) or env.exists(f"{url}/{VERSION}")):
             raise InvalidArgument(f"{url} has a store or other backups than a bucket's: {advice}")
@@ -215,7 +222,7 @@ class Archive:
         return found.end.token == end.token
 
     def single(self, number: int) -> Segment | None:
-        """Return a segment if it exists by itself, whatever its block has."""
+        """Read a segment's own object; return None if that is missing. Blocks are not read."""
         name = segment_name(number)
         body = self.bucket.read(name)
         return None if body is None else self._unpacked(name, body, range(number, number + 1))[0]
@@ -244,7 +251,7 @@ class Archive:
                     yield segment
 
     def _first_missing(self, number: int, listing: Listing) -> int:
-        """Return the first number from this one on that has no segment."""
+        """Return the first missing segment number, starting at `number`."""
         last = listing.last
         # A listing may skip objects that are created or joined meanwhile, so reads confirm a hole.
         while number <= last:
@@ -254,7 +261,7 @@ class Archive:
         return number
 
     def _end_of_chain(self, first: int, listing: Listing, skips_damage: bool) -> End | None:
-        """Return the last segment that follows number `first`; None if that one is missing."""
+        """Return the end of the unbroken chain that starts at segment `first`, or None."""
         last = self._first_missing(first, listing) - 1
         while last >= first:
             end = self._intact_end(last, listing, skips_damage)
@@ -264,10 +271,11 @@ class Archive:
         return None
 
     def _intact_end(self, number: int, listing: Listing, skips_damage: bool) -> End | None:
-        """Return how a segment ends; None if it is damaged, and that is to be skipped."""
+        """Return a segment's End. With `skips_damage`, return None for a damaged segment."""
         try:
             return self._needed(number, listing)[-1].end
-        except (Corruption, UnsupportedFormat) as error:  # the damage may be in its version
+        except (Corruption, UnsupportedFormat) as error:
+            # A damaged version number raises UnsupportedFormat, so that counts as damage too.
             if not skips_damage:
                 raise
             _logger.warning("a damaged segment is passed over: %s", error)

@@ -34,7 +34,7 @@ _NO_KEY: Final = bytes(4)
 _NONCE_BYTES: Final = 12
 _TAG_BYTES: Final = 16
 _KEY_BYTES: Final = 32
-_AT_ONCE: Final = 8  # requests
+_AT_ONCE: Final = 8  # concurrent requests
 
 
 class Bucket:
@@ -51,7 +51,7 @@ class Bucket:
     def create(self, name: str, body: Body, *, compress: bool = False) -> bool:
         """Create an object; return False if the name is taken.
 
-        The object that took it may be this one, if a request was repeated. Raises OSError.
+        If the request was retried, its own first attempt may have taken the name. Raises OSError.
         """
         size, kind, key = len(body), NONE, self._key
         if compress and (zlib := compressor("zlib", 1)) is not None:
@@ -64,19 +64,19 @@ class Bucket:
         return self.objects.create(name, b"".join([envelope, *pieces]))
 
     def ensure(self, name: str, body: Body, *, compress: bool = False) -> None:
-        """Like create(), for a name whose object is the same from any writer."""
+        """Create an object unless it exists. Every writer must give this name the same body."""
         if not self.create(name, body, compress=compress) and self.objects.read(name) is None:
             raise self.busy(name)
 
     def busy(self, name: str) -> OSError:
-        """Return the error for a name that was refused as taken, and has no object."""
+        """Return the error for a name that create() found taken, but that cannot be read yet."""
         # S3 refuses a request while another one for that name is in flight, which may yet fail.
         return OSError(f"{self.path_of(name)} is being written by another request")
 
     def read(self, name: str) -> bytes | None:
         """Return an object's body; None if there is no such object.
 
-        Raises OSError, Corruption, UnsupportedFormat; InvalidArgument if the key is not its.
+        Raises OSError, Corruption, UnsupportedFormat; InvalidArgument for a wrong encryption key.
         """
         data, path = self.objects.read(name), self.path_of(name)
         if data is None:
@@ -117,7 +117,8 @@ class Bucket:
             def run() -> None:
                 try:
                     outcome.append(work(item))
-                except BaseException as error:  # raised in the caller's thread
+                except BaseException as error:
+                    # finish() raises the error in the caller's thread.
                     outcome.append(error)
 
             flying.append((self.env.start("marram-bucket", run), outcome))
@@ -183,7 +184,7 @@ class _Key:
 
 
 def key_id_of(env: Env, key_file: str) -> str:
-    """Return the `key_id` of a bucket with this key file, or none. Raises InvalidArgument."""
+    """Return the id of the key in a file; "" without a file. Raises InvalidArgument."""
     return _Key(read_key(env, key_file)).id.hex() if key_file else ""
 
 

@@ -9,8 +9,8 @@ out a conditional upload after a reset. Repeating that is safe: callers recogniz
 
 Every attempt ends: one that gets no answer fails after the first of _WAITS_S. But the wait for an
 upload's answer includes the time of sending it, so a slow link looks like a silent bucket. After a
-timeout a tiny upload tells them apart. Only if that is answered, the upload is repeated with the
-next longer wait. Later uploads begin with the wait that the link's last speed calls for.
+timeout a tiny upload tells them apart. If the tiny upload succeeds, the real one is repeated with
+the next longer wait. Later uploads begin with the wait that the link's last speed calls for.
 
 obstore has one set of threads for the process. A forked child lacks them, but shares their
 descriptors with its parent: a request there would hang, and could crash the parent. So a child
@@ -41,7 +41,8 @@ T = TypeVar("T")
 _logger = logging.getLogger("marram.backup")
 
 _WAITS_S: Final = (15, 45, 150, 600)
-_LARGE_BYTES: Final = 1 << 20  # the time of a smaller upload says little about the link's speed
+# Only uploads above this size are used to estimate the link's speed.
+_LARGE_BYTES: Final = 1 << 20
 _RETRIES: Final = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
 _PAUSES_S: Final = (0.1, 0.2, 0.5, *[1.0] * 7)
 """The pauses between the attempts at a request. They stay short, because a stop waits for them."""
@@ -88,7 +89,8 @@ class _TimedOut(BucketUnavailable):
 class CloudObjects:
     """The objects below the URL of a bucket. See Objects."""
 
-    _pid: ClassVar[int] = 0  # of the process that has started obstore's threads
+    # This is the process in which obstore has started its threads; 0 before any request.
+    _pid: ClassVar[int] = 0
 
     def __init__(self, env: Env, url: str) -> None:
         """Raises Forked; InvalidArgument if obstore is missing, or a setting is wrong."""
@@ -112,7 +114,7 @@ class CloudObjects:
                 raise
             raise InvalidArgument(f"{url} cannot be used: {_reason(error)}") from None
         self._store = self._stores[_WAITS_S[0]]
-        self._byte_s = 0.0  # how long a byte of the last large upload took
+        self._byte_s = 0.0  # seconds per byte in the last large upload
         self._has_warned = False  # since the last request that succeeded
 
     def create(self, name: str, data: bytes) -> bool:
@@ -153,7 +155,8 @@ class CloudObjects:
         def request() -> None:
             try:
                 self._store.delete(list(names))
-            except FileNotFoundError:  # only S3 ignores a missing object
+            except FileNotFoundError:
+                # Clouds other than S3 fail the whole request if one object is missing.
                 for name in names:
                     with suppress(FileNotFoundError):
                         self._store.delete(name)
@@ -177,7 +180,7 @@ class CloudObjects:
         return self._repeated(request, timeouts=0)
 
     def _repeated(self, request: Callable[[], T], timeouts: int = 1) -> T:
-        """Make a request until it succeeds, or fails for good. timeouts: how many to outlast."""
+        """Retry a request after transient failures. timeouts: how many timeouts to retry."""
         for pause_s in _PAUSES_S:
             try:
                 return self._attempt(request)
@@ -185,7 +188,8 @@ class CloudObjects:
                 timeouts -= isinstance(error, _TimedOut)
                 if timeouts < 0:
                     raise
-                # A stop may give up before the last attempt, and its log must have the cause.
+                # Log the cause before the last attempt, because a stopping server may not wait for
+                # that attempt.
                 if pause_s == _PAUSES_S[-1] and not self._has_warned:
                     self._has_warned = True
                     _logger.warning("%s; it is repeated", error)
@@ -200,7 +204,9 @@ class CloudObjects:
             if name.startswith(prefix) and _ONE_WORD.search(name) and not value.isprintable():
                 raise ValueError(f"{name} has a line break or another control character: remove it")
         options: Any = {"connect_timeout": "5s", "read_timeout": f"{wait_s}s", "timeout": "1h"}
-        for name in _CLIENT_OPTIONS:  # obstore ignores these variables once it is given options
+        # obstore ignores its environment variables for the client once it is given any client
+        # options, so pass them on.
+        for name in _CLIENT_OPTIONS:
             if setting := os.environ.get(prefix + name.upper()):
                 options[name] = setting
         config: Any = {}
@@ -209,14 +215,15 @@ class CloudObjects:
             if not re.match(r"https?://[^\s]*\Z", endpoint):
                 raise ValueError("AWS_ENDPOINT_URL must begin with https:// or http://")
             options["allow_http"] = endpoint.startswith("http://")
-            # The bucket refuses a body that was damaged on its way. Object Lock requires this too.
+            # With a checksum, the bucket refuses a body that was damaged in transit. Object Lock
+            # requires a checksum too.
             if os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() != "when_required":
                 config["checksum_algorithm"] = "sha256"
         retries: Any = _RETRIES
         return from_url(self.url, config=config, client_options=options, retry_config=retries)
 
     def _attempt(self, request: Callable[[], T]) -> T:
-        """Make a request once. Raises OSError for whatever ends it, or Forked before it."""
+        """Make a request once. Raises OSError for any failure, and Forked in a forked child."""
         self._check_process()
         CloudObjects._pid = self._env.pid()
         try:
@@ -230,7 +237,10 @@ class CloudObjects:
         return result
 
     def _is_failure(self, error: BaseException) -> bool:
-        """Whether obstore has failed. Its panics are no Exceptions, and their class is private."""
+        """Whether an error comes from obstore.
+
+        A Rust panic is matched by name, because its class is private and not an Exception.
+        """
         is_panic = type(error).__name__ == "PanicException"
         return is_panic or isinstance(error, self._errors.BaseError | OSError | ValueError)
 
@@ -243,7 +253,7 @@ class CloudObjects:
 
 
 def _error_for(text: str, causes: str) -> OSError:
-    """Return the error with this text whose class fits obstore's whole message."""
+    """Return an OSError with `text`. Its class depends on `causes`, obstore's full message."""
     if _FULL.search(text):
         return OSError(ENOSPC, text)
     if _LASTING.search(causes) or not _TRANSIENT.search(causes):

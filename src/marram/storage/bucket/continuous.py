@@ -2,13 +2,14 @@
 
 One thread uploads the segments. A second one runs now and then, for a copy or for upkeep, so that
 neither delays the next segment. Writers never wait for either: while the bucket fails or hangs, the
-log waits on disk, and the failure is logged and shown in figures(). So is an upload that is late.
+log waits on disk, and the failure is logged and shown in figures(). A late upload is shown there
+too.
 
 A store that does not lead, such as a follower in a cluster, uploads nothing. It only watches where
 the archive ends, to keep the log from there on. But when it stops, it uploads the committed writes
 that the archive lacks, because its shard may have no leader that could.
 
-A close with a timeout keeps trying until then while the bucket is unavailable. Any other failure,
+A close with a timeout retries an unavailable bucket until that timeout. Any other failure,
 such as a wrong key, ends it at once.
 
 When a shared store is handed over, nothing waits for these threads. A segment that is still in
@@ -50,15 +51,17 @@ START_WAIT_S: Final = 5.0
 _EXIT_WAIT_S: Final = 30.0
 _UPLOAD_WAIT_S: Final = 30.0
 _TOO_SLOW: Final = "the upload did not finish in time"
-_LATE_S: Final = 30.0  # for one round
+# A round of uploads that takes longer than this is reported as late.
+_LATE_S: Final = 30.0
 _POLL_S: Final = 0.1  # how soon a change of role is noticed
 _WATCH_S: Final = 30.0
 _RETRY_S: Final = 10.0
-_RETRY_JOB_S: Final = 60.0  # each attempt at a copy makes a checkpoint
+# A failed job is retried seldom, because each attempt at a copy writes a checkpoint.
+_RETRY_JOB_S: Final = 60.0
 
 
 class Standing(Enum):
-    """What a store has to do with the archive, by its role."""
+    """A store's role, as far as it decides whether the store uploads to the archive."""
 
     LEADS = "it takes writes, and its committed position is final"
     FOLLOWS = "it could lead, and its committed position is final"
@@ -69,8 +72,8 @@ class Standing(Enum):
 class ContinuousBackup:
     """The backup of one open store.
 
-    replaced: why another writer has the archive now; "" if none has. It is reset when the store
-    stops leading, or begins a later epoch.
+    replaced: the message that says that another writer has taken over the archive, or "". It is
+    reset when the store stops leading, or begins a later epoch.
     """
 
     def __init__(
@@ -94,35 +97,43 @@ class ContinuousBackup:
         self._upkeep = Upkeep(archive, keep_s, self._check_going_on)
         self._has_stated_retention = False
         self._closing = threading.Event()
-        self._has_timeout = False  # whether the caller of the close will give up in time
+        # A close retries an unavailable bucket only if its caller has given a timeout.
+        self._has_timeout = False
         self._is_given_up = False
-        self._was_unavailable = False  # the bucket, at the last failure since _finish() began
+        # This is set if the last failure since _finish() began was a BucketUnavailable.
+        self._was_unavailable = False
         self._has_tried = threading.Event()
-        self._refusal: Exception | None = None  # a mistake that the first attempt has found
+        # start() raises this error if the first attempt has found a wrong setting.
+        self._refusal: Exception | None = None
         self._task: Task | None = None
         self._job: Task | None = None
         self._job_due_s = 0.0
         self._new_copy: NewCopy | None = None
         self._errors = {"upload": "", "job": "", "watch": ""}
-        self._safe = -1  # the position that the last check found restorable, or a successor has
+        # The writes up to this position are safe: the archive can restore them, or the writer that
+        # has taken over has restored them.
+        self._safe = -1
         self._wanted = 0  # the committed position when closing began
         self._urgent = 0  # the position of upload_soon()
-        self._requests: deque[threading.Event] = deque()  # of upload_now(); set after a round
+        # Each upload_now() waits for one of these events, which the next round sets.
+        self._requests: deque[threading.Event] = deque()
         self._failures = 0
         self._upload_s = 0.0
-        self._round_began_s = math.inf  # of the round that is running
+        self._round_began_s = math.inf  # inf between rounds
 
     def start(self, *, has_moved: bool = False) -> None:
         """Start uploading, and wait up to START_WAIT_S for the first attempt.
 
-        Raises InvalidArgument or UnsupportedFormat if that shows a mistake which will not pass,
-        such as a wrong key file. A bucket that does not answer is no such mistake.
-        has_moved: the store's users are waiting. So return at once, and only report mistakes.
+        Raises InvalidArgument or UnsupportedFormat if that attempt finds a wrong setting, such as a
+        wrong key file. An unreachable bucket raises nothing.
+        has_moved: a shared store has just moved here, and its clients are waiting. So return at
+        once, and log a wrong setting instead of raising.
         """
         if has_moved:
             self._has_tried.set()
         self._task = self._env.start("marram-backup", self._run)
-        atexit.register(self.close, _EXIT_WAIT_S)  # for a program that does not close its store
+        # Upload the last writes even if the program exits without closing its store.
+        atexit.register(self.close, _EXIT_WAIT_S)
         self._has_tried.wait(START_WAIT_S)
         if self._refusal is not None:
             self.close()
@@ -162,7 +173,7 @@ class ContinuousBackup:
     def begin_close(self, *, has_timeout: bool = True) -> bool:
         """Begin the work of close() without waiting for it; return whether it has ended.
 
-        has_timeout: the caller will give up by a close() with a timeout.
+        has_timeout: the caller will later call close() with a timeout, which ends the retries.
         """
         self._has_timeout = has_timeout
         if not self._closing.is_set():
@@ -179,7 +190,8 @@ class ContinuousBackup:
         it logs the reason, and returns it.
         """
         atexit.unregister(self.close)
-        if self._store.closed is not None:  # as in a forked child, which has none of the threads
+        # The store counts as closed in a forked child too, which has no backup threads to stop.
+        if self._store.closed is not None:
             return ""
         self.begin_close(has_timeout=timeout_s is not None)
         self._is_given_up = self._task is not None and not self._task.join(timeout_s)
@@ -194,10 +206,11 @@ class ContinuousBackup:
         return text
 
     def close_with_store(self) -> str:
-        """Like close(), for a store that refuses new writes. It waits for those in flight."""
+        """Wait for the writes in flight, and then close(). The store must refuse new writes."""
         store = self._store
         if store.closed is None:
-            with suppress(StoreFailed):  # the writers that wait get this error themselves
+            # Ignore a failure of the store, because the waiting writers get that error themselves.
+            with suppress(StoreFailed):
                 store.wait(store.last)
         return self.close()
 
@@ -243,16 +256,19 @@ class ContinuousBackup:
                 if role != before:
                     due_s, self.replaced, self._safe = self._now_s(), "", -1
                 if copy is not self._new_copy and (copy := self._new_copy) is not None:
-                    due_s = self._now_s()  # it counts only once it is listed
+                    # Run a round now, because a new copy cannot be restored until it is listed.
+                    due_s = self._now_s()
                 if not role:
-                    self._uploader.hold_log()  # a full copy may have replaced the log
+                    # Renew the hold, because a full copy from the leader may have replaced the log.
+                    self._uploader.hold_log()
                 elif (urgent := self._urgent) != served and urgent <= self._store.committed:
                     due_s, served = self._now_s(), urgent
                 if requests := [self._requests.popleft() for _ in range(len(self._requests))]:
                     due_s = self._now_s()
                     self._uploader.check_soon()
                     if not self._uploader.is_restorable:
-                        self._job_due_s = due_s  # what made the last copy fail may have passed
+                        # Retry a failed copy at once, because its cause may be gone.
+                        self._job_due_s = due_s
                 if self._now_s() >= due_s:
                     self._round_began_s = self._now_s()
                     due_s = max(due_s + self._round(bool(role)), self._now_s())
@@ -275,7 +291,8 @@ class ContinuousBackup:
             if self._store.closed is None:
                 self._uploader.close()
             else:
-                atexit.unregister(self.close)  # which would keep a store that was handed over
+                # The exit handler would keep a store in memory after its hand-over.
+                atexit.unregister(self.close)
 
     def _round(self, is_leading: bool) -> float:
         """Do what is due; return the seconds from this round's start to the next one's."""
@@ -291,28 +308,36 @@ class ContinuousBackup:
     def _watch(self) -> None:
         before = self._uploader.end
         self._uploader.watch()
-        if self._uploader.end != before:  # another node's uploads work
+        # If the archive has grown, another node is uploading, so clear this node's upload error.
+        if self._uploader.end != before:
             self._succeeded("upload")
 
     def _upload(self) -> None:
         uploader, new, started_s = self._uploader, self._new_copy, self._now_s()
         segments, damage = uploader.segments, uploader.damage
-        uploader.upload(even_if_idle=new is not None)  # a series must not end before its copy
+        # After a copy, upload a segment even without writes. Otherwise the series could end before
+        # the time of its copy.
+        uploader.upload(even_if_idle=new is not None)
         if uploader.segments != segments:
             self._upload_s = self._now_s() - started_s
         if uploader.damage and not damage:
             self._failures += 1
         if not self._has_stated_retention:
-            # A short run may end before its first upkeep, which repeats this and reports a failure.
+            # Record the retention now, because the process may exit before its first upkeep. If
+            # recording fails, that upkeep tries again and reports the error.
             self._has_stated_retention = True
             with suppress(OSError):
                 self._upkeep.record_retention()
         if new is not None and uploader.list_copy(new):
             self._new_copy = None
-            uploader.upload()  # which checks the copy
+            # list_copy() has asked for a check of the archive, which this upload() makes.
+            uploader.upload()
 
     def _finish(self) -> None:
-        """Upload the rest; then wait for the job, so that short runs get their copies too."""
+        """Upload the remaining log, and wait for the thread that makes copies.
+
+        Without that wait, a short-lived program would never finish a copy.
+        """
         self._was_unavailable = False
         if not self._is_leading():
             self._attempt("watch", self._upload_for_leader)
@@ -354,7 +379,8 @@ class ContinuousBackup:
         try:
             with nullcontext() if kind == "watch" else self._upkeep.making_room(self._store):
                 work()
-        except Exception as error:  # nothing above this thread would report it
+        except Exception as error:
+            # Record every error, because a background thread has no caller to report it.
             self._store.note_damage(error)
             if self._store.closed is None and not self._is_given_up:
                 self._failed(kind, error)
@@ -365,7 +391,8 @@ class ContinuousBackup:
     def _succeeded(self, kind: str) -> None:
         had_failed, self._errors[kind] = self._errors[kind], ""
         if had_failed:
-            self._uploader.check_soon()  # the bucket may have come back with other contents
+            # Check the archive, because the bucket may have lost objects during its outage.
+            self._uploader.check_soon()
             if not self._last_error():
                 _logger.info("the backup to %s works again", self._url)
 
@@ -379,7 +406,8 @@ class ContinuousBackup:
             self._refusal = error
         elif is_replaced:
             self.replaced = text
-            if not isinstance(error, OtherStore):  # the successor has restored these
+            # The writer that has taken over has restored all of this store's uploaded batches.
+            if not isinstance(error, OtherStore):
                 self._safe = self._uploader.confirmed
             _logger.error("backups have stopped: %s", text)
             self._on_replaced(text)
@@ -411,7 +439,8 @@ class ContinuousBackup:
 
         try:
             self._job = self._env.start("marram-backup-copy", run)
-        except RuntimeError as error:  # no more threads: the next round tries again
+        except RuntimeError as error:
+            # No thread could be started. The next round tries again.
             self._failed("job", error)
 
     def _copy(self, end: End) -> None:

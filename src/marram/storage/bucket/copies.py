@@ -55,7 +55,7 @@ class Stored(NamedTuple):
 
 
 class Contents(NamedTuple):
-    """The list of a copy. Without files, it is that of an empty store.
+    """The list of a copy's files. The copy of an empty store has no files.
 
     generation: the number of its checkpoint. ahead_ms: as in a segment.
     """
@@ -68,7 +68,7 @@ class Contents(NamedTuple):
 
     @classmethod
     def empty(cls, store: Store) -> Contents:
-        """Return the contents of a store like this one, before its first batch."""
+        """Return the contents of an empty store with the engine and options of `store`."""
         return cls(store.engine.name, store.options.compression, 0, store.clock.ahead_ms, [])
 
     @property
@@ -80,7 +80,8 @@ class Contents(NamedTuple):
 def write_contents(bucket: Bucket, copy: Copy, contents: Contents) -> None:
     """Create a copy's list. Raises OSError."""
     fields = contents._asdict() | {"files": [file._asdict() for file in contents.files]}
-    bucket.ensure(copy.name, json.dumps(fields).encode(), compress=True)  # zlib has a checksum
+    # Compression also protects the JSON, because zlib adds a checksum.
+    bucket.ensure(copy.name, json.dumps(fields).encode(), compress=True)
 
 
 def read_contents(bucket: Bucket, copy: Copy) -> Contents:
@@ -100,7 +101,7 @@ def read_contents(bucket: Bucket, copy: Copy) -> Contents:
 
 
 def check_copy(archive: Archive, copy: Copy, end: End | None) -> None:
-    """Raise Corruption unless the objects exist that restore a copy and all the log after it.
+    """Raise Corruption if any object of a copy, or of the log after that copy, is missing.
 
     end: the newest segment, as found after the copy. The objects are listed, and not read.
     """
@@ -116,7 +117,10 @@ def check_copy(archive: Archive, copy: Copy, end: End | None) -> None:
 
 
 def _is_of(contents: Contents, name: str) -> bool:
-    """Whether a store has such a file. A list must not lead a restore out of its directory."""
+    """Whether `name` is a valid file name for this copy.
+
+    This check keeps a forged list from making a restore write outside its directory.
+    """
     folder, _, base = name.rpartition("/")
     if folder == layout.TABLES:
         return layout.table_number(base) is not None or layout.blob_number(base) is not None
@@ -135,9 +139,9 @@ def upload_files(
 ) -> tuple[Copy, Contents]:
     """Make a checkpoint and upload its files; return the copy, which is not listed yet.
 
-    segment: one that ends at or before the store's position.
-    known: the tables that were uploaded, by name and stamp. New ones are added to it. Those that
-    the bucket has lost, as to a lifecycle rule, are uploaded again.
+    segment: the number of a segment that ends at or before the store's position.
+    known: the tables that were uploaded, by name and stamp. New tables are added to `known`. A
+    known table that is missing from the bucket is uploaded again.
     on_part: called with the bytes that are done and those of all files; it may raise to give up.
     Raises Corruption if a table is damaged; OSError, and what Store.checkpoint() raises.
     """
@@ -147,9 +151,12 @@ def upload_files(
     prefix = f"{FILES}/{numbered(segment)}-{env.random_bytes(4).hex()}"
     with _pinned(store) as (generation, sequence, checkpoint, size_bytes, tables):
         copy = Copy(segment, sequence, store.clock.wall_ms())
-        contents = Contents.empty(store)  # now, with the clock's offset at the copy's time
+        # Create the contents now, so that they record the clock's offset at the time of the copy.
+        contents = Contents.empty(store)
         done, total = 0, size_bytes + sum(each.size_bytes for each in tables)
-        if not is_url(bucket.url):  # a copy that cannot succeed would take the log's room
+        # Check the free space first. A copy that does not fit would use up the space that the log's
+        # segments need.
+        if not is_url(bucket.url):
             new = [t for t in tables if (f"{layout.TABLES}/{t.name}", t.stamp[1]) not in known]
             check_room(env, bucket.url, size_bytes + sum(each.size_bytes for each in new))
 
@@ -175,7 +182,9 @@ def upload_files(
                 done += size
             else:
                 with closing(env.open(f"{store.directory}/{name}")) as file:
-                    check(file)  # or a damaged copy would displace the intact ones
+                    # Check the table first, or a damaged copy would cause the intact copies to be
+                    # pruned.
+                    check(file)
                     known[name, stamp] = upload(file, name, stamp, size)
             files.append(known[name, stamp])
     return copy, contents._replace(generation=generation, files=files)
@@ -183,7 +192,7 @@ def upload_files(
 
 @contextmanager
 def _pinned(store: Store) -> Iterator[tuple[int, int, File, int, list[TableFile]]]:
-    """Yield the active generation: its number, position, checkpoint, that one's size, and tables.
+    """Yield the active generation as (number, position, checkpoint file, file size, tables).
 
     The store goes on meanwhile. The open file outlasts the removal of the checkpoint, and a
     manifest only grows; the reference to the version keeps its tables from being removed.

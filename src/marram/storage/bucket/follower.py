@@ -30,7 +30,8 @@ class Follower:
         self._store_id = store_id
         self._mark = mark
         self._end: End | None = None  # the last segment that was returned
-        self._seen_ns = 0  # when the last poll began that listed the log, or found a segment
+        # This is the start time of the last poll that listed the log or found a segment.
+        self._seen_ns = 0
 
     def read(self) -> Iterator[Segment]:
         """Yield the new segments, without the batches that the store has already.
@@ -61,7 +62,10 @@ class Follower:
         return earlier[-1]
 
     def _rest(self, segment: Segment) -> Segment:
-        """Return what is new in a segment, if its history is the store's."""
+        """Return a segment without the batches that the store already has.
+
+        Raises LogGone if the segment does not continue the store's history.
+        """
         (_, sequence, chain), frames, end = self._mark, segment.frames, segment.end
         known = [frame for frame in frames if frame.last_sequence <= sequence]
         rest, found = list(frames[len(known) :]), known[-1].chain if known else segment.start.chain

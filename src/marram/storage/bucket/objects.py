@@ -3,7 +3,7 @@
 Names are relative to the URL, and have one folder at most: "log/000000000017".
 
 * An object appears whole or not at all, and is durable when create() returns.
-* Any operation may raise OSError. After a create() that did, the object may exist or not.
+* Any operation may raise OSError. After a failed create(), the object may or may not exist.
 * A bucket or a directory that does not exist is an error, and never looks empty.
 
 Not here: cloud storage (cloud.py), and what the objects contain (bucket.py).
@@ -51,7 +51,7 @@ class Objects(Protocol):
         ...
 
     def delete(self, names: Sequence[str]) -> None:
-        """Delete objects. One that is missing is no error."""
+        """Delete objects, and ignore those that are missing."""
         ...
 
 
@@ -64,7 +64,8 @@ def locate(url: str) -> str:
         return absolute(expand_home(url))
     scheme, _, rest = url.partition("://")
     bucket = rest.partition("/")[0]
-    has_keys = "@" in (rest if ":" in bucket else bucket)  # a secret key may contain a slash
+    # A secret key may contain a slash, so after "KEY:" search the whole URL for the "@".
+    has_keys = "@" in (rest if ":" in bucket else bucket)
     if has_keys or "?" in rest or "#" in rest:
         raise InvalidArgument(
             "a backup's URL has no keys and no options: set them in the environment, as in "
@@ -87,7 +88,7 @@ def _without_root_of_drive(path: str) -> str:
 
 
 def check_apart(place: str, directory: str, name: str) -> None:
-    """Raise InvalidArgument if one of a located place and a directory is within the other."""
+    """Raise InvalidArgument if `place`, a result of locate(), and `directory` overlap."""
     if not is_url(place):
         paths = [os.path.join(os.path.realpath(each), "") for each in (place, directory)]
         outer, inner = sorted(map(os.path.normcase, paths))
@@ -105,8 +106,8 @@ def missing_package(what: str, error: ImportError) -> InvalidArgument:
 class DirectoryObjects:
     """Objects as files. The file system must have hard links, which make create() atomic.
 
-    A crash may leave a file whose name is an object's with a suffix. It is listed like an object,
-    and so is deleted with those around it.
+    A crash may leave a temporary file, named like its object plus a suffix. That file is listed
+    like an object, so pruning deletes it together with its neighbours.
     """
 
     def __init__(self, env: Env, path: str) -> None:
@@ -129,7 +130,8 @@ class DirectoryObjects:
         finally:
             with suppress(OSError):
                 env.remove(new)
-            env.sync_dir(folder)  # also if the name is taken: its writer may not have got here
+            # Sync even if the name was taken, because the other writer may not have synced it yet.
+            env.sync_dir(folder)
         return True
 
     def read(self, name: str) -> bytes | None:
@@ -150,7 +152,8 @@ class DirectoryObjects:
         env, path, found = self._env, f"{self.url}/{folder}", {}
         for name in env.list_dir(path) if env.exists(path) else []:
             if name > after:
-                # It was deleted meanwhile, or is a folder, such as a NAS makes for its index.
+                # Skip a file that was deleted meanwhile, and any folder, such as the index of a
+                # NAS.
                 with suppress(FileNotFoundError, IsADirectoryError):
                     found[name] = layout.size_of(env, f"{path}/{name}")
         return found

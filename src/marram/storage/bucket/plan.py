@@ -17,7 +17,8 @@ from marram.foundation.env.api import Env
 if TYPE_CHECKING:
     from marram.storage.bucket.archive import Archive
 
-# The arguments of BACKUP with which a program asks that process about it (shared/uploads.py).
+# A program sends BACKUP with these arguments to the process that uploads a shared store
+# (shared/uploads.py).
 ASK_FIGURES: Final = b".figures"
 ASK_UPLOAD: Final = b".upload"
 

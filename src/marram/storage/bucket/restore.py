@@ -4,8 +4,9 @@ A restore downloads a copy, and writes the segments after it into one log. From 
 same as that of any other backup (tools/restore.py), and makes the same promises.
 
 Taking over is a restore that ends by appending an empty segment of a later epoch, the *fence*. If
-the old writer gets that number first, its segment is restored too, and the next number is tried. So
-the new store has all that the old one ever uploaded, and the old one can upload nothing more.
+the old writer creates a segment with the fence's number first, its segment is restored too, and the
+next number is tried. So the new store has all that the old one ever uploaded, and the old one can
+upload nothing more.
 
 Not here: what the old writer does about it (uploader.py).
 Threading: the target is locked meanwhile.
@@ -85,7 +86,7 @@ def restore(
 
     engine: the new store's; None for that of the backup.
     Raises NotAStore; InvalidArgument if the target is not empty, or if no series covers that
-    point, or two with different data do; Locked, and what Archive's methods raise.
+    point, or if two series with different data cover it; Locked, and what Archive's methods raise.
     After an error the target is as it was.
     """
     found, newest = restorable(archive, only_newest=to is None, skips_damage=to is not None)
@@ -110,7 +111,8 @@ def restore(
                 into = _Restore(archive, env, target, newest, engine)
                 return into.run(series, copy, progress, to, purpose)
         except InvalidArgument as error:
-            if to is None or not to.epoch:  # else an earlier series may have that epoch's batch
+            # If `to` names an epoch, keep searching, because an earlier series may have that epoch.
+            if to is None or not to.epoch:
                 raise
             refusal = error
     raise refusal
@@ -130,7 +132,10 @@ def _check_one_history(archive: Archive, found: list[Series], to: RestorePoint) 
 
 
 def _epoch_of_batch(archive: Archive, copy: Copy, sequence: int) -> int:
-    """Return the epoch of a batch that the log from a copy on has. An epoch has one history."""
+    """Return the epoch of the batch `sequence`, by reading the log that follows `copy`.
+
+    The epoch identifies the batch's history, because no two histories share an epoch.
+    """
     segments = archive.read(copy.segment)
     segment = next(each for each in segments if each.end.mark.sequence >= sequence)
     begun = [frame.epoch for frame in segment.frames if frame.first_sequence <= sequence]
@@ -149,14 +154,18 @@ def _copy_for(archive: Archive, series: Series, to: RestorePoint | None) -> Copy
         return None
     if not to.time_ms:
         return next((each for each in reversed(copies) if each.sequence <= to.sequence), None)
-    stop_ms = end.time_ms  # where the next copy begins, by the store's clock
+    # Each copy covers the times up to `stop_ms`, at which the next copy begins. That time is by the
+    # store's clock.
+    stop_ms = end.time_ms
     for each in reversed(copies):
-        with suppress(Corruption):  # then the copy before it may do
+        # Skip a copy whose list is damaged, because an earlier copy may cover the time too.
+        with suppress(Corruption):
             ahead_ms = read_contents(archive.bucket, each).ahead_ms
             if each.wall_ms <= to.time_ms <= stop_ms - ahead_ms:
                 return each
             stop_ms = each.wall_ms + ahead_ms
-    earlier = [each for each in copies if each.wall_ms <= to.time_ms]  # the clock has skipped it
+    # The wall clock has jumped over the requested time, so take the last copy before that time.
+    earlier = [each for each in copies if each.wall_ms <= to.time_ms]
     return max(earlier, key=lambda each: each.wall_ms, default=None)
 
 
@@ -170,7 +179,7 @@ def restore_if_empty(
 ) -> None:
     """Restore unless the directory has a store. Raises what restore() raises.
 
-    may_begin_empty: an archive without backups is no error, but a first start.
+    may_begin_empty: treat an archive without backups as a first start, and raise no error.
     """
     env = archive.bucket.env
     if env.exists(directory) and not env.exists(f"{directory}/{layout.COPYING}"):
@@ -180,7 +189,8 @@ def restore_if_empty(
         try:
             if is_store(lock.env, directory):
                 return
-            remove_store(lock.env, directory)  # a crash has cut the creation of a store short
+            # Remove any files that a crash has left while it interrupted the creation of a store.
+            remove_store(lock.env, directory)
         finally:
             lock.release()
     elif env.exists(f"{directory}/{layout.VERSION}"):
@@ -198,10 +208,10 @@ def restore_if_empty(
 def restorable(
     archive: Archive, *, only_newest: bool = False, skips_damage: bool = False
 ) -> tuple[list[Series], End]:
-    """Return Archive.series(). Raises NotAStore if there is none.
+    """Return Archive.series(). Raises NotAStore if the archive has no series.
 
-    only_newest: consider only the newest copy. Raises Corruption if that lacks an object, so that
-    an older state is never passed off as the newest.
+    only_newest: consider only the newest copy. Raises Corruption if that copy lacks an object, so
+    that an older state is never passed off as the newest.
     """
     copies = archive.copies()
     found, newest = archive.series(
@@ -228,7 +238,7 @@ def describe(series: Series) -> str:
 
 
 def reached_by(end: End) -> Reached:
-    """Return how far a restore gets that ends with this segment."""
+    """Return the position and the time that a restore up to this segment reaches."""
     return Reached(Position(end.epoch, end.mark.sequence), end.wall_ms)
 
 
@@ -267,8 +277,10 @@ class _Restore:
         header = header_at(origin, generation, origin.epoch)
         header = header._replace(time_ms=copy.wall_ms + contents.ahead_ms)
         self._log, self._sequence = LogWriter.create(env, target, header, 0), origin.sequence
-        played_ms, ahead_ms = 0, contents.ahead_ms  # of the store's clock, before the last segment
-        epochs = set[int]()  # of the segments that end at the position `to`
+        # Track the store's time and its clock's offset at the end of the previous segment.
+        played_ms, ahead_ms = 0, contents.ahead_ms
+        # Collect the epochs of the segments that end exactly at the position `to`.
+        epochs = set[int]()
         with closing(self._log) as log:
             for segment in self._archive.read(copy.segment, series.end.number):
                 end = segment.end
@@ -401,7 +413,7 @@ def verify(archive: Archive, scratch: str, progress: Progress | None = None) -> 
 
 @contextmanager
 def _noting(report: Report) -> Iterator[None]:
-    """Add the damage that ends the block to a report."""
+    """Catch a Corruption that the block raises, and add it to the report."""
     try:
         yield
     except Corruption as error:

@@ -41,7 +41,7 @@ class End(NamedTuple):
     """A segment, without its batches: all that the writer of the next one has to know.
 
     number: counts from 1, without gaps.
-    series: the number of the first segment of its chain. That one follows no other.
+    series: the number of the first segment of its chain. That segment has no predecessor.
     mark: the position after its last batch. epoch: that of the store that wrote it.
     time_ms: every write acknowledged before this time is in it or before it.
     packed_ms: when it was made. Both times are by the store's clock, which was `ahead_ms` ahead of
@@ -101,7 +101,7 @@ class Packer:
         return self._log.end - FILE_HEADER_SIZE
 
     def add(self, frames: Sequence[Frame]) -> None:
-        """Add the next frames, which have their history checksums. The time becomes theirs."""
+        """Add frames that have their history checksums, and advance the segment's time."""
         for first, count, epoch, time_ms, payload, chain in frames:
             assert chain is not None
             self._log.write_frame(payload, KIND_BATCHES, count, first, epoch, time_ms, chain)

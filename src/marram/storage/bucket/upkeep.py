@@ -4,12 +4,12 @@ A day of one-second segments is 86,400 objects, and a restore would wait for eac
 them is joined into one compressed object, unless they are so large that the requests do not matter.
 The single segments are deleted an hour later (rule names-stay-taken).
 
-* Every point of the last `keep_s` seconds stays restorable. A copy is deleted only when a newer one
-  is older than that: first its list, then the segments and files that only it needed. One wrong
-  date does not move that window.
+* Every point of the last `keep_s` seconds stays restorable. A copy is deleted only when a newer
+  copy also lies before that window. Its list is deleted first, and then the segments and files that
+  no other copy needs. One wrong date does not move that window.
 * The archive remembers the retention that was last stated, in the name of an empty object. A writer
-  that states none keeps that much, and at least DEFAULT_KEEP_S.
-* Deleting needs no room, and does not wait for an upload that does.
+  without a `keep_s` uses that retention, and at least DEFAULT_KEEP_S.
+* Deleting needs no free space, so it works while uploads fail because the bucket is full.
 * Each step can be interrupted and repeated, by any writer, also by two at once.
 
 Not here: when this runs (continuous.py).
@@ -47,13 +47,13 @@ from marram.storage.tools.series import DEFAULT_KEEP_S, window_start
 _logger = logging.getLogger("marram.backup")
 
 JOINED_BYTES: Final = knob("bucket.upkeep.joined_bytes", 8 << 20)
-"""Segments that have more together are not joined: compressing them would slow the server down."""
+"""The size limit of a block. Compressing a larger block would slow the server down."""
 SINGLES_STAY_MS: Final = 3600_000
 _PRUNE_EVERY_MS: Final = 6 * 3600_000
 
 
 class Upkeep:
-    """Looks after one archive. Times are those of its segments: the bucket's clock is not used."""
+    """Maintains one archive. It takes all times from the segments, and not from the bucket."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class Upkeep:
         check: Callable[[], None] = lambda: None,
         report: Callable[[str], None] = _logger.info,
     ) -> None:
-        """keep_s: the retention; None to state none, and 0 to keep all backups.
+        """keep_s: the retention; None to use the recorded one, and 0 to keep all backups.
 
         check: called between steps; it may raise to give up.
         report: gets a line for each deleted copy.
@@ -72,8 +72,9 @@ class Upkeep:
         self._keep_s = keep_s
         self._report = report
         self._check = check
-        self._first = 1  # before this segment there is nothing left to join or to delete
-        self._blocks: int | None = None  # how many were complete at the last run
+        # All segments before this number need no further joining or deleting.
+        self._first = 1
+        self._blocks: int | None = None  # complete blocks at the last run
         self._pruned_ms = 0
 
     def is_due(self, end: End) -> bool:
@@ -86,11 +87,13 @@ class Upkeep:
             try:
                 self._prune(end.wall_ms)
             finally:
-                # Recording comes second because it needs room, and follows even if the keys may
-                # not delete: a later command may have keys that do.
+                # Record the retention after pruning, because recording needs free space. Record it
+                # even if these credentials may not delete, because a later command's credentials
+                # may.
                 self.record_retention()
             self._pruned_ms = end.packed_ms
-        if self._first > end.number + 1:  # the bucket was emptied, and the numbers began again
+        if self._first > end.number + 1:
+            # The bucket was emptied, and the segments are numbered from 1 again.
             self._first = 1
         listing, is_done = self._archive.listing(self._first), True
         lasts = {-(-number // BLOCK) * BLOCK for number in listing.singles}
@@ -98,7 +101,8 @@ class Upkeep:
             self._check()
             numbers = [n for n in range(last - BLOCK + 1, last + 1) if n in listing.singles]
             if last in listing.blocks or self._join(numbers, listing):
-                # Blocks are made in order, so the ones after a young one are young too.
+                # Once one block is too young for its single segments to be deleted, so are all
+                # later blocks.
                 is_done = is_done and self._is_old(numbers[-1], end)
                 if is_done:
                     self._bucket.objects.delete([segment_name(number) for number in numbers])
@@ -120,7 +124,8 @@ class Upkeep:
             yield
         except OSError as error:
             if error.errno in NO_SPACE and self._is_pruning_due(store.now_ms()):
-                with suppress(Error, OSError):  # the first error is the one to report
+                # Ignore a failure of the pruning, so that the caller gets the original error.
+                with suppress(Error, OSError):
                     end = self._archive.end()
                     if end and end.store_id == store.store_id and end.epoch <= store.epoch:
                         self._prune(end.wall_ms)
@@ -128,7 +133,7 @@ class Upkeep:
             raise
 
     def _join(self, numbers: list[int], listing: Listing) -> bool:
-        """Create the block of these segments, if they are all there and small; return whether."""
+        """Join these segments into a block. Return False if any are missing, or it is too large."""
         if len(numbers) < BLOCK or sum(listing.singles[each] for each in numbers) > JOINED_BYTES:
             return False
         segments = self._archive.read(numbers[0], numbers[-1])
@@ -147,20 +152,22 @@ class Upkeep:
         return {int(name) for name in self._bucket.objects.sizes(KEEP) if name.isdecimal()}
 
     def _prune(self, now_ms: int) -> None:
-        """Delete what the window that ends at this time of the wall clock does not need."""
+        """Delete the objects that no time in the retention window needs. now_ms: the wall clock."""
         objects, copies = self._bucket.objects, self._archive.copies()
         if not copies:
             return
         keep_s = self._keep_s or max([DEFAULT_KEEP_S, *self._recorded_s()])
         since_ms = window_start([copy.wall_ms for copy in copies], keep_s * 1000, now_ms)
-        # A clock that was wrong leaves the times out of order. No copy of the window is deleted.
+        # A wrong clock can leave the copies' times out of order. So stop at the first copy within
+        # the window, and delete nothing after it.
         earlier = takewhile(lambda copy: not since_ms < copy.wall_ms <= now_ms, copies)
         oldest = max((at for at, copy in enumerate(earlier) if copy.wall_ms <= since_ms), default=0)
         if oldest:
             objects.delete([copy.name for copy in copies[:oldest]])
         for copy in copies[:oldest]:
             self._report(f"deleted the backup of {time_text(copy.wall_ms)} in {self._bucket.url}")
-        # A copy that is still being uploaded has a later number, or shares a listed one's files.
+        # Deleting below `bound` cannot harm a copy that is still being uploaded: its files have
+        # later numbers, or also belong to a listed copy.
         bound = numbered(copies[oldest].segment)
         unneeded = [f"{LOG}/{name}" for name in objects.sizes(LOG) if name < bound]
         older = {f"{FILES}/{name}" for name in objects.sizes(FILES) if name < bound}

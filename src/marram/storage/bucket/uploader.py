@@ -59,13 +59,14 @@ from marram.storage.tools.series import LONG_LOG, PROBE, RENEW_MS
 _logger = logging.getLogger("marram.backup")
 
 SEGMENT_BYTES: Final = knob("bucket.uploader.segment_bytes", 8 << 20)
-"""A segment ends once it has so many bytes."""
+"""A segment ends once it reaches this size."""
 _READ_BYTES: Final = knob("bucket.uploader.read_bytes", 256 << 10)
 HEARTBEAT_MS: Final = 300_000
 """An idle store uploads an empty segment this often. That extends the times that can be restored,
 and lets it notice that it was replaced."""
 _CHECK_EVERY_NS: Final = 600 * 10**9
-_REPAIRS: Final = 3  # new series that complete() tries
+# complete() tries this many times to add a copy that makes the archive restorable.
+_REPAIRS: Final = 3
 
 
 class Replaced(InvalidArgument):
@@ -112,19 +113,24 @@ class Uploader:
         # Hot: with new memory for each segment, page faults took two thirds of an upload's time.
         self._buffer = bytearray()
         self._is_probed = False
-        self._epoch = 0  # in which `end` was compared with the store; 0 if that is still to do
-        self._continues = False  # the result: whether the store's log continues `end`
+        # This is the epoch in which _compare() has last compared `end` with the store; 0 if it must
+        # compare them again.
+        self._epoch = 0
+        self._continues = False  # whether the store's log continues `end`
         self._seen_ns = 0  # when `end` was last known to be the newest segment
         self._next_check_ns = 0
-        self._broken_series = 0  # one that cannot be restored, so it is not continued
-        self._copy: Copy | None = None  # the newest one that is listed
+        # This series has lost objects, so the next upload begins a new series.
+        self._broken_series = 0
+        self._copy: Copy | None = None  # the newest listed copy
         self._copy_bytes = self._copy_ahead_ms = 0
-        self._log_bytes = 0  # uploaded since that copy, about
-        self._tables: dict[tuple[str, int], Stored] = {}  # what the next copy need not upload
-        store.history.hold(self._holder, store.history.oldest)  # until the bucket answers
+        self._log_bytes = 0  # approximate bytes uploaded since `_copy`
+        # These tables are in the bucket already, so the next copy reuses them.
+        self._tables: dict[tuple[str, int], Stored] = {}
+        # Keep the whole log until the bucket has shown where the archive ends.
+        store.history.hold(self._holder, store.history.oldest)
 
     def close(self) -> None:
-        """Keep no more log for the archive."""
+        """Release the hold on the log that was kept for uploading."""
         self._store.history.unhold(self._holder)
 
     @property
@@ -137,14 +143,17 @@ class Uploader:
     def upload(self, *, even_if_idle: bool = False) -> None:
         """Upload all that is committed now, unless the store stops leading."""
         store = self._store
-        store.clock.look()  # a program has no timer that notices a step of the wall clock
+        # Check for a step of the wall clock here, because only a server has a timer for that.
+        store.clock.look()
         # The time is read first, so that all writes acknowledged before it are committed.
         time_ms, epoch = store.now_ms(), store.epoch
         was_leading, committed, is_checked = self._is_leading(), store.committed, False
         while was_leading and self._is_leading() and store.epoch == epoch:
             is_due = self.end is None or self._env.monotonic_ns() >= self._next_check_ns
             has_lost_race = is_checked and self._epoch != epoch
-            if has_lost_race:  # during another check, the winner may take the next number too
+            if has_lost_race:
+                # Skip the slow check, during which the other writer could take the next segment
+                # number too.
                 self._compare(epoch)
             elif self._epoch != epoch or is_due:
                 self._check(epoch)
@@ -153,11 +162,15 @@ class Uploader:
             if end is None or not self._continues:
                 self._begin_series(committed, time_ms)
                 continue
-            if end.series == self._broken_series:  # from where it ends, so that replicas go on
+            if end.series == self._broken_series:
+                # Begin the new series where the broken one ends, so that the bucket's replicas can
+                # keep following.
                 self._begin_series(end.mark.sequence, end.time_ms)
                 continue
             if has_lost_race and end.epoch == epoch and end.time_ms >= time_ms:
-                even_if_idle = False  # the winner has uploaded this store up to that time
+                # The other writer's segment already covers `time_ms`, so no empty segment is
+                # needed.
+                even_if_idle = False
             is_idle = end.mark.sequence >= committed
             if is_idle and not even_if_idle and time_ms - end.time_ms < HEARTBEAT_MS:
                 self._complete(time_ms)
@@ -170,7 +183,8 @@ class Uploader:
                 self._store.note_damage(error)
                 self._continues = False
                 continue
-            if not packer.size_bytes and not is_idle:  # the log was rolled back meanwhile
+            if not packer.size_bytes and not is_idle:
+                # The batches to upload were rolled back meanwhile.
                 return
             is_last = packer.end.mark.sequence >= committed
             if self._append(packer, time_ms if is_last else 0):
@@ -183,7 +197,7 @@ class Uploader:
         self._next_check_ns = 0
 
     def complete(self, on_part: Callable[[int, int], None]) -> None:
-        """Upload the rest and check the archive; add a copy if it cannot be restored without."""
+        """Upload the remaining log, check the archive, and add a copy if a restore needs one."""
         self.check_soon()
         self.upload()
         for _ in range(_REPAIRS):
@@ -194,7 +208,7 @@ class Uploader:
             raise OSError(f"{self._archive.url} cannot be restored: {why}")
 
     def look(self) -> None:
-        """Find the newest segment and the newest copy. The next upload() compares them."""
+        """Find the newest segment and copy. The next upload() compares them with the store."""
         bucket, seen_ns = self._archive.bucket, self._env.monotonic_ns()
         if not self._is_probed:
             self._probe()
@@ -206,7 +220,8 @@ class Uploader:
         if copy is None:
             self._tables, self.complete_ms = {}, 0
         elif copy != self._copy:
-            with suppress(Corruption):  # check_copy() reports it
+            # Ignore a damaged list here, because check_copy() reports it.
+            with suppress(Corruption):
                 self._note_copy(copy, read_contents(bucket, copy))
             self._log_bytes = sum(self._archive.listing(copy.segment).singles.values())
         self._copy = copy
@@ -218,7 +233,8 @@ class Uploader:
         store = self._store
         time_ms, committed = store.clock.wall_ms(), store.committed
         self.look()
-        self.damage, self._broken_series = "", 0  # repairs are the leader's job
+        # Forget any damage, because only the leader repairs the archive.
+        self.damage, self._broken_series = "", 0
         self.hold_log()
         if self.end is not None and self.end.store_id == store.store_id and self._has_copy():
             is_current = self.end.mark.sequence >= committed
@@ -233,8 +249,9 @@ class Uploader:
     def complete_for_leader(self, *, may_upload: bool) -> None:
         """Like complete(), for a node that stops while its shard may have no leader.
 
-        It only continues the log, in the epoch of its batches. So it never replaces a leader, which
-        finds these segments in its own history. may_upload: `store.committed` is final.
+        The new segments only continue the log, and carry the epoch of their batches. So a leader
+        finds them in its own history, and does not conclude that it was replaced.
+        may_upload: `store.committed` is final.
         """
         store, committed = self._store, self._store.committed
         self.watch()
@@ -248,7 +265,9 @@ class Uploader:
             self._fill(packer, committed)
             if not packer.size_bytes:
                 break
-            self._append(packer, 0)  # the leader may have acknowledged later writes by now
+            # Don't advance the segment's time to now, because the leader may have acknowledged
+            # later writes.
+            self._append(packer, 0)
         self._epoch = 0
         if end is not None and end.store_id != store.store_id:
             raise self._other_store()
@@ -260,7 +279,8 @@ class Uploader:
     def _check(self, epoch: int) -> None:
         """Look at the archive, compare it with the store, and see whether it has lost objects."""
         before, damage = self._copy, ""
-        self.check_soon()  # again, if this attempt fails
+        # Keep the check due until it succeeds.
+        self.check_soon()
         self.look()
         self._compare(epoch)
         if before is not None and (self._copy is None or self._copy < before):
@@ -299,7 +319,8 @@ class Uploader:
             try:
                 own = store.history.mark(end.mark.sequence)
                 is_too_old = own is None and end.mark.sequence < store.history.oldest
-            except Corruption:  # a copy does not need the damaged log
+            except Corruption:
+                # The local log is damaged. Begin a new series, whose copy does not need that log.
                 own, is_too_old = None, True
             self._continues = own == end.mark
             if self._continues:
@@ -325,11 +346,11 @@ class Uploader:
     # -- segments ----------------------------------------------------------------------------------
 
     def _begin_series(self, sequence: int, time_ms: int) -> None:
-        """Append an empty segment that follows no other, at a committed position and its time."""
+        """Begin a series with an empty segment at the committed position `sequence`."""
         store, number = self._store, self._next_number()
         if number == 1 and not store.generations.position and not store.history.oldest:
-            # The log has all batches, so the first copy is empty, and can be listed beforehand.
-            # Then there is no time at which a new store's writes cannot be restored.
+            # The log still has all batches, so the first copy can be empty. List that copy before
+            # the first segment, so that every uploaded write can be restored at once.
             start, copy = Mark(0, 0, 0), Copy(1, 0, time_ms - store.clock.ahead_ms)
             write_contents(self._archive.bucket, copy, Contents.empty(store))
             self._note_copy(copy, Contents.empty(store))
@@ -350,7 +371,10 @@ class Uploader:
             _logger.info("a series of backups begins in %s, at %d", self._archive.url, number)
 
     def _next_number(self) -> int:
-        """Return the number after `end`, or after a copy whose log the bucket has lost."""
+        """Return the number of the next segment.
+
+        It follows both `end` and the newest copy, whose segments the bucket may have lost.
+        """
         copy = 0 if self._copy is None or self._copy.is_initial else self._copy.segment
         return max(copy, 0 if self.end is None else self.end.number) + 1
 
@@ -374,29 +398,32 @@ class Uploader:
         """Add the batches up to `last`, or as many as fit. Raises LogGone, Corruption, OSError."""
         if packer.end.mark.sequence >= last:
             return
-        # A restore to a point in time cannot tell the frames of one millisecond apart anyway.
+        # Merge the frames of one millisecond, which a restore to a time cannot tell apart anyway.
         with closing(self._store.history.tail(packer.end.mark.sequence, merges=True)) as tail:
             while packer.size_bytes < SEGMENT_BYTES and (frames := tail.read(_READ_BYTES, last)):
                 packer.add(frames)
             if packer.size_bytes < SEGMENT_BYTES and tail.position < last:
-                # It is within a frame: a follower may write several of its leader's frames as one.
-                # The segment does not reach that frame's time, which is its last batch's.
+                # `last` lies within a frame, because a follower may write several of its leader's
+                # frames as one. Cut that frame, and keep the segment's earlier time: the frame's
+                # time belongs to a batch that is cut off.
                 before = packer.end
                 packer.add([_cut(frame, last, before.mark.chain) for frame in tail.read(1)])
                 packer.end = packer.end._replace(time_ms=before.time_ms)
 
     def _append(self, packer: Packer, time_ms: int) -> bool:
-        """Create a segment that ends at this time or later; return whether it is the newest one."""
+        """Upload a segment that ends at `time_ms` or later; return False if another writer won."""
         store, asked_ns, size_bytes = self._store, self._env.monotonic_ns(), packer.size_bytes
         if packer.end.mark.sequence and store.options.durability != "sync":
             store.sync()
         with packer.finish(max(time_ms, packer.end.time_ms)) as body:
             end, is_ours = packer.end, self._archive.append(packer.end, body)
-        if len(self._buffer) > 2 * SEGMENT_BYTES:  # after a huge value
+        # Free a buffer that a huge value has enlarged.
+        if len(self._buffer) > 2 * SEGMENT_BYTES:
             self._buffer = bytearray()
         is_stale = self._env.monotonic_ns() - self._seen_ns > STALE_NS  # rule names-stay-taken
         if not is_ours or (is_stale and self._archive.end(end.number) != end):
-            self.look()  # there may be many more
+            # List the log again, because the other writer may have added many segments.
+            self.look()
             if self.end is None or self.end.number < end.number:
                 raise OSError(f"{self._archive.url} has segment {end.number}, but does not list it")
             return False
@@ -417,7 +444,8 @@ class Uploader:
     def needs_copy(self) -> bool:
         """Whether the series has no copy, or an old one, or so much log that restoring is slow.
 
-        A step of the wall clock takes a copy too: a restore finds a time by the copy before it.
+        A step of the wall clock requires a copy too, because a restore converts a time with the
+        clock offset of the preceding copy.
         """
         if self.end is None or not self._epoch or not self._continues:
             return False
@@ -432,7 +460,7 @@ class Uploader:
         return (is_old and has_changed) or self._log_bytes > long_bytes
 
     def add_copy(self, on_part: Callable[[int, int], None]) -> None:
-        """Upload, list and check a copy, all in this thread. It follows an upload()."""
+        """Upload, list and check a copy in this thread. Call upload() first."""
         if self.end is not None:
             new = self.upload_copy(self.end, on_part)
             self.upload(even_if_idle=True)
@@ -445,7 +473,10 @@ class Uploader:
         return NewCopy(*made, end)
 
     def list_copy(self, new: NewCopy) -> bool:
-        """List a copy, or give it up if it is not of this log; return False if it is too early."""
+        """List an uploaded copy, or discard it if the series or the epoch has changed meanwhile.
+
+        Returns False if the uploaded log has not reached the copy's position yet.
+        """
         end, begun_at = self.end, new.begun_at
         if end is None or (end.series, end.epoch) != (begun_at.series, begun_at.epoch):
             return True
@@ -454,7 +485,8 @@ class Uploader:
         write_contents(self._archive.bucket, new.copy, new.contents)
         self._note_copy(new.copy, new.contents)
         self._complete(end.time_ms)
-        self.check_soon()  # the bucket may have lost objects while the copy was made
+        # Check the archive, because the bucket may have lost objects while the copy was made.
+        self.check_soon()
         return True
 
     def _has_copy(self) -> bool:

@@ -1,9 +1,10 @@
 """CSV and TSV, as spreadsheets save them: each row becomes a JSON object whose values are text.
 
-The name of the key's column finds both the header and the delimiter. Among the first rows that have
-this name in a cell, with the delimiter that splits the most rows, the header is the first with the
-most cells. So a title above it needs no rule of its own. A cell of data may have that name too, so
-the file is refused if the text above the header looks like a part of the table.
+The header and the delimiter are found by the name of the key's column. The candidates are the early
+rows that have this name in a cell. The delimiter that splits the most rows wins, and the header is
+the first of the widest candidates. So a title above the header needs no special rule. A cell of
+data may have that name too, so the file is refused if the text above the header looks like a part
+of the table.
 
 Not here: encodings (text_stream.py), and duplicates (records.py).
 Threading: one thread.
@@ -32,10 +33,11 @@ from marram.storage.interchange.records import (
 )
 
 MAX_CHARACTERS: Final = 16 << 20
-"""The longest cell, and the longest line. It bounds what a quote that is never closed can cost."""
+"""The longest cell or line. This limits the memory that an unclosed quote can use."""
 
 _DELIMITERS: Final = ",;\t|"
-_OF_DATABASES: Final = "\t|"  # MySQL, PostgreSQL and SQLite export these without quoting cells
+# With these delimiters, MySQL, PostgreSQL and SQLite export cells without quoting them.
+_OF_DATABASES: Final = "\t|"
 _IF_ORDINARY: Final = "--no-quotes if quotes are ordinary characters in this file"
 _LINE_BREAK: Final = re.compile(r"[\r\n]+")
 _TOTALS: Final = frozenset(("total", "totals", "total:", "grand total", "summe", "gesamt"))
@@ -44,10 +46,10 @@ _to_json: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).en
 
 
 class _Row(NamedTuple):
-    """One of the first rows, as it reads with a delimiter. line: where it ends."""
+    """One of the file's first rows, split by a candidate delimiter. line: its last line."""
 
     names: list[str]  # without the empty cells at its end
-    cells: int  # with them
+    cells: int  # the number of cells, including empty ones
     delimiter: str
     is_spaced: bool  # a blank follows each delimiter
     line: int
@@ -60,19 +62,20 @@ class _Row(NamedTuple):
 
     @property
     def columns(self) -> list[str]:
-        """The names of all its cells, if it is the header."""
+        """The column names if this row is the header. An empty cell gets the name "column N"."""
         names = self.names + [""] * (self.cells - len(self.names))
         return [name or f"column {at}" for at, name in enumerate(names, 1)]
 
 
 def csv_options(head: str, quotes: bool | None = None) -> list[str]:
-    """Return the options of `marram load` for a table that begins so; [] without a header."""
+    """Suggest options of `marram load` for a table that begins with `head`; [] without a header."""
     rows = _first_rows(head, quotes)
     if not rows:
         return []
     names = [name for name in _likely_header(rows).names if name]
     key = likely_key(names) or names[0]
-    if key[0].isdigit():  # a number or a date is data
+    # A cell that begins with a digit is a number or a date, so this row is not a header.
+    if key[0].isdigit():
         return []
     return ["--key", key, *["--no-quotes"] * (quotes is False)]
 
@@ -122,16 +125,16 @@ def csv_records(
 
 
 def _layout(header: _Row, key: str) -> tuple[list[str], set[str], int, int]:
-    """Return the columns, those without a name, where the named ones end, and the key's index."""
+    """Return (all columns, the unnamed columns, the end of the named ones, the key's index)."""
     names = header.columns
     return names, set(names).difference(header.names), len(header.names), header.names.index(key)
 
 
 def _as_header(cells: list[str], header: _Row, key: str) -> _Row | None:
-    """Return a row as the header of a further file; None if it is data.
+    """Return the row as a header if it begins another, concatenated file; None if it is data.
 
-    Such a header has the same names in any order or case, or has only gained or only lost some.
-    With one column the case counts, because a list of words may well have "Word".
+    Such a header has the previous header's names, in any order or case, or a subset or superset of
+    them. With a single column the case must match, because a column "word" may contain "Word".
     """
     known = {name.lower(): name for name in header.names if header.width > 1}
     names = [
@@ -168,7 +171,9 @@ def _header(head: str, key: str, quotes: bool | None) -> tuple[_Row, str]:
         key=lambda row: (split[row.delimiter] if row.cells > 1 else 0, len(row.names)),
         default=_likely_header(rows),
     )
-    if found:  # a further file may have added columns
+    if found:
+        # The widest row may be the header of a concatenated file with more columns. Prefer an
+        # earlier row that has a subset of its names.
         alike = (row for row in found if row.delimiter == header.delimiter and row.width > 1)
         widest = _lowered(header.names)
         header = next((row for row in alike if _lowered(row.names) <= widest), header)
@@ -200,7 +205,7 @@ def _header(head: str, key: str, quotes: bool | None) -> tuple[_Row, str]:
 
 
 def _likely_header(rows: list[_Row]) -> _Row:
-    """Return the first row that is as wide as most, with the delimiter that most rows agree on."""
+    """Guess the header: the first row with the commonest delimiter and at least the usual width."""
     shapes = Counter((len(row.names), row.delimiter) for row in rows if row.width > 1)
     width, delimiter = max(shapes, key=lambda each: (shapes[each], each[0]), default=(0, ""))
     fitting = (row for row in rows if row.delimiter == delimiter and len(row.names) >= width)
@@ -208,14 +213,15 @@ def _likely_header(rows: list[_Row]) -> _Row:
 
 
 def _first_rows(head: str, quotes: bool | None) -> list[_Row]:
-    """Return the first rows that are not empty, as they read with each delimiter."""
+    """Return the first non-empty rows, split once by each possible delimiter."""
     rows: list[_Row] = []
     quoting: Final = csv.QUOTE_NONE if quotes is False else csv.QUOTE_MINIMAL
     for delimiter in _DELIMITERS:
         lines = io.StringIO(head, newline="")
         reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True, quoting=quoting)
         has_title, block = False, 0
-        with suppress(csv.Error):  # it may be the wrong delimiter
+        # A parse error may only mean that this is the wrong delimiter.
+        with suppress(csv.Error):
             for cells in islice(reader, _SEARCHED_ROWS):
                 names = _names(cells)
                 if not names:
@@ -272,7 +278,9 @@ def _rows(
                     )
                 if are_rows or (may_lack_quotes and header.delimiter in "".join(cells)):
                     report.note(f"{problem}; if that is wrong, load again with --no-quotes")
-                    is_in_doubt = may_lack_quotes  # such cells are common in CSV: one note will do
+                    # Cells with line breaks are common in ordinary CSV, so report only the first
+                    # one there.
+                    is_in_doubt = may_lack_quotes
             yield line, cells
             line = last + 1
     except csv.Error as error:
@@ -295,4 +303,5 @@ def _lines(text: TextIO) -> Iterator[str]:
     for number, line in enumerate(iter(lambda: text.readline(MAX_CHARACTERS + 1), ""), 1):
         if len(line) > MAX_CHARACTERS:
             raise InvalidArgument(f"line {number}: longer than {MAX_CHARACTERS} characters")
-        yield line.removeprefix("\ufeff")  # each of several concatenated files may have a mark
+        # Each of several concatenated files may begin with a byte order mark.
+        yield line.removeprefix("\ufeff")

@@ -116,7 +116,8 @@ def read_rows(
     number, size, is_over = 1, min(_PIECE_BYTES, max_line_bytes), False
     while not is_over:
         block = stream.read(size)
-        is_over = len(block) < size  # on a terminal, another read would wait for another Ctrl-D
+        # Stop after a short read. On a terminal, another read would wait for another Ctrl-D.
+        is_over = len(block) < size
         whole, newline, begun = block.rpartition(b"\n")
         if newline:
             rows = dumped_strings(whole, DATABASES) or _rows_at_once(whole)
@@ -159,7 +160,8 @@ def _rows_at_once(lines: bytes) -> list[Row] | None:
 
 def _whole_line(stream: BinaryIO, piece: bytes, number: int, max_bytes: int) -> bytes:
     """Return the line that begins with `piece`."""
-    with io.BytesIO() as line:  # its getvalue() makes no copy
+    # BytesIO is used because its getvalue() does not copy the line.
+    with io.BytesIO() as line:
         size, first = 0, piece.lstrip()[:1]
         while piece:
             if size >= _PIECE_BYTES and first not in b"{":
@@ -190,7 +192,7 @@ def _refuse_constant(text: str) -> Any:
     raise ValueError(f"{text} is not JSON")
 
 
-# An object becomes a tuple of its (name, value) pairs, which shows a name that comes twice.
+# Decode an object as a tuple of (name, value) pairs, so that duplicate names can be detected.
 _DECODER = json.JSONDecoder(object_pairs_hook=tuple, parse_constant=_refuse_constant)
 
 

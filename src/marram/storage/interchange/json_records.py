@@ -4,7 +4,7 @@ Python's json module parses each record; _Scanner only steps through the array o
 them. So memory depends on the largest record, and not on the file. A record is stored as it was
 written, without line breaks and indentation, so that its numbers keep their digits.
 
-Where the records are is decided from a sample, the first value of the file's beginning.
+The records are located by examining a sample: the first value in the beginning of the file.
 
 Not here: dumps (dump.py), encodings (text_stream.py), and duplicates (records.py).
 Threading: one thread.
@@ -27,19 +27,26 @@ MAX_CHARACTERS: Final = 512 << 20
 """The longest record."""
 
 _PIECE: Final = 64 << 10
-_TOKEN: Final = 16  # characters; a number, a word or an escape that is cut off is no longer
+# A number, literal or escape that is cut off by the buffer's end is detected within this many
+# characters.
+_TOKEN: Final = 16
 _SAMPLE_DEPTH: Final = 5
 _MONGO_IDS: Final = ("$oid", "$uuid", "$numberInt", "$numberLong")
-_MANY: Final = 100  # so many records without the key show a wrong name; so many members, a table
-# With a comment or a fence before it, it is still meant as JSON, and is refused as that.
+# If this many records lack the key's field, its name is wrong. An object with this many members is
+# taken for a table of records.
+_MANY: Final = 100
+# Text that begins with a comment or a Markdown fence also matches, so that it is refused as invalid
+# JSON and not read as CSV.
 _BEGINNING: Final = re.compile(r'\s*((//.*|/\*.*|```.*)\n\s*)?(\{|\[\s*([\[\]{"]|-?\d+\s*,))')
-_BLANKS: Final = " \t\n\ufeff"  # each of several concatenated files may have a byte order mark
+# Blanks include the byte order mark, with which each of several concatenated files may begin.
+_BLANKS: Final = " \t\n\ufeff"
 _SPACE: Final = re.compile(f"[{_BLANKS}]*")
-_INDENTATION: Final = re.compile(r"\n[ \t\n]*")  # no string has a line break that is not escaped
+# This never matches within a string, because JSON escapes the line breaks there.
+_INDENTATION: Final = re.compile(r"\n[ \t\n]*")
 
 
 def is_json(head: str) -> bool:
-    """Whether a text that begins so is JSON, and not a table."""
+    """Whether a text that begins with `head` is JSON, and not a table."""
     return _BEGINNING.match(head) is not None
 
 
@@ -50,7 +57,7 @@ def first_fields(head: str) -> list[str]:
 
 
 def json_options(head: str) -> list[str]:
-    """Return the options of `marram load` for JSON that begins so; [] if it has no records."""
+    """Suggest options of `marram load` for JSON that begins with `head`; [] without records."""
     first, is_alone = _sample(head)
     if isinstance(first, list):
         return _key_option(first[0]) if first else []
@@ -97,9 +104,11 @@ def json_records(
     if count and not is_found and key is not None:
         fields = f"; line {line} has {listed(record)}" if isinstance(record, dict) else ""
         problem = f"the records have no field {key!r} with text or a number{fields}"
-        if isinstance(record, dict) and key in record:  # no other field was meant
+        # If the field exists, only its type is wrong, so don't suggest another field.
+        if isinstance(record, dict) and key in record:
             raise InvalidArgument(problem)
-        if isinstance(record, dict) and not within:  # it may be one of several pages of records
+        # The object may be one page of an API's reply, with the records in an array inside it.
+        if isinstance(record, dict) and not within:
             for path, inner in _lists(record).items():
                 if key in inner:
                     raise NeedsOptions(problem, ["--key", key, "--in", path])
@@ -113,7 +122,7 @@ def json_records(
 
 
 def _steps(scanner: _Scanner, within: str | None, report: Report) -> Iterator[str | None]:
-    """Stop before each record, and yield its name, if it has one."""
+    """Advance the scanner to each record, and yield the record's name; None in an array."""
     while first := scanner.peek():
         if within is not None:
             yield from _steps_within(scanner, "", within, report)
@@ -140,7 +149,10 @@ def _steps_within(scanner: _Scanner, at: str, path: str, report: Report) -> Iter
 
 
 def _place_of_records(head: str, key: str, report: Report) -> str | None:
-    """Return the path of the records in the file's one object; None if they are not in one."""
+    """Return the path of the records within the file's only top-level object.
+
+    Returns None if the records are at the top level, or in a top-level array.
+    """
     first, is_alone = _sample(head)
     if not isinstance(first, dict) or not is_alone or key in _texts(first):
         return None
@@ -233,7 +245,7 @@ class _Scanner:
         self._text = ""
         self._at = 0
         self._line = 1
-        self._counted = 0  # the index in _text that _line belongs to
+        self._counted = 0  # the index in `_text` up to which `_line` has counted
 
     def line(self) -> int:
         """Return the line of the next token."""
@@ -309,7 +321,10 @@ class _Scanner:
         return self._line
 
     def _read_more(self) -> bool:
-        """Double what is left of the buffer, so that parsing a long value again stays linear."""
+        """Double the unparsed part of the buffer; return False at the end of the file.
+
+        value() parses a long value again after each read, and doubling keeps that cost linear.
+        """
         left = len(self._text) - self._at
         # To see that a record has ended, value() needs more than _TOKEN characters after it.
         allowed = MAX_CHARACTERS + _TOKEN + 1 - left

@@ -50,7 +50,8 @@ _WIDE_NUMBER: Final = struct.Struct("<BqB")
 _ID: Final = struct.Struct(">QQ")
 _NODE_ENTRIES: Final = 100
 _PIECE_BYTES: Final = knob("interchange.rdb.piece_bytes", 64 << 10)
-_COUNTED_SLICES: Final = 8  # counting so many takes about as long as writing one
+# Counting the items of this many slices takes about as long as writing one slice.
+_COUNTED_SLICES: Final = 8
 _OP: Final = struct.Struct("<BI")  # kind, count
 DOUBLE: Final = struct.Struct("<d")
 
@@ -68,7 +69,10 @@ def form_of(type_: int, value: bytes) -> bytes:
 
 
 def pieces_of(type_: int, value: bytes) -> Iterator[bytes]:
-    """Yield a row's value in the form of form_of(), in pieces of a slice of items, or empty."""
+    """Yield a row's value in the RDB form of form_of(), one slice of items at a time.
+
+    An empty piece only gives the caller a chance to pause.
+    """
     return _timed_pieces(value) if first_due_of(value, type_) else _BODIES[type_][1](value)
 
 
@@ -97,15 +101,16 @@ def _items(type_: int, value: bytes, kind: int) -> Iterator[list[bytes]]:
 
 
 def _slices(value: bytes, kind: int) -> Iterator[tuple[int, int]]:
-    """Yield the offset and the number of the items of a value's ops of one kind, in slices.
+    """Yield (offset, number of items) for each slice of a value's ops.
 
-    A slice of another op has no items.
+    The number is 0 for a slice whose op is not of this `kind`.
     """
     at = 0
     while at < len(value):
         its_kind, count = _OP.unpack_from(value, at)
         at += _OP.size
-        for start, stop in slices((count + 1) // 2, len(value)):  # pairs stay together
+        # Slice by pairs of items, so that a member stays together with its value or score.
+        for start, stop in slices((count + 1) // 2, len(value)):
             some = min(2 * stop, count) - 2 * start
             yield at, some if its_kind == kind else 0
             at = skip_items(value, at, some)
@@ -199,7 +204,8 @@ def _stream_pieces(value: bytes) -> Iterator[bytes]:
         yield b""
     yield length_of(-(-count // _NODE_ENTRIES))
     every = chain.from_iterable(read_slices(STREAM, value))
-    entries = islice((items for kind, items in every if kind == ADD), count)  # groups come after
+    # Stop after the last entry, to avoid decoding the consumer groups that follow.
+    entries = islice((items for kind, items in every if kind == ADD), count)
     while node := list(islice(entries, _NODE_ENTRIES)):
         ms, sequence = halves_of(node[0][0])
         values: list[int | bytes] = [len(node), 0, 0, 0]
@@ -221,7 +227,7 @@ def _stream_pieces(value: bytes) -> Iterator[bytes]:
 
 
 def _wrapped(difference: int) -> int:
-    """The difference of two halves of ids as C has it: modulo 2**64, as a signed number."""
+    """Wrap a difference between parts of stream ids to a signed 64-bit number, as C does."""
     return (difference + 2**63) % 2**64 - 2**63
 
 
@@ -230,14 +236,15 @@ def _string_as_is(data: bytes) -> bytes:
 
 
 class _Group:
-    """A consumer group in RDB's encoding. It keeps bytes, as many objects are slow to free."""
+    """A consumer group in RDB's encoding. It holds bytes, because many objects are slow to free."""
 
     def __init__(self, name: bytes, last: bytes, read: bytes) -> None:
         self._head = string_of(name) + _id_lengths(last)
         self._head += length_of(read_number(read) - 1 & 2**64 - 1)
         self._count = 0
         self._pending = bytearray()
-        self._consumers: dict[bytes, tuple[bytes, bytearray]] = {}  # when seen, and its ids
+        # Each consumer's name maps to (the time when it was last seen, its pending ids).
+        self._consumers: dict[bytes, tuple[bytes, bytearray]] = {}
 
     def add_consumer(self, name: bytes, seen_ms: bytes) -> None:
         self._consumers[name] = seen_ms, bytearray()

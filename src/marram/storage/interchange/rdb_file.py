@@ -48,8 +48,10 @@ _HEAD: Final = re.compile(rb"(?:REDIS|VALKEY)([0-9]{3,4})")
 _HEAD_BYTES: Final = 9
 _CHECKSUM_VERSION: Final = 5
 _READ_BYTES: Final = knob("interchange.rdb_file.read_bytes", 1 << 20)
-_END_MARK: Final = re.compile(rb"[0-9a-f]{40}|\0*")  # what `redis-cli --rdb -` or a tape may add
-_COMMANDS: Final = (b"*", b"#")  # how a command, or an annotation, begins in an append-only log
+# `redis-cli --rdb -` may append 40 hex digits to the file, and a tape may pad it with zeros.
+_END_MARK: Final = re.compile(rb"[0-9a-f]{40}|\0*")
+# In an append-only log, a command begins with "*" and an annotation with "#".
+_COMMANDS: Final = (b"*", b"#")
 FROM_A_LOG: Final = "start Redis on its append-only files, and import from that server"
 """How to import the data of an append-only log."""
 _LIBRARY, _AUX, _COUNTS, _UNTIL_MS, _UNTIL_S, _DATABASE, _END = (
@@ -110,7 +112,7 @@ class OtherKey(NamedTuple):
 
 
 class Doubt(NamedTuple):
-    """A reason why the file's keys may not be all that its source has."""
+    """A warning that the file may lack some keys of the server that has written it."""
 
     text: str
 
@@ -148,7 +150,10 @@ class _FileReader(Reader):
         return self._data[:size]
 
     def _fill(self, size: int) -> None:
-        """Buffer `size` bytes if the stream has them. A false length allocates nothing ahead."""
+        """Buffer `size` bytes, or the rest of the stream if that is shorter.
+
+        The stream is read in pieces, so that a damaged length cannot cause a huge allocation.
+        """
         self._checksum, self._before = self.checksum(), self.offset
         parts = [self._data[self._at :]]
         missing = size - len(parts[0])
@@ -166,7 +171,8 @@ def read_file(stream: BinaryIO) -> Iterator[Item]:
     """
     reader = _FileReader(stream)
     head = reader.peek(_HEAD_BYTES)
-    if re.match(rb"\*[0-9]+\r\n|#TS:|file ", head):  # the last begins the log's manifest
+    # An append-only log begins with a command or a timestamp, and its manifest with "file ".
+    if re.match(rb"\*[0-9]+\r\n|#TS:|file ", head):
         raise InvalidArgument(f"it is not an RDB file, but of an append-only log: {FROM_A_LOG}")
     match = _HEAD.fullmatch(head)
     if match is None:
@@ -256,7 +262,7 @@ def _read(reader: _FileReader) -> Iterator[Item]:
 
 
 def _read_rest(reader: _FileReader) -> Iterator[Doubt]:
-    """Account for what follows the checksum."""
+    """Check the bytes after the checksum: refuse commands, and yield a Doubt for unknown data."""
     rest = reader.peek(64)
     if rest.startswith(_COMMANDS):
         raise InvalidArgument(

@@ -1,9 +1,9 @@
 """Reading values in Redis's RDB encoding: the payloads that RESTORE accepts, and those in files.
 
 The first byte of a value names its form (RDB's object type). All forms of Redis 2.6 to 8.12 and of
-Valkey up to 9.2 are known. From 22 on the two number their forms differently; the version tells
-them apart, because Valkey counts its own from 80. No form has ever changed its meaning, so a newer
-version is read too, as long as its forms are known.
+Valkey up to 9.2 are known. From form 22 on, Redis and Valkey use the same numbers for different
+forms. The RDB version tells them apart, because Valkey's versions begin at 80. No form has ever
+changed its meaning, so a newer version is read too, as long as its forms are known.
 
 A value of a type that marram does not have is consumed, and raises OtherType. Two things are
 dropped: the producers' ids of an idempotent stream (XADD IDMP), and modules' metadata of a key.
@@ -67,7 +67,7 @@ class OtherType(ValueError):
 
 
 class NewerForm(ValueError):
-    """A form is not known, and the version is new enough to have such forms."""
+    """A value has an unknown form, and its RDB version is new enough to explain that."""
 
 
 class Reader:
@@ -121,7 +121,7 @@ class Reader:
         return _lzf_decompress(self.take(packed), size)
 
     def strings(self, each: int = 1) -> list[bytes]:
-        """Read a count, and `each` strings for each that it counts."""
+        """Read a count, and then `count * each` strings."""
         return [self.string() for _ in range(self.length() * each)]
 
     def id(self) -> bytes:
@@ -161,7 +161,10 @@ def _check_count(count: int, declared: int) -> None:
 
 
 def _check_end(reader: Reader, count: int, declared: int, unknown: int = 0xFFFF) -> None:
-    """Raise ValueError if a packed list has ended early. unknown: declares no count."""
+    """Raise ValueError if a packed list has ended early.
+
+    unknown: the value of `declared` that means that the list does not store its count.
+    """
     _check_count(count, 0 if declared >= unknown else declared)
     if not reader.at_end():
         raise ValueError("a packed value goes on after its end mark")
@@ -233,7 +236,8 @@ def _from_zipmap(data: bytes) -> Iterator[bytes]:
     while (size := reader.take(1)[0]) != 0xFF:
         if size == 0xFE:
             size = int.from_bytes(reader.take(4), "little")
-        unused = reader.take(1)[0] if count % 2 else 0  # only after a value
+        # Only a value, and not a field, has a count of unused bytes.
+        unused = reader.take(1)[0] if count % 2 else 0
         yield reader.take(size + unused)[:size]
         count += 1
     _check_end(reader, count // 2, declared_pairs, unknown=0xFE)
@@ -325,7 +329,9 @@ def _stream(reader: Reader, form: int) -> bytes:
         name, group_last = reader.string(), reader.id()
         if form >= 19:
             read = reader.length()
-        elif not added or group_last == last:  # before 7.0 it is not stored; estimate it as Redis
+        elif not added or group_last == last:
+            # Before 7.0, Redis did not store the group's count of entries read. Estimate it as
+            # Redis does.
             read = added
         else:
             read = -1 if group_last > first else int(group_last == first)
@@ -354,7 +360,8 @@ def _deliveries(reader: Reader, form: int, group: bytes) -> Iterator[bytes]:
             reader.take(8)
         yield from of_consumer(name, seen_ms, reader.length())
     if form >= 27 and (released := reader.length()):
-        # Entries that XNACK released belong to no consumer; here, to one without a name.
+        # In Redis, entries that XNACK has released have no consumer. Give them to a consumer with
+        # an empty name.
         yield from of_consumer(b"", number(0), released)
 
 
@@ -483,7 +490,7 @@ def _skip_path_hash(reader: Reader) -> None:
 # -- the forms -------------------------------------------------------------------------------------
 
 _Form = tuple[int | str, Callable[[Reader], Any]]
-"""marram's type and the function that reads it, or the name of another type and one that skips."""
+"""How to read a form: (marram's type, its reader), or (an unsupported type's name, a skipper)."""
 
 _FORMS: Final[dict[int, _Form]] = {
     0: (TYPE_STRING, lambda r: r.string()),

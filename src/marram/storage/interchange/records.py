@@ -32,7 +32,7 @@ class Report(Protocol):
     """Receives what the user has to know about a file."""
 
     def note(self, message: str) -> None:
-        """Say how the file was understood, where it could be understood otherwise."""
+        """Report a guess that was made about an ambiguous part of the file."""
         ...
 
     def skip(self, line: int, reason: str) -> None:
@@ -41,7 +41,7 @@ class Report(Protocol):
 
 
 class NeedsOptions(InvalidArgument):
-    """The file can't be loaded as was asked. options: those of `marram load` that would work."""
+    """The given options don't fit the file. options: the options of `marram load` that would."""
 
     def __init__(self, message: str, options: list[str]) -> None:
         super().__init__(message)
@@ -60,7 +60,7 @@ def listed(names: Iterable[str]) -> str:
 
 
 def unique_slices(records: Iterable[Record], report: Report) -> Iterator[list[Encoded]]:
-    """Yield the records in slices. One whose key came before is reported and left out.
+    """Yield the records in slices. A record with a duplicate key is reported and left out.
 
     The keys are kept in a temporary SQLite file, so that memory does not grow with their number.
     Raises InvalidArgument for text that is not UTF-8, and OSError if that file can't be written.
@@ -98,7 +98,8 @@ def _slices(records: Iterable[Record]) -> Iterator[list[Encoded]]:
     for line, key, value in records:
         try:
             found.append((line, key.encode(), value.encode()))
-        except UnicodeEncodeError:  # the readers turn bytes that are not UTF-8 into surrogates
+        except UnicodeEncodeError:
+            # The readers have turned any bytes that are not UTF-8 into surrogates.
             raise not_utf8(line) from None
         size += len(value)
         if len(found) == _SLICE_RECORDS or size >= _SLICE_BYTES:

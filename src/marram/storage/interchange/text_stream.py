@@ -1,6 +1,6 @@
 """A file or a pipe that `marram load` reads, as a stream of UTF-8: gunzipped and converted.
 
-The input is read once, in pieces, and never sought in.
+The input is read once, in pieces, without seeking.
 
 Not here: byte order marks and UTF-16 (coding/text.py), and what the text means (dump.py,
 csv_records.py, json_records.py).
@@ -39,8 +39,9 @@ _NOT_TEXT: Final = {
 _NOT_ASCII: Final = re.compile(rb"[\x80-\xff]")
 _WORD: Final = re.compile(rb"\w*[\x80-\xff][\w\x80-\xff]*")
 _UTF8: Final = rb"[\xc2-\xdf][\x80-\xbf]|[\xe0-\xf4][\x80-\xbf]{2}"
-# What text in Windows-1252 hardly has: UTF-8, its five unused bytes, whole words that are not ASCII
-# (Cyrillic, Greek, Asian), and signs in the place of letters (Mac Roman, Central European).
+# These patterns show that a text is not Windows-1252: UTF-8 sequences, the five bytes that
+# Windows-1252 does not use, whole words outside ASCII (Cyrillic, Greek, Asian), and symbols within
+# words (Mac Roman, Central European).
 _NOT_WESTERN: Final = re.compile(
     _UTF8 + rb"|[\x81\x8d\x8f\x90\x9d]|[\x80-\xff]{4}"
     rb"|[a-z][\x83\x86-\x8e\x9f]|[A-Za-z][\x83\x86-\x8e\x9f\xa1-\xa6\xb3\xb9\xbe\xbf][a-z]"
@@ -53,7 +54,7 @@ def open_text(
     """Return the first HEAD_BYTES or more of the text, and a stream of all of it.
 
     pieces: the input; only the last piece may be shorter than PIECE_BYTES.
-    on_guess: receives a message if the text is taken for Windows-1252; None never takes it so.
+    on_guess: receives a message if the text is guessed to be Windows-1252; None disables that.
     Bytes that are of no known encoding are passed on, for the reader to report with their line.
     This and the stream raise InvalidArgument.
     """
@@ -100,7 +101,8 @@ def _or_windows_1252(pieces: Iterator[bytes], on_guess: Callable[[str], None]) -
         if piece.isascii():
             yield piece
             continue
-        text = piece + next(pieces, b"")  # the character may end in the next piece
+        # Add the next piece, because a multibyte character may span both pieces.
+        text = piece + next(pieces, b"")
         start = next(_NOT_ASCII.finditer(text)).start()
         if not _NOT_WESTERN.search(text):
             word = next(_WORD.finditer(text[max(0, start - 20) : start + 20]))[0].decode("cp1252")

@@ -8,8 +8,9 @@ from them, and each is checked: damage raises Corruption with file and offset, a
 is returned.
 
 Each log has a sparse index in memory, so that finding a position does not read the log from its
-start. Recovery and readers add the places that they pass, and a replica those that it writes. A new
-leader needs that, because it commits nothing before it has found its followers' positions.
+start. Recovery and readers index the offsets that they read, and a replica indexes those that it
+writes. A new leader needs the index, because it commits nothing before it has found its followers'
+positions.
 
 Old logs are dropped, the oldest first. "Kept logs" are those that recovery does not need:
 
@@ -58,18 +59,20 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.store")
 
 SKIPPED_EPOCHS: Final = 1000
-"""The epochs that a restored store skips at least: the original may have used some meanwhile."""
+"""A restored store skips at least this many epochs, which the original may have used since."""
 
 _NO_END = 2**62
-# Bytes of log between two offsets that are remembered for seeking.
+# The sparse index has at most one entry for this many bytes of log.
 _NOTED_EVERY = knob("store.history.noted_every", 64 * 1024)
-_COPIED_BYTES = knob("store.history.copied_bytes", 1024 * 1024)  # at a time
+# copy() reads this many bytes at a time.
+_COPIED_BYTES = knob("store.history.copied_bytes", 1024 * 1024)
 
 
 class Mark(NamedTuple):
     """A position, and the checksum of the history up to it.
 
-    epoch: of the batch `sequence`; chain: the history checksum after it. All 0 before the first.
+    epoch: the epoch of the batch `sequence`. chain: the history checksum after that batch.
+    All fields are 0 before the store's first batch.
     """
 
     epoch: int
@@ -93,7 +96,10 @@ def mark_after(frame: Frame) -> Mark:
 
 
 def is_newly_restored(epoch: int, newest_epoch: int) -> bool:
-    """Whether a store's epoch comes from a restore, and its newest batch from before that."""
+    """Whether a store was restored, and has written no batch since.
+
+    newest_epoch: the epoch of its newest batch.
+    """
     return epoch - newest_epoch >= SKIPPED_EPOCHS
 
 
@@ -113,15 +119,17 @@ class KeptLog:
 
     def __init__(self, header: LogHeader) -> None:
         self.header: LogHeader = header
-        self.end: int | None = None  # bytes; None for the one being written
+        self.end: int | None = None  # bytes; None while the log is being written
         self.ended_ms: int = 0  # when it ended, by the store's clock
-        self.is_dropped: bool = False  # removed for its age or size, not with its history
+        # This is set if the log was removed for its age or size, but not by a rollback or a full
+        # copy.
+        self.is_dropped: bool = False
         self.is_trimmed: bool = False  # its file is known to be no longer than `end`
         self.places: list[LogOffset] = []  # a sparse index for seeking; ascending
 
     @property
     def base(self) -> Mark:
-        """The position that it continues from."""
+        """The mark of the last batch before this log."""
         header = self.header
         return Mark(header.batch_epoch, header.base_sequence, header.chain)
 
@@ -140,7 +148,7 @@ class History:
     ) -> None:
         """headers: those of all logs, ascending and without a gap; the current one is last.
 
-        places: by the number of a log, the index that recovery has made of it.
+        places: the sparse index that recovery has built for each log, by the log's number.
         """
         self._env = env
         self._directory = directory
@@ -148,11 +156,14 @@ class History:
         self._limit_ms = options.replica_log_age_s * 1000
         self._positions = positions
         self._lock = freed_lock()
-        self._logs: list[KeptLog] = []  # guarded by _lock, like all that follows
-        self._holds: dict[str, int] = {}  # but unhold() takes no lock
-        self._watches: dict[str, int] = {}  # the holds in files, as of the last release
+        # `_lock` guards all of the following fields. Only unhold() changes one without the lock.
+        self._logs: list[KeptLog] = []
+        self._holds: dict[str, int] = {}  # each reader's position, by its name
+        # These are the positions of a shared directory's watches, as last read from their files.
+        self._watches: dict[str, int] = {}
         self._tails: WeakSet[LogTail] = WeakSet()
-        self._damaged: list[int] = []  # to be removed: damaged logs, and all before them
+        # The next release() removes these logs: each damaged log, and all logs before it.
+        self._damaged: list[int] = []
         self._first_live = 0  # the log that recovery begins with
         self._dropped = 0
         self._dropped_needed = 0
@@ -178,7 +189,8 @@ class History:
 
         This may read a log up to that batch. Raises Corruption, OSError.
         """
-        newest = self.newest()  # once, because a commit may change it at any time
+        # Read the newest mark only once, because a commit may change it at any time.
+        newest = self.newest()
         if sequence == newest.sequence:
             return newest
         try:
@@ -221,10 +233,10 @@ class History:
             self._passed(log, end, sequence, epoch, chain)
 
     def open_frame(self, time_ms: int) -> Frame | None:
-        """Return the open commit group as a frame of this time. Under the store's lock.
+        """Return the open commit group as a frame with `time_ms`. Needs the store's lock.
 
-        It is for a store that writes its own batches. Returns None unless the group follows the
-        durable log directly, and is one frame of complete batches.
+        Only a store that writes its own batches may call this. Returns None unless the group
+        follows the durable log directly, and is one frame of complete batches.
         """
         positions = self._positions
         frames = positions.open.frames
@@ -233,7 +245,7 @@ class History:
         pending = frames[0]
         if len(pending.pieces) != pending.count:
             return None
-        # A group that is sent ahead is not read from the log, so no reader would index it.
+        # This frame is sent to the replicas from memory, so no reader of the log would index it.
         self.index_end()
         payload = b"".join(pending.pieces)
         chain = crc32(payload, positions.point[-1])
@@ -266,11 +278,11 @@ class History:
             self._holds[name] = after
 
     def unhold(self, name: str) -> None:
-        """Keep nothing more for this reader. A finalizer may call it while `_lock` is held."""
+        """Remove a reader's hold. This takes no lock, because a finalizer may run under `_lock`."""
         self._holds.pop(name, None)
 
     def stats(self) -> HistoryStats:
-        """Return the figures for Store.stats()."""
+        """Return the history's part of Store.stats()."""
         with self._lock:
             older = [log for log in self._logs if log.header.number < self._first_live]
             return {
@@ -305,10 +317,10 @@ class History:
             self._follow(header)
 
     def place_of(self, sequence: int) -> tuple[LogHeader, LogOffset, Frame | None]:
-        """Find a position: return its log, the last frame border up to it, and maybe a frame.
+        """Locate a position. Return its log's header, an offset in that log, and a frame or None.
 
-        The frame is the one that the position lies within; None if the position is at the border.
-        Raises LogGone, Corruption, OSError.
+        The offset is the last frame boundary at or before the position. If the position lies within
+        a frame, that frame is returned too. Raises LogGone, Corruption, OSError.
         """
         log, limit = self._log_of(sequence)
         file = self._opened(log)
@@ -319,15 +331,15 @@ class History:
         return log.header, scan.place, frame
 
     def cut(self, header: LogHeader) -> list[int]:
-        """Continue in this log after a rollback, from the offset that its header names.
+        """Add the log that follows a rollback, and cut the log before it at `previous_end`.
 
         Returns the numbers of the logs that it replaces. Under the store's lock.
         """
         with self._lock:
             gone = [log.header.number for log in self._logs if log.header.number >= header.number]
             kept = self._logs[: len(self._logs) - len(gone)]
-            # A new object for the log that is cut, so that its readers get LogGone: they may be
-            # past the cut.
+            # Replace the KeptLog of the log that is cut. Its readers may be past the cut, and now
+            # get LogGone.
             log = KeptLog(kept[-1].header)
             log.places = [at for at in kept[-1].places if at.offset <= header.previous_end]
             self._logs = [*kept[:-1], log]
@@ -355,7 +367,8 @@ class History:
     def release_for_space(self) -> list[int]:
         """Drop kept logs because the disk is full; return the numbers of the files to remove.
 
-        These are the oldest ones that no reader needs; if there are none, all.
+        It drops the oldest logs that no reader needs. If a reader needs even the oldest log, it
+        drops all kept logs.
         """
         self._find_watches()
         with self._lock:
@@ -381,7 +394,10 @@ class History:
         self.close_removed(numbers)
 
     def untrimmed(self) -> list[tuple[int, int]]:
-        """Return (number, end) of the ended logs whose files may be longer; each only once."""
+        """Return (number, end) of each finished log whose file may still need truncating.
+
+        Each log is returned only once.
+        """
         with self._lock:
             found = [log for log in self._logs[:-1] if not log.is_trimmed]
             for log in found:
@@ -400,7 +416,7 @@ class History:
         return end if number == log.header.number else 0
 
     def _following(self, log: KeptLog) -> tuple[int, KeptLog | None]:
-        """Return _limit_of() a log, and the next log if this one has ended. Raises LogGone."""
+        """Return a log's readable length, and the next log or None. Raises LogGone."""
         with self._lock:
             limit = self._limit_of(log)
             ended = log.end is not None
@@ -418,10 +434,11 @@ class History:
                 insort(log.places, LogOffset(offset, sequence, epoch, chain))
 
     def _drop_damaged(self, log: KeptLog, error: Corruption) -> None:
-        """Drop a damaged log, and all before it, because the history has no gaps."""
+        """Drop a damaged log and all earlier logs, because the history must have no gaps."""
         with self._lock:
             if log not in self._logs or log.header.number >= self._first_live:
-                return  # recovery needs it: the next opening, or verify, reports the damage
+                # Keep a log that recovery needs. The next opening, or verify, reports its damage.
+                return
             at = self._logs.index(log) + 1
             self._damaged += [gone.header.number for gone in self._logs[:at]]
             del self._logs[:at]
@@ -452,7 +469,7 @@ class History:
         self._logs.append(KeptLog(header))
 
     def _log_of(self, sequence: int) -> tuple[KeptLog, int]:
-        """Return the log that has the batches after a position, and _limit_of() it.
+        """Return the log that has the batches after a position, and its readable length.
 
         Raises LogGone; InvalidArgument if the position is beyond the newest batch.
         """
@@ -466,7 +483,7 @@ class History:
             return self._logs[at], self._limit_of(self._logs[at])
 
     def _seek(self, after: int) -> tuple[KeptLog, LogScan]:
-        """Open the log that continues from a position. The scan is as LogTail() takes it."""
+        """Open the log that follows the position `after`; return it, and a scan for LogTail."""
         log, limit = self._log_of(after)
         file = self._opened(log)
         try:
@@ -478,15 +495,17 @@ class History:
     def _scan_to(
         self, log: KeptLog, file: File, sequence: int, limit: int
     ) -> tuple[LogScan, Frame | None]:
-        """Return a scan that is at a position, and None.
+        """Scan a log up to the position `sequence`.
 
-        If the position lies within a frame, return a scan that is before it, and that frame.
+        Returns (scan, None) if a frame ends at that position. Otherwise it returns a scan that
+        stands before the frame that contains the position, and that frame.
         """
         with self._lock:
             at = bisect_right(log.places, sequence, key=lambda place: place.sequence)
             place = log.places[at - 1] if at else None
         number, end, newest, epoch, chain = self._positions.point
-        if number == log.header.number and newest <= sequence:  # most readers begin at the end
+        # Most readers begin at the end of the log, whose offset is known without the index.
+        if number == log.header.number and newest <= sequence:
             place = LogOffset(end, newest, epoch, chain)
         scan = LogScan(file, log.header, place)
         try:
@@ -519,16 +538,17 @@ class History:
 
     def _find_watches(self) -> None:
         if not self._limit_bytes:
-            with contextlib.suppress(OSError):  # then those that are known still count
+            # If the files cannot be read, keep the positions that were read before.
+            with contextlib.suppress(OSError):
                 self._watches = watch_positions(self._env, self._directory)
 
     def _readers(self) -> dict[str, int]:
-        """Return the position of each reader. A watch that has none yet needs all logs."""
+        """Return the position of each reader. A watch without a position needs all logs."""
         oldest = self._logs[0].header.base_sequence
         return {name: at or oldest for name, at in self._watches.items()} | self._holds
 
     def _readers_of_oldest(self) -> list[str]:
-        """Return the readers whose positions lie in the oldest log, which is not the only one."""
+        """Return the readers whose positions lie in the oldest log. There must be a second log."""
         start, stop = (log.header.base_sequence for log in self._logs[:2])
         return [name for name, position in self._readers().items() if start <= position < stop]
 
@@ -552,7 +572,7 @@ class History:
 class LogTail:
     """Reads the batches after a position, frame by frame, across logs. See History.tail().
 
-    It belongs to one reader, who must close() it.
+    It belongs to one reader, which must close() it.
     """
 
     def __init__(
@@ -560,7 +580,9 @@ class LogTail:
     ) -> None:
         """scan: at `after`, or before the frame that `after` lies within."""
         self._history = history
-        self._lock = freed_lock()  # guards all below: a log may be removed meanwhile
+        # This lock guards the following fields, because another thread closes the file when it
+        # removes the log.
+        self._lock = freed_lock()
         self._log = log
         self._scan = scan
         self._file: FrameSource | None = scan.file
@@ -589,7 +611,8 @@ class LogTail:
             except (Corruption, LogGone, OSError) as error:
                 if not frames:
                     raise
-                # The frames before the error are good. An OSError will recur by itself.
+                # Return the frames before the error, and let the next read() raise it. An OSError
+                # is not stored, because that read will simply try again.
                 self._error = None if isinstance(error, OSError) else error
         return frames
 
@@ -624,7 +647,8 @@ class LogTail:
             if following is None:
                 return
             if self._scan.end < limit:
-                self._close_file()  # an open file would keep its space if the log is removed
+                # Close the file of a finished log, or removing that log would free no disk space.
+                self._close_file()
                 return
             self._next_log(following)
 
@@ -651,7 +675,7 @@ class LogTail:
         return left
 
     def _rest(self, frame: Frame) -> Frame:
-        """Return the part of the first frame that was asked for. Raises Corruption."""
+        """Return the part of a frame that follows the position `_after`. Raises Corruption."""
         try:
             return rest_of(frame, self._after)
         except ValueError as error:

@@ -2,7 +2,7 @@
 
 A backup is itself a store, with the same store id. It can be opened, verified, and copied with
 ordinary tools. backup() writes the state at one committed position. An lsm store's tables are
-copied and checked. They are hard-linked only from an earlier backup, or if there is no room.
+copied and checked. They are hard-linked only from an earlier backup, or if the disk is too full.
 
 extend() appends the batches written since then to the backup's own log, as a replica would. An
 extended backup can therefore be restored to any position since it was started.
@@ -52,10 +52,14 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.backup")
 
-_RESERVE_BYTES = 4 * GROW_MAX  # disk space that a backup leaves free: a store may start two logs
+# A backup leaves this much disk space free, so that a store can still start two logs.
+_RESERVE_BYTES = 4 * GROW_MAX
 CLOCK_STEP_MS = 1000
-"""A backup has one offset between the clocks, so a larger step of the wall clock takes a new full
-copy. Smaller steps may be too frequent for that."""
+"""A step of the wall clock above this size requires a new full copy.
+
+A backup records only one offset between the store's clock and the wall clock. Smaller steps are
+ignored, because they may be frequent.
+"""
 
 
 _Stamp = tuple[int, int]
@@ -85,11 +89,13 @@ def backup(
     After an error the target is as it was.
     """
     store.check_open()
-    store.clock.look()  # a program has no timer that notices a step of the wall clock
+    # Check for a step of the wall clock here, because only a server has a timer for that.
+    store.clock.look()
     with store.until_closed(), new_directory(store.env, target) as env:
         write_ahead(env, target, store.clock.ahead_ms)
         write_compression(env, target, store.options.compression)
-        # Copying tables needs a flush, which would erase the history of a backup that is read.
+        # Copying tables needs a flush. If the source is itself a backup, a flush would erase its
+        # earlier points in time, so copy its rows instead.
         if store.engine.name == engines.LSM and not store.checkpointer.is_resting():
             position = _write_tables(env, store, target, progress, previous)
         else:
@@ -111,10 +117,13 @@ def extend(store: Store, target: str) -> Position:
         file = env.open(layout.log_path(target, header.number), write=True)
         try:
             write_ahead(env, target, store.clock.ahead_ms)
-            time_ms = store.now_ms()  # read first, so the copy has all that is acknowledged by then
+            # Read the time before the position, so that the backup has every write that was
+            # acknowledged before that time.
+            time_ms = store.now_ms()
             newest = store.history.newest()
             store.wait(newest.sequence)
-            if file.size() > end.offset:  # the torn tail of an extension that crashed
+            # Cut off the torn tail that a crash during an earlier extension has left.
+            if file.size() > end.offset:
                 file.truncate(end.offset)
             log = LogWriter(file, header, end.offset, end.offset, mark.epoch, end.chain)
             try:
@@ -125,7 +134,8 @@ def extend(store: Store, target: str) -> Position:
                 log.mark(newest.sequence, store.epoch, time_ms)
                 log.trim()
             except BaseException:
-                with contextlib.suppress(OSError):  # then the next extension truncates it
+                # If truncating fails, the next extension truncates the log.
+                with contextlib.suppress(OSError):
                     file.truncate(end.offset)
                 raise
         finally:
@@ -137,7 +147,7 @@ def extend(store: Store, target: str) -> Position:
 def _continuation(env: Env, store: Store, target: str, reach: Reach) -> Mark:
     """Return the store's mark at the end of a backup's log. Raises LogGone if it has no such mark.
 
-    If that is because the store has gone back, the backup's record says so from now on.
+    If the store was reset to an earlier state, this also marks the backup as abandoned.
     """
     record, header = reach.record, reach.headers[-1]
     mark = store.history.mark(record.sequence) if header.store_id == store.store_id else None
@@ -178,7 +188,9 @@ def _locked(store: Store, directory: str) -> Iterator[Env]:
 def _await_commit(store: Store, origin: Origin) -> None:
     """Wait until the state to copy is committed. Raises OutcomeUnknown if it was replaced."""
     store.wait(origin.sequence)
-    if store.clock.is_led:  # a full copy of a later position ends that wait too
+    # On a replica, the wait also ends if a full copy replaces the history. So check that the log
+    # still has this state.
+    if store.clock.is_led:
         mark = store.history.mark(origin.sequence)
         if mark is None or mark.chain != origin.chain:
             raise OutcomeUnknown("the store has taken over another server's history: back up again")
@@ -228,7 +240,8 @@ def _write_tables(
         env.sync_dir(folder)
         write_manifest(env, target, 0, listing).close()
         origin = listing.origin
-        del listing  # a reference to it would keep the files from being removed
+        # A remaining reference to the listing would keep the store from removing its tables.
+        del listing
     # The time is that of the flush: the backup lacks what was written while it was copied.
     start_first_log(env, target, origin, store.epoch, origin.time_ms)
     return store.position_at(origin.sequence)
@@ -240,7 +253,8 @@ def _tables_in(env: Env, directory: str, store_id: bytes) -> frozenset[_Stamp]:
 
     try:
         _, tables, blobs = tree.listed(env, directory, 0, store_id)
-    except (Error, OSError):  # then all are copied; reporting the damage is left to verify
+    except (Error, OSError):
+        # All tables are then copied. Reporting the damage is left to verify.
         return frozenset()
     found = [(table.number, table.stamp) for table in tables]
     return frozenset([*found, *((blob.number, blob.stamp) for blob in blobs)])
@@ -263,7 +277,8 @@ def _place_tables(
     folder, files = layout.tables_path(target), list(table_files(version, store.store_id))
     make_folder(env, folder, target)
     earlier = frozenset() if previous is None else _tables_in(env, previous, store.store_id)
-    if not links:  # beforehand, so that a copy which cannot succeed does not fill the disk
+    # Check the free space first, so that a copy which cannot fit does not fill the disk.
+    if not links:
         check_room(env, target, sum(each.size_bytes for each in files if each.stamp not in earlier))
     done, total = 0, version.size_bytes + version.blob_bytes
     for name, size_bytes, stamp, check in files:

@@ -43,7 +43,7 @@ _NO_LOCK = contextlib.nullcontext()
 
 
 class Converted(NamedTuple):
-    """What the copy is. keys: the unexpired ones, in all keyspaces but the server's own."""
+    """Describes the converted store. keys: the number of unexpired keys, without internal ones."""
 
     position: Position
     keys: int
@@ -151,7 +151,8 @@ def _write(
 
     try:
         slices = rows_of(pin, 0, _NO_LOCK, check, progress)
-        own = origin._replace(store_id=env.random_bytes(16))  # a new id; the header says why
+        # The copy gets a new store id, for the reason in this module's header.
+        own = origin._replace(store_id=env.random_bytes(16))
         write_first_generation(env, target, options, own, map(counted, slices), epoch)
     finally:
         engine.release(pin)

@@ -4,8 +4,9 @@ It covers the keys, values, types and deadlines of all keyspaces. It does not de
 nor on the order in which a hash or a set keeps its elements. Servers of two releases compare their
 digests, so the formula must never change.
 
-Stores at one position may differ in the expired rows that they have dropped. So both leave out what
-has expired by one time, which is not before that of their newest batch (rule time-is-in-the-log).
+Stores at one position may differ in the expired rows that they have dropped. So both digests leave
+out the rows that have expired by an agreed time. That time must not be before the time of the
+newest batch (rule time-is-in-the-log).
 
 Not here: the checks of the files (verify.py).
 Threading: a background thread, concurrently with writers.
@@ -24,7 +25,7 @@ from marram.storage.engines.contract import Pin
 from marram.storage.store.store import Store
 
 _ELEMENT_ITEMS: Final = {SET: 1, HASH: 2, SORTED_SET: 2}
-"""The types whose stored order means nothing, and how many items of an op make one element."""
+"""For each type whose stored order is arbitrary: the number of items in one element."""
 
 
 def digest_of(store: Store, pin: Pin, time_ms: int) -> str:

@@ -29,7 +29,7 @@ from marram.storage.store.compression import with_compression
 from marram.storage.store.recovery import generation_headers, header_at
 
 STEP_BYTES: Final = knob("tools.long_log.step_bytes", 32 << 20)
-"""So much log becomes one table. A log of up to two steps stays as it is."""
+"""The bytes of log that are flushed into one table. A log of up to twice this is not flushed."""
 
 
 def flush_long_log(env: Env, directory: str, generation: int) -> int:
@@ -48,7 +48,8 @@ def flush_long_log(env: Env, directory: str, generation: int) -> int:
 
     def flush(log: LogReader, batches: list[Batch], sequence: int) -> None:
         nonlocal generation, origin
-        if sequence < origin.sequence:  # the log may begin before the checkpoint's position
+        # Skip the batches that the checkpoint already contains.
+        if sequence < origin.sequence:
             return
         engine.replay(batches, sequence)
         engine.end_replay()

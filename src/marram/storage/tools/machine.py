@@ -33,7 +33,8 @@ def memory_bytes() -> int:
 def figures(env: Env, directory: str) -> dict[str, Any]:
     """Return facts about the machine, this process and `directory`. The keys name their units."""
     found: dict[str, Any] = {"disk_free_bytes": env.free_bytes(directory)}
-    with suppress(OSError):  # the next checkpoint can use it, so it counts as free
+    # The reserve file counts as free space, because the next checkpoint can use it.
+    with suppress(OSError):
         found["disk_free_bytes"] += layout.size_of(env, f"{directory}/{layout.RESERVE}")
     open_files, limit = files(env)
     if limit:

@@ -10,9 +10,8 @@ the source too, for any point since its last checkpoint.
   milliseconds, by the clock of the store that wrote it (store/clock.py).
 * It returns the position and the time that it has reached, and logs a warning for all that the
   backup lacks or that is left out. Damage in the log after the requested point is only a warning.
-* The restored store continues in a higher epoch than any of the original, and in another one than
-  any other restore of it. So a watcher or a backup cannot mistake a position of one for a position
-  of the other.
+* The restored store continues in a higher epoch than the original has ever had. No two restores get
+  the same epoch. So a watcher or a backup cannot confuse the positions of these stores.
 
 Threading: both directories are locked meanwhile.
 """
@@ -60,19 +59,23 @@ _logger = logging.getLogger("marram.backup")
 _POSITION = re.compile(r"(?:(\d{1,18})-)?(\d{1,18})\Z", re.ASCII)
 
 NEWEST_STATE: Final = "Without --to you get the newest state"
-"""The advice for a time after a backup's end: an idle store looks like one whose backups failed."""
+"""The advice if `--to` is after a backup's end.
+
+Such a time is refused, because the backup cannot show whether the store was idle meanwhile.
+"""
 SET_BACK: Final = (
     "the clock was later set back before %s, so this may be the state of another time. If the "
     "clock was ahead, restore by position"
 )
-"""The warning for a time that the wall clock may have passed again, where no backup shows it."""
+"""The warning if the clock was set back, so that the requested time may have occurred twice."""
 
 
 def epoch_of_restore(env: Env, last_epoch: int) -> int:
-    """Return the epoch of a store that is restored now: by the time, unless that is too low.
+    """Return the epoch for a store that is restored now.
 
-    Each millisecond has SKIPPED_EPOCHS of its own, because a series of backups (series.py) takes an
-    epoch beyond them for another store's. JavaScript's numbers hold it exactly until the year 2255.
+    The epoch is derived from the time, so that two restores differ, and is at least SKIPPED_EPOCHS
+    above `last_epoch`. Each millisecond gets SKIPPED_EPOCHS epochs, because series.py identifies a
+    history by `epoch // SKIPPED_EPOCHS`. The result fits JavaScript's integers until the year 2255.
     """
     return max(last_epoch + SKIPPED_EPOCHS, env.wall_ms() * SKIPPED_EPOCHS)
 
@@ -89,7 +92,7 @@ class RestorePoint(NamedTuple):
 
 
 class Reached(NamedTuple):
-    """How far a restore gets: its last batch, and the wall-clock time up to which it is whole."""
+    """How far a restore gets: its last batch, and the wall-clock time that it reaches."""
 
     position: Position
     time_ms: int
@@ -136,7 +139,7 @@ def restore(
     """Verify the backup in `source`, then copy it into the new or empty directory `target`.
 
     to: the point to restore to; None for the end of the backup.
-    is_in_series: leave out what programs have written to it, as for any scheduled backup.
+    is_in_series: the backup is in a folder of backups, so drop any writes made directly to it.
 
     Raises NotAStore; Corruption if the backup is damaged; InvalidArgument if the target is not
     empty, or the backup does not cover that point; Locked, OSError.
@@ -166,13 +169,13 @@ class Logs(NamedTuple):
 
     @property
     def reached(self) -> Reached:
-        """What a restore of all of it reaches."""
+        """The position and the time that a restore of these logs reaches."""
         end = self.end
         return Reached(Position(end.epoch, end.sequence), wall_time(end.time_ms, self.ahead_ms))
 
 
 def logs_to_restore(env: Env, source: str, reach: Reach, *, is_in_series: bool) -> Logs:
-    """Return what a restore takes of a backup; warn of what that lacks, leaves out or adds."""
+    """Return the logs to restore from a backup, and warn of missing or foreign writes."""
     end, last, record = reach.end, reach.last, reach.record
     whole = Logs(reach.headers, last, read_ahead(env, source))
     if not reach.is_backup:
@@ -198,7 +201,7 @@ def logs_to_restore(env: Env, source: str, reach: Reach, *, is_in_series: bool) 
 
 
 def lack_of(reach: Reach) -> str:
-    """Say what a backup lacks whose log ends before its record."""
+    """Describe the missing writes of a backup whose log ends before its recorded end."""
     record = reach.record
     until = time_text(wall_time(record.time_ms, record.ahead_ms))
     return f"lacks its end: positions {reach.end.sequence + 1} to {record.sequence}, up to {until}"
@@ -233,7 +236,7 @@ def chain_at(env: Env, source: str, to: RestorePoint) -> int | None:
 def cut_log(
     env: Env, directory: str, header: LogHeader, to: RestorePoint, source: str, epochs: Set[int]
 ) -> Reached:
-    """Cut off what follows a point in the only log of a store that is being restored.
+    """Truncate the log of a store that is being restored at the point `to`.
 
     source, epochs: as for _find_cut(). Raises as chain_at().
     """
@@ -244,7 +247,7 @@ def cut_log(
 
 
 def finish_store(env: Env, directory: str, generation: int, last: LogHeader, epoch: int) -> None:
-    """Make a store of restored files that are synced. It goes on in `epoch`, in the log `last`."""
+    """Turn restored and synced files into a store, which continues the log `last` in `epoch`."""
     _begin_epoch(env, directory, last, epoch)
     generation = flush_long_log(env, directory, generation)
     if env.exists(layout.tables_path(directory)):
@@ -342,7 +345,8 @@ def _find_cut(
         last = frame.first_sequence + frame.batch_count - 1
         if frame.first_sequence == to.sequence + 1:
             seen.add(frame.epoch)
-        # Marks end nothing: a program that has opened a backup may have left one of a later time.
+        # Never cut at a mark. A program that has opened the backup may have left a mark whose time
+        # is later than that of the following batches.
         if not frame.batch_count:
             continue
         if frame.time_ms > time_ms if time_ms else last > to.sequence:
@@ -380,7 +384,7 @@ def _part_of(frame: FrameHeader, payload: bytes, sequence: int) -> Frame:
 
 
 def _end_at(env: Env, directory: str, cut: _Cut) -> None:
-    """End a log at a cut, with the batches to keep of the frame that the cut lies in."""
+    """Truncate a log at a cut. If the cut splits a frame, write that frame's first part again."""
     file = env.open(layout.log_path(directory, cut.header.number), write=True)
     log = LogWriter(file, cut.header, cut.offset, cut.offset, cut.epoch, cut.chain)
     try:

@@ -10,8 +10,8 @@ also contain manual backups. They are listed and can be restored, but are never 
 * Every backed-up point within the last `keep_s` seconds stays restorable: a backup is removed only
   when it ends outside that window, and a newer one of the same store starts before the window. No
   backup depends on another. One wrong date does not move the window (window_start()).
-* The folder remembers the retention that each store's runs have last stated, in the name of an
-  empty file. A run that states none keeps the longest of these, and at least DEFAULT_KEEP_S.
+* The name of an empty file records each store's last `keep_s`. A run without a `keep_s` uses the
+  longest recorded retention, and at least DEFAULT_KEEP_S.
 * A new backup starts before the previous one ends, so there is no gap between them.
 * The remains of a backup that a crash or a full disk interrupted are not listed, and the next run
   removes them.
@@ -64,10 +64,11 @@ _logger = logging.getLogger("marram.backup")
 RENEW_MS: Final = 24 * 3600 * 1000
 """A new full backup starts after this time, or after LONG_LOG bytes of log."""
 _LONG_PAUSE_MS: Final = RENEW_MS * 3 // 2
-# With either engine, opening reads the log into memory.
+# A backup's log is limited to this size, because opening a store reads its log into memory.
 LONG_LOG: Final = knob("tools.series.long_log", 256 * 1024 * 1024)
 DEFAULT_KEEP_S: Final = 7 * 24 * 3600
-# The file is hidden, because scripts may take every name that `ls` shows for a backup's.
+# The file that records a retention is hidden, because scripts may treat every name that `ls` shows
+# as a backup.
 _RETENTION: Final = re.compile(r"\.keep-(?P<store>[0-9a-f]+)-(?P<seconds>\d+)\Z", re.ASCII)
 HOLDER: Final = "backup"
 """The name under which the log that the next run needs is retained (History.hold)."""
@@ -84,7 +85,7 @@ class Backup(NamedTuple):
     log_bytes: the size of its log.
     begun_ms: the start by the store's clock, which a step of the wall clock does not move.
     is_abandoned: the store has since gone back to an earlier state, or to an earlier time.
-    is_dated: its times are the store's. They are not if 0.6 has made a checkpoint in it.
+    is_dated: its times are reliable. False if release 0.6 has written a checkpoint into it.
     lost_ms: how much time is missing at its end.
     """
 
@@ -162,7 +163,7 @@ def _list_backups(env: Env, root: str) -> tuple[list[Backup], list[str]]:
 
 
 def _names_in(env: Env, root: str) -> list[str]:
-    """List what may be a backup. Only root can look into the lost+found of a mount point."""
+    """List the names that may be backups. lost+found is skipped, because only root can read it."""
     names = env.list_dir(root) if env.exists(root) else []
     return [name for name in names if name != layout.LOST_FOUND]
 
@@ -193,7 +194,8 @@ def describe(env: Env, path: str) -> Backup:
 def size_of(env: Env, backup: Backup) -> int:
     """Return the bytes in a backup's own files, including hard-linked ones. Raises OSError."""
     path, folder = backup.path, layout.tables_path(backup.path)
-    # A NAS may have added a folder for its index, and a server that reads the backup its socket.
+    # Count only the store's files. The directory may also hold the index folder of a NAS, or the
+    # socket of a server that reads the backup.
     names = set(filter(layout.is_ours, env.list_dir(path)))
     tables = env.list_dir(folder) if layout.TABLES in names else []
     paths = [f"{path}/{name}" for name in names - {layout.TABLES, layout.UPGRADE}]
@@ -211,7 +213,7 @@ def is_series(env: Env, path: str) -> bool:
 def verify_backup(
     env: Env, path: str, progress: Progress | None = None, *, is_in_series: bool = False
 ) -> tuple[Report, Reached | None]:
-    """Verify a backup or a closed store; of an intact backup, also return how far it reaches.
+    """Verify a backup or a closed store. For an intact backup, also return how far it reaches.
 
     It logs the warnings that a restore would. Raises Locked, OSError.
     """
@@ -236,7 +238,7 @@ def verify_backup(
 def verify_series(
     env: Env, root: str, progress: Progress | None = None
 ) -> tuple[Report, Reached | None]:
-    """Like verify_backup(), for all in a directory. File names are relative to `root`."""
+    """Run verify_backup() on every backup in `root`. File names are relative to `root`."""
     total, reached = Report(), dict[str, Reached | None]()
     for name in _names_in(env, root):
         path = f"{root}/{name}"
@@ -291,7 +293,7 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
 
 
 def _with_position(env: Env, holding: Sequence[Backup], to: RestorePoint) -> Backup:
-    """Return the newest of the backups whose logs have a position.
+    """Return the newest backup in `holding` whose log contains the position `to`.
 
     After a restore, a failover or a disk that was put back, two histories have the same sequence
     numbers. Raises InvalidArgument if no log has the position, or two logs differ up to it.
@@ -315,7 +317,10 @@ def _with_position(env: Env, holding: Sequence[Backup], to: RestorePoint) -> Bac
 
 
 def _is_set_back(backup: Backup, other: Backup, to: RestorePoint) -> bool:
-    """Whether another backup was written later, and yet ends before a time that this one holds."""
+    """Whether `other` was written after `backup`, but ends before the time `to`.
+
+    That shows that the wall clock was set back.
+    """
     is_later = other.history == backup.history and other.ended_ms > backup.ended_ms
     return is_later and other.stop_ms < to.time_ms
 
@@ -356,7 +361,7 @@ def _warn_of_others(chosen: Backup, found: Sequence[Backup]) -> None:
 
 
 def _check_dates(newest: Backup, found: Sequence[Backup], now_ms: int) -> None:
-    """Raise InvalidArgument if only a wrong date may put `newest` after another history."""
+    """Raise InvalidArgument if `newest` may seem newest only because of a wrong date."""
     own = [each for each in found if each.store_id == newest.store_id]
     if others := [each for each in own if each.history != newest.history]:
         rival = _newest_like(others[-1], found)
@@ -384,7 +389,9 @@ def _check_unambiguous(chosen: Backup, found: Sequence[Backup], to: RestorePoint
             continue
         if to is None:
             is_rival = each.start_ms <= chosen.start_ms < each.stop_ms
-        else:  # a position's epoch tells the original from a restored copy
+        else:
+            # A position is not ambiguous between a store and its restored copy, because their
+            # epochs differ.
             is_rival = each.holds(to) and (to.time_ms > 0 or each.store_id != chosen.store_id)
         if is_rival:
             rival = _newest_like(each, found) if to is None else each
@@ -394,9 +401,10 @@ def _check_unambiguous(chosen: Backup, found: Sequence[Backup], to: RestorePoint
 
 
 def window_start(copied_ms: Sequence[int], keep_ms: int, now_ms: int) -> int:
-    """Return the earliest time that has to stay restorable. copied_ms: those of the full copies.
+    """Return the earliest time that must stay restorable. copied_ms: the full copies' times.
 
-    A wrong date looks like a long pause between two copies, so the longest of those does not count.
+    A date that has jumped ahead looks like a long gap between two copies. The window is extended by
+    the longest such gap, so that one wrong date deletes no backups.
     """
     times = [*sorted(each for each in copied_ms if each <= now_ms), now_ms]
     pauses = [stop - start for start, stop in pairwise(times) if stop > now_ms - keep_ms]
@@ -404,7 +412,10 @@ def window_start(copied_ms: Sequence[int], keep_ms: int, now_ms: int) -> int:
 
 
 def outdated(backups: Sequence[Backup], since_ms: int, now_ms: int) -> list[Backup]:
-    """Return the backups that no point between these times needs. backups: oldest first."""
+    """Return the backups that are not needed to restore any time from `since_ms` to `now_ms`.
+
+    backups: the oldest first.
+    """
     begun = [index for index, backup in enumerate(backups) if backup.start_ms <= since_ms]
     # A backup that was made with a wrong clock may look older than the ones before it.
     earlier = backups[: max(begun, default=0)]
@@ -421,7 +432,7 @@ class BackupSeries:
         keep_s: int | None,
         report: Callable[[str], None] = _logger.info,
     ) -> None:
-        """keep_s: None to state no retention. report: gets a line for each deleted backup."""
+        """keep_s: None for the recorded retention. report: gets a line for each deleted backup."""
         self._store = store
         self._env = store.env
         self._root = root
@@ -429,7 +440,7 @@ class BackupSeries:
         self._report = report
 
     def newest(self) -> Backup | None:
-        """Return the backup that the next run extends, and retain the log that this needs."""
+        """Return the backup that the next run extends, and retain the log after that backup."""
         own = _current(self._own())
         if not own:
             self._store.history.unhold(HOLDER)
@@ -453,7 +464,9 @@ class BackupSeries:
                 self._record_retention()
             made = self._add(verifies)
         except OSError as error:
-            if error.errno in NO_SPACE:  # or no later run would find room either
+            # If the disk is full, prune although this run has failed. Otherwise every later run
+            # would fail too.
+            if error.errno in NO_SPACE:
                 self._prune(self._own(), is_full=True)
             raise
         self._store.history.hold(HOLDER, made.stop)
@@ -471,7 +484,7 @@ class BackupSeries:
         return 1000 * (self._stated_s or max([DEFAULT_KEEP_S, *recorded_s]))
 
     def _record_retention(self) -> None:
-        """Add the new record before removing the old one, so that a crash leaves at least one."""
+        """Record the retention. The new file is added first, so a crash leaves at least one."""
         env, root, store = self._env, self._root, self._store.store_id.hex()
         name = f".keep-{store}-{self._stated_s}"
         own = {each.string for each in self._retentions() if each["store"] == store}
@@ -500,17 +513,24 @@ class BackupSeries:
             self._warn_of_replacement()
         if last is None or self._is_long(last):
             new = f"{self._root}/{_name_of(env.wall_ms())}"
-            if last is None:  # the writes that arrive while it is made are for the next run
+            # Retain the log of the writes that arrive during the full backup. The next run adds
+            # them.
+            if last is None:
                 self._store.history.hold(HOLDER, self._store.committed)
             backup(self._store, new, previous=path or None)
             if last is not None:
-                extend(self._store, last.path)  # so that no gap is left before the new one
-                extend(self._store, new)  # so that a restore of the newest state takes this one
+                # Extend the previous backup, so that there is no gap before the new backup.
+                extend(self._store, last.path)
+                # Extend the new backup last, so that a restore of the newest state chooses it.
+                extend(self._store, new)
             path = new
         return describe(env, path)
 
     def _warn_of_replacement(self) -> None:
-        """Before a store's first backup: it may have started on a disk that was emptied."""
+        """Before a store's first backup, warn if the folder has the backups of another store.
+
+        The server may have started on a wiped disk, and its backups would hide the real data.
+        """
         found = backups_in(self._env, self._root)
         if found and found[-1].store_id != self._store.store_id:
             _logger.warning(
@@ -525,7 +545,9 @@ class BackupSeries:
         if self._store.now_ms() - last.begun_ms >= min(RENEW_MS, self._keep_ms()):
             return True
         if last.log_bytes <= LONG_LOG or self._store.engine.name == LSM:
-            return last.log_bytes > LONG_LOG  # a new lsm backup is cheap: it links old tables
+            # A new lsm backup is cheap, because it links the old tables. So only the size of the
+            # log decides.
+            return last.log_bytes > LONG_LOG
         return 2 * last.log_bytes > size_of(self._env, last)
 
     def _own(self) -> list[Backup]:
@@ -543,14 +565,19 @@ class BackupSeries:
             if each.history == made.history:
                 seems_newer = each.epoch < made.epoch and each.ended_ms > made.ended_ms
             else:
-                # The original may still run, and extend its backup at this very time.
+                # Compare the backup's start and not its end, because the original store may still
+                # run and extend that backup.
                 seems_newer = each.store_id == made.store_id and each.begun_ms > made.ended_ms
             if seems_newer and each.is_scheduled and not each.is_abandoned:
                 record = reach_of(self._env, each.path).record
                 write_record(self._env, each.path, record._replace(is_abandoned=True))
 
     def _prune(self, own: Sequence[Backup], *, is_full: bool = False) -> None:
-        """is_full: the disk is. The pause since the last copy counts then, or it would not end."""
+        """Remove the backups that are outside the retention window.
+
+        is_full: the disk is full. The window is then not extended for a gap between copies, because
+        no new copy can end that gap until space is freed.
+        """
         now_ms = self._env.wall_ms()
         copied_ms = [] if is_full else [each.start_ms for each in own]
         for each in outdated(own, window_start(copied_ms, self._keep_ms(), now_ms), now_ms):
@@ -566,7 +593,7 @@ class BackupSeries:
 
 
 def _check_files(env: Env, backup: Backup) -> None:
-    """Raise Corruption if a backup lacks its checkpoint, or a table that this lists."""
+    """Raise Corruption if a backup lacks its checkpoint, or any table that the checkpoint lists."""
     env, path = readable(env, backup.path)[0], backup.path
     try:
         _, tables = state_of(env, path, layout.read_version(env, path), backup.store_id)
@@ -577,7 +604,10 @@ def _check_files(env: Env, backup: Backup) -> None:
 
 
 def _remove(env: Env, path: str) -> bool:
-    """Remove a backup; return whether that worked. A failure only warns: new ones matter more."""
+    """Remove a backup; return whether that worked.
+
+    A failure is only logged, so that it does not prevent new backups.
+    """
     try:
         lock = DirectoryLock.acquire(env, path, write=False)
         try:

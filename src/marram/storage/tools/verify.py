@@ -64,12 +64,16 @@ class Report:
 
 
 def verify_store(store: Store, progress: Progress | None = None) -> Report:
-    """Check the files of an open store, and set its `damage`. Raises Closed or Moved if it ends."""
+    """Check the files of an open store, and set its `damage`.
+
+    Raises Closed or Moved if the store is closed or handed over meanwhile.
+    """
     check_not_closed = store.group_commit.check_not_closed
     pin = None
     try:
         with store.until_closed(), store.generations.held(), store.engine.hold_files():
-            pin = store.snapshot()  # keeps the tables from being removed while they are read
+            # The snapshot keeps the tables from being removed while they are read.
+            pin = store.snapshot()
             log = store.group_commit.log
             limits = {log.number: log.end}
             known = store.engine.files() | store.arriving_files()
@@ -77,7 +81,9 @@ def verify_store(store: Store, progress: Progress | None = None) -> Report:
             verifier.before_read = check_not_closed
             verifier.run()
         verifier.tables()
-        check_not_closed()  # or files that are out of reach would be reported as problems
+        # If the store was closed meanwhile, raise instead of reporting its unreadable files as
+        # damage.
+        check_not_closed()
         damage = (each for each in verifier.report.problems if each not in verifier.not_damage)
         store.damage = "" if verifier.report.ok else next(damage, store.damage)
     finally:
@@ -132,7 +138,8 @@ class _Verifier:
         self._note = note
         self._known = known  # files in use that the manifest does not list
         self.report = Report()
-        self.not_damage: set[str] = set()  # the problems that a sound store may have
+        # These problems are reported, but do not mean that the store is damaged.
+        self.not_damage: set[str] = set()
         self.before_read: Callable[[], None] = lambda: None
         self._listed: list[tuple[str, Callable[[File], None]]] = []
         self._origin: Origin | None = None  # the position that the checkpoint claims to have
@@ -164,7 +171,8 @@ class _Verifier:
             report.problems.append(f"{path}: the file is missing")
         headers = [header for number in logs if (header := self._header(number)) is not None]
         if len(headers) > 1 and not headers[-1].previous_end:
-            del headers[-1]  # left by a crash while a full copy was being installed
+            # Ignore a last log that a crash has left during the installation of a full copy.
+            del headers[-1]
         if headers:
             try:
                 check_last(self._directory, headers[-1], self._note)
@@ -180,7 +188,9 @@ class _Verifier:
         for index, header in enumerate(headers):
             path = layout.log_path(self._directory, header.number)
             if header.number < generation and not self._env.exists(path):
-                continue  # it was kept only for replicas, and was removed when the disk got full
+                # This log was kept only for replicas, and has been removed because the disk is
+                # full.
+                continue
             following = headers[index + 1] if index + 1 < len(headers) else None
             is_live = header.number >= generation
             self._check(
@@ -191,7 +201,8 @@ class _Verifier:
         for name in names:
             if layout.is_diverged(name):
                 self._check(f"{self._directory}/{name}", _read_diverged)
-        self.not_damage.update(report.problems[count:])  # the store never reads these files
+        # A damaged file of diverged writes does not harm the store, which never reads it.
+        self.not_damage.update(report.problems[count:])
 
     def tables(self) -> None:
         """Check the tables and blobs that run() found in the manifest, if any."""
@@ -259,7 +270,8 @@ class _Verifier:
             path = layout.blob_path(self._directory, ref.number)
             self._listed.append((path, partial(tree.check_blob, ref=ref, store_id=store_id)))
         known = {path.rpartition("/")[2] for path, _ in self._listed} | self._known
-        folder = layout.tables_path(self._directory)  # some tools copy no empty folder
+        # The tables' folder may be missing, because some tools don't copy empty folders.
+        folder = layout.tables_path(self._directory)
         names = self._env.list_dir(folder) if self._env.exists(folder) else []
         self.report.orphans += [f"{layout.TABLES}/{name}" for name in names if name not in known]
 
@@ -294,7 +306,8 @@ class _Verifier:
         if self._note is not None and self._note.log_number == header.number:
             promised = max(promised, self._note.end)
         limit = self._limits.get(header.number) if following is None else promised
-        origin = self._origin if is_live else None  # None once a log has passed its position
+        # `_origin` becomes None once the checkpoint's position has been checked against a log.
+        origin = self._origin if is_live else None
         reader = LogReader(
             file,
             header,
@@ -341,7 +354,8 @@ class _Verifier:
         try:
             return layout.size_of(self._env, path)
         except OSError:
-            return 0  # reported where the file is checked
+            # _check() reports the error when it reads the file.
+            return 0
 
 
 class _WatchedFile(FileWrapper):

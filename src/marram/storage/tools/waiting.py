@@ -34,7 +34,8 @@ def lock_backup(env: Env, path: str, check: Callable[[], None] = lambda: None) -
         try:
             return DirectoryLock.acquire(env, path, write=False)
         except Locked as error:
-            if not is_scheduled(path) or error.owner_address:  # a server does not end by itself
+            # Don't wait for a server, because it holds the lock until it is stopped.
+            if not is_scheduled(path) or error.owner_address:
                 raise
             user = f"pid {error.owner_pid}" if error.owner_pid else "another process"
             if polls * _POLL_S >= WAIT_S:
