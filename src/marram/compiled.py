@@ -5,7 +5,7 @@ reads the list). The C types of its inner loops are in a .pxd file of the same n
 interpreter never sees. So there is one source with one behaviour, and it is tested both ways. The
 exception is foundation/native/, where a .pyx is compiled and the .py is its pure-Python fallback.
 
-A module without a .pxd is here only if compiling it gains a tenth in a call that users make, or if
+A module without a .pxd is here only if compiling it makes a common call a tenth faster, or if
 no signal handler may run in it (foundation/env/uninterrupted.py).
 
 The modules use each other's C types, so either all of them run compiled or none does. They are
@@ -215,7 +215,8 @@ def outdated() -> list[str]:
     # If there is a .pyx, that is the source; the .py is only its pure-Python fallback.
     stems = [_path(module) for module in MODULES]
     sources = [stem + (".pyx" if os.path.exists(f"{stem}.pyx") else ".py") for stem in stems]
-    for folder in {os.path.dirname(stem) for stem in stems}:  # a .pxd need not be a module's
+    # Search the folders, because some .pxd files have no module of the same name.
+    for folder in {os.path.dirname(stem) for stem in stems}:
         sources += [f"{folder}{os.sep}{name}" for name in os.listdir(folder) if name[-4:] == ".pxd"]
     built_s = os.path.getmtime(_built.__file__ or "")
     changed = [path for path in sources if os.path.getmtime(path) > built_s]
@@ -227,7 +228,8 @@ class _Release:
 
     def __init__(self) -> None:
         self._file = _path("marram.version") + ".py"
-        self._stamp = self._present_stamp()  # None if marram is in an archive, or has no sources
+        # The stamp is None if marram runs from a zip archive, or has no source files.
+        self._stamp = self._present_stamp()
         self._text = self._stamp and self._present_text()
 
     def check(self, module: str) -> None:
@@ -278,7 +280,7 @@ class _Finder:
         stem = _path(name)
         source, package = f"{stem}.py", f"{stem}{os.sep}__init__.py"
         if _library is not None and name in _COMPILED:
-            # Without has_location, which would have Python work out the path of a .pyc file.
+            # Leave has_location unset, or Python would compute the path of a .pyc file.
             return ModuleSpec(name, _LibraryLoader(name, source), origin=source)
         if os.access(source, os.F_OK):
             spec = ModuleSpec(name, SourceFileLoader(name, source), origin=source)
@@ -286,7 +288,9 @@ class _Finder:
             spec = ModuleSpec(name, SourceFileLoader(name, package), origin=package)
             spec.submodule_search_locations = [stem]
         else:
-            return alias_spec(name)  # None if there is no such module, or marram is in an archive
+            # Try the aliases of moved modules. Any other name, as in a zip archive, is left to
+            # Python's own finders.
+            return alias_spec(name)
         spec.has_location = True
         return spec
 
@@ -311,7 +315,8 @@ def _checked_library() -> ModuleType | None:
     if _built is None:
         why = "MARRAM_PURE is set" if _switch("MARRAM_PURE") else "nothing was compiled"
     elif missing := _COMPILED.difference(_built.names().split()):
-        why = f"not built: {', '.join(sorted(missing))}"  # in a checkout that has moved on
+        # A checkout has gained compiled modules since its last build.
+        why = f"not built: {', '.join(sorted(missing))}"
     elif changed := outdated():
         others = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
         why = f"changed since the last build: {changed[0]}{others}"

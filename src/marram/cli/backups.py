@@ -204,18 +204,20 @@ def _copy(directory: str, target: str) -> Position:
         from marram.shared.backups import expecting_backup
 
         with expecting_backup(directory, target):
-            return db.backup(target)  # an owner accepts an absolute path
+            # Unlike a remote server, the owner of a shared directory accepts an absolute path.
+            return db.backup(target)
 
 
 def _open(directory: str) -> Store:
-    """Open a closed store for a backup. It keeps all its log, which other backups may lack."""
+    """Open a closed store for a backup. No log is dropped, because other backups may need it."""
     from marram.foundation.env import posix_env
     from marram.foundation.options import Options
     from marram.storage.store.opening import open_store
 
     store = open_store(directory, posix_env(), Options(create=False), "marram backup")
     if not store.expiry.is_leading:
-        # A node's or a replica's clock must stand: its leader may have gone on since the stop.
+        # Keep the clock of a stopped node or replica from advancing. Its leader may have taken
+        # writes since, so the backup must not claim to cover later times.
         store.follow()
     return store
 
@@ -279,7 +281,7 @@ def _listed(root: str) -> list[_Row]:
 
 
 def _list_archive(archive: Archive, as_json: bool) -> None:
-    """List what can be restored. Then raises Corruption if the newest state cannot."""
+    """Print the restorable ranges. Then raise Corruption if the newest state is not restorable."""
     from marram.storage.bucket.copies import check_copy
 
     listed = archive.copies()

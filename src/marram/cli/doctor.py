@@ -4,10 +4,10 @@ A server's figures come from INFO (server/control/info.py). A directory is inspe
 opening the store (storage/tools/machine.py). If programs share it, its owner is asked like a
 server.
 
-A server reports the problems that it has now (server/node/reports/problems.py). The checks here add
-the trouble that is still to come, and stand in for a server of the last release, which reports
-none. Each is a function of the figures that returns a Finding, or None, also if its figures are
-missing.
+A server reports the problems that it has now (server/node/reports/problems.py). The checks here
+predict future problems, and also cover older servers that report no problems. Each check takes the
+statistics (Figures), and returns a Finding. It returns None if all is well, or if its statistics
+are missing.
 
 Findings are printed worst first, and among equals the oldest first, because that often causes the
 others. Notes, and advice such as on a setting that only costs speed, do not change the exit code.
@@ -46,9 +46,12 @@ _GIB: Final = 1 << 30
 _SLOW_SYNC_US: Final = 20_000
 _DAY_S: Final = 24 * 3600
 _TRIES: Final = 5
-_UNFINISHED_CHECKPOINTS: Final = 3  # each leaves one more log
-_DEEP_LEVEL0: Final = 12  # three times what makes a compaction due
-_LONG_LOG_BYTES: Final = 256 << 20  # twice what makes a checkpoint due by default, on either engine
+# A backlog is reported from this many unfinished checkpoints on. Each leaves one more log.
+_UNFINISHED_CHECKPOINTS: Final = 3
+# This is three times the depth of level 0 that triggers a compaction.
+_DEEP_LEVEL0: Final = 12
+# This is twice the size of log that triggers a checkpoint by default, on either engine.
+_LONG_LOG_BYTES: Final = 256 << 20
 
 Figures = dict[str, dict[str, Any]]
 """INFO's fields by section. The section "cluster" also has the reply of CLUSTER STATUS, and
@@ -99,7 +102,8 @@ def damage(figures: Figures) -> Finding | None:
     if not problems:
         return None
     advice = "check the disk, then `marram restore` a backup, or copy the data of a replica"
-    if figures["cluster"].get("cluster_enabled"):  # a restored node would have forgotten its votes
+    # Don't advise a restore for a node of a cluster, because it would forget its votes.
+    if figures["cluster"].get("cluster_enabled"):
         advice = (
             "check the disk, start a new node with an empty directory, `marram cluster replace`"
         )
@@ -140,7 +144,8 @@ def backlog(figures: Figures) -> Finding | None:
     unfinished = own.get("log_number", 0) - own.get("generation", 0)
     log_bytes, depth = own.get("log_bytes", 0), figures["lsm"].get("level0_depth", 0)
     replayed = f"an opening replays {size_text(log_bytes)} of log"
-    if own.get("checkpoint_last_error"):  # unreclaimed_log() has the cause
+    # unreclaimed_log() reports failing checkpoints, together with their cause.
+    if own.get("checkpoint_last_error"):
         return None
     if unfinished >= _UNFINISHED_CHECKPOINTS:
         problem = f"the last {unfinished} checkpoints were not finished, and {replayed}"
@@ -220,7 +225,8 @@ def old_backup(figures: Figures) -> Finding | None:
             "fix the cause; the server will retry",
         )
     age_s = figures["server"]["server_time_usec"] // 1_000_000 - last_s
-    # Where the backups are another server's job, this one's notes say what they lack.
+    # Skip replicas and followers, whose primary makes the backups. Such a server reports a lack of
+    # backups in its own notes.
     if not last_s or age_s <= 2 * every_s + 600 or figures["replication"]["role"] != "master":
         return None
     return Finding(
@@ -315,7 +321,8 @@ def lagging_replica(figures: Figures) -> Finding | None:
 
     info = figures["replication"]
     is_alone = info.get("link_state", "connected") != "connected"
-    if is_alone and not figures["cluster"].get("cluster_enabled"):  # a shard elects its leader
+    # Skip the nodes of a cluster, because their shard elects a new leader by itself.
+    if is_alone and not figures["cluster"].get("cluster_enabled"):
         return Finding(
             Level.NOW,
             "replica alone",
@@ -499,7 +506,7 @@ _NAMES: Final = {
     "store_failed": "failed store",
     "upstream_down": "replica alone",
 }
-"""The reasons of a server's problems that a check has another name for."""
+"""Maps the reason of a server's problem to the name of the check that finds the same problem."""
 
 
 def examine(figures: Figures) -> list[Finding]:
@@ -600,9 +607,10 @@ def _of_server(target: Target) -> Figures:
 def _examine_others(
     server: Target, shard: dict[str, Any], asked: str | None, known: list[Finding]
 ) -> list[Finding]:
-    """Return what the checks find at a shard's nodes. What several have alike is listed once.
+    """Run the checks at a shard's other nodes. A finding that several share is listed once.
 
-    asked: the id of the node whose findings are `known`, with the problems of the whole cluster.
+    asked: the id of the node that was already examined.
+    known: that node's findings, which include the problems of the whole cluster.
     """
     from marram.api.client.figures import info_sections
     from marram.cli.cluster.status import addresses, ask, target_at
@@ -610,10 +618,12 @@ def _examine_others(
     nodes: dict[str, Figures] = {}
     others = [node for node in shard["members"] if node["node"] != asked]
     for address in addresses(node for node in others if node["connected"]):
-        with suppress(Error):  # the cluster's status names the nodes that cannot be asked
+        # Skip an unreachable node, because the cluster's status already reports it.
+        with suppress(Error):
             nodes[address] = info_sections(ask(target_at(server, address), b"INFO", b"everything"))
     is_own = others != shard["members"]
-    # The backups of one node are enough. In its own shard, the asked node says if it makes none.
+    # One node's backups are enough for a shard. In the shard of `asked`, a lack of backups is
+    # already among the known findings.
     needs_backup = not (is_own or any(f["marram"].get("backup_interval") for f in nodes.values()))
     seen = {each.problem for each in known if is_own}
     found = []
@@ -628,11 +638,12 @@ def _examine_others(
 
 
 def _of_owner(target: Target) -> Figures:
-    """Ask the owner of a shared directory for its figures, and have it verify every byte."""
+    """Ask the owner of a shared directory for its statistics, and have it verify every byte."""
     with connect_to_owner(target) as owner:
         figures = _of_server(target)
         figures.setdefault("machine", {})["problems"] = owner.verify().problems
-    if not figures["marram"].get("backup_interval"):  # an owner can't schedule backups
+    # A background owner cannot schedule backups, so avoid the finding "no backup".
+    if not figures["marram"].get("backup_interval"):
         figures["marram"].pop("backup_interval", None)
     return figures
 
@@ -664,7 +675,8 @@ def _of_directory(directory: str) -> Figures:
     if not env.exists(directory) or not is_store(env, directory):
         raise NotAStore(f"{directory} holds no store")
     machine = figures(env, directory)
-    for name in ("swapped_bytes", "resident_bytes", "files_limit"):  # these are about this process
+    # Drop the statistics that describe the doctor's own process.
+    for name in ("swapped_bytes", "resident_bytes", "files_limit"):
         machine.pop(name, None)
     own: dict[str, Any] = {"clock_ahead_ms": read_ahead(env, directory)}
     own |= _of_generation(env, directory)
@@ -695,7 +707,9 @@ def _of_generation(env: Env, directory: str) -> dict[str, int]:
     generation = layout.read_version(env, directory)
     logs = [n for n in layout.numbered(env.list_dir(directory))["logfile"] if n >= generation]
     own = {"generation": generation, "log_number": max(logs, default=generation)}
-    with suppress(FileNotFoundError):  # the store is in use, or verifying it reports that
+    # A file may be missing because a running store has just removed it. Otherwise the verification
+    # reports it.
+    with suppress(FileNotFoundError):
         own["data_bytes"] = os.path.getsize(layout.checkpoint_path(directory, generation))
         own["log_bytes"] = sum(os.path.getsize(layout.log_path(directory, n)) for n in logs)
     return own
@@ -703,7 +717,9 @@ def _of_generation(env: Env, directory: str) -> dict[str, int]:
 
 def _sync_us(env: Env, directory: str) -> int:
     """Measure the mean time of a 4 KiB write and its sync in the directory, in microseconds."""
-    path = f"{directory}/{layout.NEW_CLOCK}"  # if this process dies, the next open removes the file
+    # Use the name of a temporary file of the store, so that the next open removes it if this
+    # process dies.
+    path = f"{directory}/{layout.NEW_CLOCK}"
     file = env.open(path, write=True, create=True)
     try:
         started_ns = env.monotonic_ns()

@@ -161,7 +161,7 @@ def verify(location: Location, as_json: bool, key_file: str, pause_ms: int) -> i
 
 
 def _verify_shard(shard: Shard, pause_ms: int, *, is_quiet: bool) -> dict[str, object]:
-    """Return the fields of --json: the leader's figures, with the problems of all nodes."""
+    """Return the fields of --json: the leader's report, with the problems of all nodes."""
     from marram.cli.cluster.each_node import compare_data, verify_node
 
     reports = {name: verify_node(node) for name, node in shard.nodes.items()}

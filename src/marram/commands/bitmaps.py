@@ -64,7 +64,8 @@ def bitcount(reader: KeyspaceReader, args: Args) -> Reply:
     """BITCOUNT key [start end [BYTE | BIT]]."""
     value = reader.string(args[1])
     if value is None:
-        return 0  # before the range is validated, as in Redis
+        # As in Redis, a missing key is answered before the range is validated.
+        return 0
     if len(args) == 2:
         return _ones(value, 0, len(value) * 8)
     if len(args) not in (4, 5):
@@ -85,7 +86,8 @@ def bitpos(reader: KeyspaceReader, args: Args) -> Reply:
         raise CommandError("ERR The bit argument must be 1 or 0.")
     value = reader.string(args[1])
     if value is None:
-        return -1 if bit else 0  # before the range is validated, as in Redis
+        # As in Redis, a missing key is answered before the range is validated.
+        return -1 if bit else 0
     if len(args) > 6:
         raise CommandError(SYNTAX)
     start = integer(args[3]) if len(args) > 3 else 0

@@ -23,15 +23,16 @@ Attempt = Callable[[KeyspaceReader, Args], Reply | Batch]
 """Tries some of a blocking command's keys. A null reply means that there is nothing yet."""
 
 ANY_TYPE: Final = -1
-"""The type that a step of a queue or a lock awaits: its key need not even exist."""
+"""The Awaited.type of a queue's or a lock's STEP. Its key may have any type, or be missing."""
 
 
 class Awaited(NamedTuple):
-    """What a blocking command waits for: something to take from the first key that has it."""
+    """What a blocking command waits for. It is served by the first of `keys` that has data."""
 
     keys: Args
     type: int  # the type that the key's value must have (foundation/coding/entry.py)
-    attempt: Callable[[KeyspaceReader, Args], Reply | Batch | Wait]  # an Attempt, or a step's
+    # This is an Attempt, except that the attempt of a STEP may also return Wait.
+    attempt: Callable[[KeyspaceReader, Args], Reply | Batch | Wait]
     group: bytes = b""  # the consumer group of an XREADGROUP
 
 
@@ -52,7 +53,7 @@ class BlockingContext(Protocol):
         ...
 
     def wait_for(self, awaited: Awaited, timeout: bytes) -> object:
-        """Return the attempt's reply, or the server's Deferred for it if no key has something yet.
+        """Return the attempt's reply, or a Deferred reply if none of the keys has data yet.
 
         It never waits in a transaction. timeout: seconds, as sent. Raises CommandError.
         """

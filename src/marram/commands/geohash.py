@@ -109,7 +109,7 @@ def _edges(index: int, steps: int, most: float) -> tuple[float, float]:
 
 
 def _cell_at(point: Point, steps: int, latitude_max: float = LATITUDE_MAX) -> _Cell:
-    """The cell that contains a point. One exactly on the east or north edge is in an extra cell."""
+    """The cell that contains a point. The map's east and north edges lie in extra cells."""
     column = (point.longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX)
     row = (point.latitude + latitude_max) / (2 * latitude_max)
     return _Cell(int(column * (1 << steps)), int(row * (1 << steps)), steps)
@@ -173,7 +173,8 @@ def ranges(shape: Shape) -> Iterator[tuple[int, int]]:
         ):
             continue
         neighbour = cell.moved(columns, rows)
-        if neighbour != before:  # where there are two columns, both sides are the same
+        # On a map of two columns or rows, opposite neighbours are the same cell.
+        if neighbour != before:
             yield _range(neighbour)
         before = neighbour
 
@@ -198,7 +199,8 @@ def _steps_for(shape: Shape) -> int:
         reach_m *= 2
         steps += 1
     latitude = abs(shape.center.latitude)
-    steps -= (latitude > 66) + (latitude > 80)  # cells are narrow there
+    # Cells are narrow near the poles, so use larger cells there.
+    steps -= (latitude > 66) + (latitude > 80)
     return max(1, min(steps, _STEPS))
 
 
@@ -208,7 +210,8 @@ def _bounds(shape: Shape) -> tuple[Point, Point]:
     height_m = shape.unit_m * (shape.height / share)
     width_m = shape.unit_m * (shape.width / share)
     up = height_m / _EARTH_RADIUS_M / _DEGREE
-    nearest = latitude - up if latitude < 0 else latitude + up  # to a pole: it is widest there
+    # The shape spans the most degrees of longitude at its edge that is nearest to a pole.
+    nearest = latitude - up if latitude < 0 else latitude + up
     aside = width_m / _EARTH_RADIUS_M / cos(radians(nearest)) / _DEGREE
     return Point(longitude - aside, latitude - up), Point(longitude + aside, latitude + up)
 

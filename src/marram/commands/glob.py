@@ -42,7 +42,8 @@ _DASH: Final = ord("-")
 _FIRST_STEP: Final = 64
 
 _ALL: Final = (1 << 256) - 1
-_ONLY: Final = tuple(1 << byte for byte in range(256))  # shared, so that a long pattern stays small
+# Patterns share these masks of single bytes, so that a long pattern needs little memory.
+_ONLY: Final = tuple(1 << byte for byte in range(256))
 
 Part = bytes | tuple[int, ...]
 """The text between two stars: literal bytes, or for each position a bit mask of allowed bytes."""
@@ -101,7 +102,7 @@ class Glob:
 
 
 def _parse(pattern: bytes) -> list[Part]:
-    """The parts between the stars; there is one more of them than runs of stars."""
+    """Split a pattern at each run of stars. The first and the last part may be empty."""
     parts: list[Part] = []
     plain: list[bytes] = []
     sets: list[int] | None = None

@@ -39,7 +39,10 @@ def _set_at(reader: KeyspaceReader, key: bytes) -> SortedSet | Set:
 
 
 def _pairs(set_: SortedSet | Set, members: list[bytes] | None) -> list[Pair]:
-    """These members of a set, or all for None, with their scores. A plain set's are all 1."""
+    """Return (score, member) for `members`, or for all members if that is None.
+
+    Every member of a plain set has the score 1.
+    """
     if isinstance(set_, Set):
         return [(1.0, member) for member in (set_.names() if members is None else members)]
     if members is None:
@@ -98,7 +101,9 @@ def _join(
     for weight, set_ in sorted(zip(weights, sets, strict=True), key=lambda part: part[1].count()):
         for score, member in _pairs(set_, common):
             before, weighted = found.get(member), score * weight
-            if before is None or kind == "zunion":  # ZINTER lets inf * 0 spoil the sum, as in Redis
+            # inf * 0 is NaN, which counts as 0. As in Redis, ZINTER converts it only for the first
+            # set, so a later NaN makes the whole sum 0.
+            if before is None or kind == "zunion":
                 weighted = _number(weighted)
             if before is None:
                 found[member] = weighted

@@ -312,7 +312,8 @@ def _streams_keys(args: Args) -> list[int]:
 def _read_or_wait(reader: KeyspaceReader, wanted: _Read, attempt: Attempt) -> Reply | Batch:
     reply = attempt(reader, wanted.keys)
     if reply is NULL_ARRAY and wanted.block_ms >= 0:
-        firsts: dict[bytes, bytes] = {}  # a stream given twice is waited for once
+        # If a stream is given twice, wait for it only once, with its first id.
+        firsts: dict[bytes, bytes] = {}
         for key, id_ in zip(wanted.keys, wanted.ids, strict=True):
             firsts.setdefault(key, id_)
         wanted.keys, wanted.ids = list(firsts), list(firsts.values())
@@ -359,13 +360,15 @@ def xreadgroup(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     def attempt(reader: KeyspaceReader, keys: Args) -> Reply | Batch:
         found: list[tuple[bytes, Reply]] = []
         changes: list[Change] = []
-        reached: dict[bytes, tuple[bytes, int]] = {}  # progress by key; one may be given twice
+        # Track the group's progress in each stream, because a key may be given twice.
+        reached: dict[bytes, tuple[bytes, int]] = {}
         for key, text in zip(wanted.keys, wanted.ids, strict=True):
             if key not in keys:
                 continue
             stream = stream_at(reader, key)
             group = None if stream is None else stream.groups.get(wanted.group)
-            if stream is None or group is None:  # it was deleted while the client was blocked
+            if stream is None or group is None:
+                # The stream or the group was deleted while the client was blocked.
                 raise CommandError(_GROUP_DELETED)
             ops: list[bytes] = []
             if text != b">":
@@ -421,7 +424,9 @@ def _delivery_changes(
             ops = [seen, *ops]
         else:
             changes.append(stream_edit(reader, key, [seen]))
-    if ops:  # takes_away selects Events.removed, which is empty for these commands: no event
+    if ops:
+        # takes_away suppresses the notification: it selects Events.removed, which these commands
+        # leave empty.
         changes.append(stream_edit(reader, key, ops, takes_away=True))
     return changes
 
@@ -544,7 +549,7 @@ def _idle_ms(delivery: Delivery, now_ms: int) -> int:
 
 
 def _is_due(stream: Stream, group: Group, id_: bytes, now_ms: int, least_ms: int) -> bool:
-    """Whether a pending entry has been idle for so long, or was deleted from the stream."""
+    """Whether a pending entry has been idle for `least_ms`, or was deleted from the stream."""
     return _idle_ms(group.pending[id_], now_ms) >= least_ms or stream.get(id_) is None
 
 
@@ -629,7 +634,8 @@ def xautoclaim(reader: KeyspaceReader, args: Args) -> Batch:
 
 _row: Final = partial(row, "stream", since="5.0.0")
 _TRIM: Final = "(MAXLEN|MINID) [=|~] threshold [LIMIT count]"
-_NEW_CONSUMER: Final = Events(added="xgroup-createconsumer")  # reading and claiming have no event
+# Reading and claiming cause a keyspace notification only if they create a consumer.
+_NEW_CONSUMER: Final = Events(added="xgroup-createconsumer")
 
 
 def _streams_specs(index: int) -> tuple[KeySpec, ...]:

@@ -252,7 +252,8 @@ def getex(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     key = args[1]
     entry = string_entry(reader, key)
     if entry is None:
-        return None  # before the time is validated, as in Redis
+        # As in Redis, a missing key is answered before the time is validated.
+        return None
     if expiry == b"PERSIST" and entry.deadline_ms:
         return Batch(entry.value, [expire(reader.keyspace, key, 0)])
     if expiry in UNITS:
@@ -307,13 +308,14 @@ def _set_access(args: Args) -> list[str]:
     """SET reads its key only with the option GET."""
     try:
         reads = _set_options(args).get
-    except CommandError:  # as in Redis, NOPERM comes before the syntax error
+    except CommandError:
+        # As in Redis, NOPERM comes before a syntax error, so guess the access from the words.
         reads = b"GET" in [word.upper() for word in args[3:]]
     return ["RW access update" if reads else "OW update"]
 
 
 def _set_events(args: Args) -> Events:
-    """The events of SET. A deadline that is only kept causes none."""
+    """The notifications of SET. With KEEPTTL, it sends no "expire" event."""
     return Events(added="set", expire=b"KEEPTTL" not in [word.upper() for word in args[3:]])
 
 

@@ -33,7 +33,11 @@ from marram.storage.tools.verify import Report
 
 
 class Shard(NamedTuple):
-    """nodes: those that answer, by name, the leader first. unreached: a sentence for each other."""
+    """The nodes of one shard.
+
+    nodes: the reachable nodes by name, the leader first.
+    unreached: a warning for each unreachable node.
+    """
 
     id: str
     nodes: dict[str, Target]
@@ -41,7 +45,7 @@ class Shard(NamedTuple):
 
 
 def shards_at(location: Location) -> list[Shard]:
-    """Return the shards of the cluster there; [] if it is no cluster. Raises ConnectionLost."""
+    """Return the shards of the cluster at `location`; [] for no cluster. Raises ConnectionLost."""
     if location.address is None or is_foreign(location.address):
         return []
     try:
@@ -51,7 +55,9 @@ def shards_at(location: Location) -> list[Shard]:
             click.echo(f"Warning: of a cluster, only leaders are visited: {error}", err=True)
         return []
     shards = [_reach(server, shard) for shard in (own, *others)]
-    if not shards[0].nodes:  # as behind a forwarded port
+    if not shards[0].nodes:
+        # The nodes' own addresses are unreachable, as behind a forwarded port. Use the address that
+        # the user gave.
         shards[0].nodes[f"the server at {server.address}"] = server
     if lost := [shard.id for shard in shards if not shard.nodes]:
         raise ConnectionLost(f"no node of shard {lost[0]} answers; see `marram cluster status`")
@@ -81,7 +87,7 @@ def verify_node(node: Target) -> Report:
 
 
 def compare_data(nodes: dict[str, Target], pause_ms: int) -> tuple[list[list[str]], dict[str, str]]:
-    """Return the names of the nodes, grouped by equal data; and why each other was not compared.
+    """Return the nodes' names in groups with equal data, and a reason for each skipped node.
 
     pause_ms: how long the first node, which is the leader, pauses its writes. With 0, the first
     node that has a digest sets the position and the time for the others.
@@ -107,11 +113,12 @@ def compare_data(nodes: dict[str, Target], pause_ms: int) -> tuple[list[list[str
 def _begin_digests(
     nodes: dict[str, Target], pause_ms: int, stack: ExitStack
 ) -> dict[str, Callable[[], list[bytes]]]:
-    """Pause the writes, and ask all nodes at once. Each function waits for one node's digest.
+    """Pause the writes, and ask all nodes for their digests at once.
 
+    Returns a function for each node, which waits for that node's digest.
     stack: closes the connections. Raises Error.
     """
-    # Log in first, which can take longer than the pause.
+    # Log in before the pause begins, because logging in can take longer than the pause.
     connections = {name: stack.enter_context(connected(node)) for name, node in nodes.items()}
     mark, time_ms = _pause(next(iter(connections.values())), pause_ms)
     call = calls.digest_on_arrival(mark, time_ms, pause_ms)

@@ -73,7 +73,7 @@ def _leaders(server: Target) -> dict[str, Target]:
 
 
 def _own_claims(leader: Target) -> tuple[list[list[int]], list[Claim]]:
-    """Return a shard's slots and their versions. What it knows of other slots may be stale."""
+    """Return a shard's own slots and their versions, without its possibly stale view of others."""
     report = status_of(leader)
     shard, known = report["groups"][0], map_in(report)
     ids = known.ids_of(bytes.fromhex(shard["id"]))

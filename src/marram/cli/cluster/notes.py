@@ -45,7 +45,7 @@ _OWN: Final = (
     "backup_fails",
     "node_not_following",
 )
-"""The problems that a follower may have itself, while its leader sees none."""
+"""The problems of a follower that its leader cannot see."""
 _LIMITS: Final = (
     b"maxmemory",
     b"maxmemory-policy",
@@ -76,7 +76,7 @@ class Answers(NamedTuple):
 
 
 def status_with_notes(server: Target) -> Json:
-    """ask_status(), completed by what only each node itself knows. Raises as that does."""
+    """Like ask_status(), but add the problems and notes that each node reports about itself."""
     found = ask_status(server)
     problems, notes = list(found["details"]), list(found.get("notes", []))
     for shard in found["groups"]:
@@ -101,7 +101,7 @@ def status_with_notes(server: Target) -> Json:
 
 
 def _unseen_by_leader(member: Json, its: list[Json], known: list[Json]) -> Iterator[Json]:
-    """Those of a node's problems that would otherwise show only when the leader fails."""
+    """Yield a node's problems that its leader does not report, but that matter in a failover."""
     for each in its:
         if each["node"] == member["node"] and each["reason"] in _OWN:
             yield each
@@ -163,7 +163,7 @@ def _distinct(findings: list[Json]) -> list[Json]:
 
 
 def _of_users(first: Answers, *others: Answers) -> Iterator[Json]:
-    """Between shards, users that differ are a problem (status.py)."""
+    """Yield a note if the servers' users differ. status.py compares the users between shards."""
     if names := {name for other in others for name in differing(first.users, other.users)}:
         alike = ", ".join(each.name for each in (first, *others) if each.users == first.users)
         rest = ", ".join(each.name for each in others if each.users != first.users)
@@ -176,7 +176,7 @@ def _of_users(first: Answers, *others: Answers) -> Iterator[Json]:
 
 
 def _of_limits(*servers: Answers) -> Iterator[Json]:
-    """A failover would change which writes are refused and how, or which keys are evicted."""
+    """Yield a note for each limit that differs, because a failover would change that limit."""
     for name in sorted({n for each in servers for n in differing(servers[0].limits, each.limits)}):
         values = ", ".join(f"{each.limits.get(name)} on {each.name}" for each in servers)
         advice = "Give all the same options: `CONFIG SET` changes only one server, until it stops"
@@ -184,7 +184,10 @@ def _of_limits(*servers: Answers) -> Iterator[Json]:
 
 
 def _of_clocks(first: Answers, *others: Answers) -> Iterator[Json]:
-    """The servers were asked one after another, which may explain a part of the difference."""
+    """Yield a note for each clock that differs from the first server's.
+
+    The servers were asked one after another, so the time between the requests is tolerated.
+    """
     for other in others:
         own, theirs = (each.info["server"]["server_time_usec"] / 1e6 for each in (first, other))
         if abs(theirs - own) > _CLOCKS_APART_S + other.answered_s - first.asked_s:
@@ -198,4 +201,4 @@ def _of_clocks(first: Answers, *others: Answers) -> Iterator[Json]:
 
 
 _COMPARISONS: Final = (_of_users, _of_limits, _of_clocks)
-"""Each gets the answers of one shard's nodes, with the leader's first, and yields notes."""
+"""Each function gets the answers of one shard's nodes, the leader first, and yields notes."""

@@ -23,7 +23,8 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else it is inlined
+# Compiled code gets an inline C version of this function instead.
+if not cython.compiled:
     from marram.foundation.coding.raw import triple
 
 MAX_MS: Final = 2**63 - 1
@@ -34,7 +35,7 @@ TYPE_STRING = 0
 """The type of byte strings. collections.py and streams.py have the others. No number is reused."""
 
 LARGE_COLLECTION_BYTES: Final = knob("coding.entry.large_collection_bytes", 128 * 1024)
-"""A collection whose bytes are this long is large. Decoding it takes some milliseconds."""
+"""A collection counts as large from this encoded size on. Decoding it takes milliseconds."""
 
 _ZEROS = bytes(64 * 1024)
 _PAUSE_BYTES: Final = 16 * 1024
@@ -69,7 +70,7 @@ Stored = bytes | Entry
 
 
 def stored(value: bytes, deadline_ms: int, type_: int) -> Stored:
-    """The cheapest form that can carry all three: bytes if possible, otherwise an Entry."""
+    """Return the form to store: plain bytes for a string without a deadline, or else an Entry."""
     if deadline_ms or type_ != TYPE_STRING:
         return triple(Entry, value, deadline_ms, type_)  # type: ignore[no-any-return]
     return value
@@ -110,7 +111,8 @@ def flat_values(values: Iterable[Any], pause: Pause | None) -> list[bytes]:
         parts = []
         for part in value.parts():
             parts.append(part)
-            unpaused += len(part) or _PAUSE_BYTES  # an empty part stands for other work
+            # A collection yields an empty part after work without output, so pause then too.
+            unpaused += len(part) or _PAUSE_BYTES
             if pause is not None and unpaused >= _PAUSE_BYTES:
                 pause()
                 unpaused = 0
@@ -119,7 +121,7 @@ def flat_values(values: Iterable[Any], pause: Pause | None) -> list[bytes]:
 
 
 def is_large(entry: Stored | None) -> bool:
-    """Whether it is a collection, live or not, that takes long to encode and to decode."""
+    """Whether the entry is a large collection, which takes long to encode or decode."""
     return (
         type(entry) is Entry
         and entry.type != TYPE_STRING
@@ -167,9 +169,11 @@ def patched(entry: Stored | None, offset: int, data: bytes) -> Stored:
     value, deadline_ms = b"", 0
     if entry is not None:
         value, deadline_ms = entry_of(entry)[:2]
-    before = memoryview(value)  # slices of bytes would copy a large string twice
+    # Slice a memoryview, because slicing bytes would copy a large string twice.
+    before = memoryview(value)
     zeros, rest = divmod(max(0, offset - len(value)), len(_ZEROS))
-    gap = [_ZEROS] * zeros  # so that a long gap takes no memory beyond that of the result
+    # Repeat one block of zeros, so that a long gap needs no memory besides the result.
+    gap = [_ZEROS] * zeros
     parts: list[bytes | memoryview] = [
         before[:offset],
         *gap,

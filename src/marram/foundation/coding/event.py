@@ -61,11 +61,12 @@ MOVED_KEY: Final = b"moved"
 GIVEN_KEY: Final = b"given"
 """The key that records the shard to which slots were last given: its id, in hex."""
 TAKEN_KEY: Final = b"taken"
-"""The key that records the shard that slots were last taken from, a position in it, the slots."""
+"""The key that records the last import of slots: the source shard, its position, and the slots."""
 WITHIN_KEY: Final = b"within"
 """The key that begins a batch of range deletions in a shard that owns only some of the slots."""
 
-_ALL: Final = b"*"  # in place of the value of WITHIN_KEY, for a batch without it
+# _within() returns this for a batch without WITHIN_KEY, whose deletions cover all slots.
+_ALL: Final = b"*"
 _PLACE: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})(?:\.([0-9]{1,9}))?", re.ASCII)
 
 
@@ -217,9 +218,12 @@ def events_of(
     epoch, sequence, seen, _ = place
     if changes and changes[0][1:3] == (OWN_KEYSPACE, MOVED_KEY):  # a migration is not a change
         return
-    before: Event | None = None  # its position depends on whether another one follows
+    # Each event is held back in `before`, because its position depends on whether another event of
+    # the batch follows.
+    before: Event | None = None
     behind = 0  # the number of changes up to and including `before`
-    within: bytes | None = None  # found at the first range deletion
+    # The slots of the range deletions are looked up only when the first one occurs.
+    within: bytes | None = None
     for at in range(seen, len(changes)):
         kind, where, key, value, number, flag = changes[at]
         if kind == SWAP and where != number and keyspace in (where, number):

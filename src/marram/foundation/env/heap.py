@@ -1,4 +1,4 @@
-"""Giving the memory that malloc() holds free back to the kernel. Only glibc needs that.
+"""Returns the unused memory of malloc() to the kernel. Only glibc needs that.
 
 Threading: any thread.
 """

@@ -36,11 +36,12 @@ KEY_BYTES: Final = 160
 Compiled it is 40; 35 were measured with a million keys of 16 bytes and values of 100."""
 
 INLINE_BYTES: Final = 1024
-"""Compiled, a value of this size or more stays a separate object. copies() stops at such a one."""
+"""Compiled, a value of this size or more stays a separate object, at which copies() stops."""
 
 _SIZES = struct.Struct("<II")
 _TYPES = 16
-_BLOCK_KEYS = 1024  # the most keys that the fallback shifts to insert one
+# The fallback splits a block above this many keys, which limits the cost of an insert.
+_BLOCK_KEYS = 1024
 
 
 class Packed:
@@ -72,10 +73,10 @@ class Packed:
         self.count = self.data_bytes = 0
 
     def retire(self) -> None:
-        """Have a large map freed in slices (freeing.py) after its last reference.
+        """Arrange for a large map to be freed in slices (freeing.py) when it is dropped.
 
-        Compiled, every map is freed so. The fallback needs a finalizer, in which a program would
-        lose a KeyboardInterrupt. So it has one only in a server, and only after this call.
+        The compiled map always does that. The fallback needs a finalizer, which would swallow a
+        program's KeyboardInterrupt. So it registers the finalizer only in a server.
         """
         if len(self._stored) > _BLOCK_KEYS and BACKLOG.freers:
             slices = _emptying(self._order, self._stored, self._hidden, self._due)
@@ -161,8 +162,8 @@ class Packed:
         """put() each of keys[at:], stopping at the first value that is not bytes.
 
         Returns the index at which it stopped. Hot: compiled, new keys are sorted before they enter
-        the tree, so that adjacent keys are inserted together. Those of a large batch wait for the
-        next batches, unless a call needs the order.
+        the tree, so that adjacent keys are inserted together. After a large batch, sorting is
+        deferred to include the next batches, until a call needs the order.
         """
         while at < len(keys) and type(values[at]) is bytes:
             self.put(keys[at], values[at])
@@ -192,7 +193,9 @@ class Packed:
         """Remove a key, if it exists."""
         self._count(key, -1)
         if key in self._stored:
-            self._order.remove(key)  # first, because keys() counts the tombstones in _stored
+            # Remove the key from `_order` first. While it is still in `_stored`, a concurrent
+            # keys() knows that it must filter out tombstones.
+            self._order.remove(key)
             del self._stored[key]
             self._hidden.discard(key)
 
@@ -392,7 +395,7 @@ class Packed:
             self._since = since
 
     def put_hidden(self, key: bytes, stored: Any, pinned: int) -> bool:
-        """put() a new or already hidden key as hidden; return False, unchanged, for any other key.
+        """Store a new or already hidden key as hidden. For any other key, only return False.
 
         pinned: the newest position that is being read. The call also returns False if hidden keys
         are visible at that position.
@@ -415,7 +418,7 @@ class Packed:
         return len(keys)
 
     def keep(self, key: bytes) -> None:
-        """Note for the next copies() that an existing key's earlier value is kept elsewhere."""
+        """Mark an existing key as having an old version, so that the next copies() checks it."""
 
     def hidden_since(self, key: bytes) -> int:
         """The first position at which a hidden key is visible; 0 if the key is not hidden."""
@@ -464,7 +467,7 @@ def _emptying(
     hidden: set[bytes],
     due: list[tuple[int, bytes]],
 ) -> Iterator[bool]:
-    """Empty the parts of a fallback, a block of keys at a time."""
+    """Empty the containers of the fallback's map, one block of keys at a time."""
     while order.blocks:
         for key in order.blocks.pop():
             del stored[key], due[-1:]
@@ -503,7 +506,8 @@ class _SortedKeys:
         del block[bisect_left(block, key)]
         if block:
             self.lasts[at] = block[-1]
-        else:  # new lists, because between() may be reading the old ones
+        else:
+            # Build new lists, because between() may be reading the old ones.
             blocks, lasts = self.blocks, self.lasts
             self.blocks, self.lasts = blocks[:at] + blocks[at + 1 :], lasts[:at] + lasts[at + 1 :]
 
@@ -519,7 +523,7 @@ class _SortedKeys:
             yield from map(block.__getitem__, reversed(places) if reverse else places)
 
     def near(self, part: float) -> bytes:
-        """Return the key at that fraction of the order; b"" if a removal has interfered."""
+        """Return the key at the fraction `part` of the order; b"" after a concurrent removal."""
         blocks = self.blocks
         ends = [0, *accumulate(map(len, blocks))]
         index = int(part * ends[-1])

@@ -50,7 +50,8 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else it is inlined
+# Compiled code gets an inline C version of this function instead.
+if not cython.compiled:
     from marram.foundation.coding.raw import first_of
 
 
@@ -94,11 +95,11 @@ class Space(Keyspace):
         return self.map.get(key)  # type: ignore[no-any-return]
 
     def get_at_hand(self, key: bytes) -> Stored | None:
-        """get(): everything is in memory."""
+        """The same as get(), because all values are in memory."""
         return self.get(key)
 
     def get_many(self, keys: Sequence[bytes]) -> list[Stored | None]:
-        """get() of each, in their order."""
+        """Return get() of each key, in the order of `keys`."""
         return [self.map.get(key) for key in keys]
 
     def keys(self, start: bytes, stop: bytes | None, limit: int, reverse: bool) -> list[bytes]:
@@ -247,7 +248,8 @@ class Space(Keyspace):
             elif entry is not None:
                 value, _, type_ = entry_of(entry)
                 if type_ != TYPE_STRING or len(value) >= LARGE_BYTES:
-                    for key in keys:  # so that the next copies() reports them as changed again
+                    # Mark the keys again, so that the next copies() also reports them as changed.
+                    for key in keys:
                         self.map.keep(key)
                     return None
             others[places[at]] = entry
@@ -256,7 +258,7 @@ class Space(Keyspace):
         return strings, count, others, resume_at
 
     def get_at(self, key: bytes, position: int) -> Stored | None:
-        """See Keyspace. Needs no lock either: a key stays hidden while a snapshot needs that."""
+        """See Keyspace. This needs no lock, because keys stay hidden while the snapshot is open."""
         entry = Keyspace.get_at(self, key, position)
         if entry is None or not self.map.hides(position):
             return entry
@@ -298,7 +300,7 @@ class Space(Keyspace):
             )
             return
         keys, values, deadlines, types = block.columns(start, stop)
-        # Not strict: a column may be missing, and then is endless zeros.
+        # A missing column stands for zeros in all rows.
         entries = list(map(stored, values, deadlines or repeat(0), types or repeat(0)))
         self.map.append_many(keys, entries)
         for key, value, type_ in zip(keys, values, types or (), strict=False):
@@ -312,7 +314,8 @@ class Space(Keyspace):
         sequence: the number of the batch; pinned: the newest live snapshot's position, or -1.
         """
         if pinned < 0 or not self._is_needed(key) or Keyspace.changed_since(self, key, pinned):
-            self.map.put(key, entry)  # the old value is not needed, or is saved already
+            # No snapshot needs the old value, or it has been saved already.
+            self.map.put(key, entry)
         elif not self.map.put_hidden(key, entry, pinned):
             self._save_version(key, sequence, pinned)
             self.map.put(key, entry)
@@ -392,7 +395,8 @@ class Space(Keyspace):
 
     def edit(self, key: bytes, type_: int, ops: bytes, sequence: int, pinned: int) -> None:
         """Change a collection's elements."""
-        live = self.map.live(key, type_, 0)  # whatever its deadline
+        # The time 0 also finds a collection that has expired.
+        live = self.map.live(key, type_, 0)
         if pinned >= 0 and not self._is_needed(key):
             pinned = -1
         before_ms = 0 if live is None else first_due_of(live, type_)
@@ -437,7 +441,8 @@ class Space(Keyspace):
     def _track_fields(self, key: bytes, first_ms: int) -> None:
         """See Hashes.expect()."""
         if self.hashes is None:
-            self.hashes = Hashes(self.map)  # not self: that would be a reference cycle
+            # Pass the map and not `self`, which would create a reference cycle.
+            self.hashes = Hashes(self.map)
         self.hashes.expect(key, first_ms)
 
     def _is_needed(self, key: bytes) -> bool:
@@ -481,7 +486,7 @@ class Space(Keyspace):
 
 
 def _flatten_if_quick(entries: list[Any]) -> bool:
-    """Replace live collections by their bytes, unless they are large together; return whether."""
+    """Replace live collections by their bytes; return False instead if they are too large."""
     places = [
         at for at, it in enumerate(entries) if type(it) is Entry and type(it.value) is not bytes
     ]
