@@ -213,6 +213,16 @@ def listpack(elements: bytes, declared: int) -> bytes:
     return as_string(struct.pack("<IH", len(elements) + 7, declared) + elements + b"\xff")
 
 
+@pytest.mark.parametrize("size", [64, 4096])
+def test_a_long_string_counts_as_one_element_of_a_listpack(size: int) -> None:
+    items = [b"a"] * size + [b"x" * size]
+    elements = b"".join(map(rdb._packed, items))
+    found = value_of(sealed(b"\x12\1\2" + listpack(elements, len(items))))
+    assert found == (LIST, made_by(LIST, op(PUSH_TAIL, items)))
+    with pytest.raises(ValueError, match="declares 2 elements, but only 1"):
+        value_of(sealed(b"\x12\1\2" + listpack(rdb._packed(items[-1]), 2)))
+
+
 @pytest.mark.parametrize("width", [2, 3])
 def test_both_encodings_of_a_listpacks_back_length_are_read(width: int) -> None:
     long = b"x" * (2 ** (7 * width) - 6)

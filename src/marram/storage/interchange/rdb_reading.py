@@ -185,13 +185,13 @@ def _from_listpack(data: bytes) -> Iterator[bytes]:
             yield b"%d" % (value - (1 << 13 if value >> 12 else 0))
             size = 2
         elif first < 0xF0:
-            count = (first & 0x0F) << 8 | reader.take(1)[0]
-            yield reader.take(count)
-            size = 2 + count
+            length = (first & 0x0F) << 8 | reader.take(1)[0]
+            yield reader.take(length)
+            size = 2 + length
         elif first == 0xF0:
-            count = int.from_bytes(reader.take(4), "little")
-            yield reader.take(count)
-            size = 5 + count
+            length = int.from_bytes(reader.take(4), "little")
+            yield reader.take(length)
+            size = 5 + length
         elif first <= 0xF4:
             width = (2, 3, 4, 8)[first - 0xF1]
             yield b"%d" % int.from_bytes(reader.take(width), "little", signed=True)
