@@ -27,7 +27,9 @@ theme:
       toggle: {icon: material/weather-sunny, name: light}
 
 plugins:
-  - search
+  - search:
+      # Punctuation ends a word too. Otherwise a search for WAL would not find "(WAL)".
+      separator: '[\s\-,:;()]+'
   - offline
 
 markdown_extensions:
