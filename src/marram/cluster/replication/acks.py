@@ -41,12 +41,16 @@ from marram.cluster.replication.quorum import EVERYTHING, reached
 class Level(IntEnum):
     """What a replica has done with a batch that it acknowledges."""
 
-    RECEIVED = 1  # applied it
-    ON_DISK = 2  # made it durable
+    RECEIVED = 1  # the replica has applied the batch
+    ON_DISK = 2  # the replica has made the batch durable
 
 
 class Verdict(NamedTuple):
-    """The outcome of a wait. replicas: how many are at the level; met: whether that is enough."""
+    """The outcome of a wait.
+
+    met: whether enough replicas have reached the ack level.
+    replicas: how many replicas have reached it.
+    """
 
     ticket: int
     met: bool
@@ -64,8 +68,8 @@ class AckRules:
     """The positions that replicas have acknowledged to one leader, and the resulting bound.
 
     need: how many replicas every write must reach before it is committed (--min-acks); 0 for none.
-    level: what they must have done with it.
-    since: a batch of the leader's own epoch (rule commit-own-epoch-first).
+    level: whether those replicas must have received the write, or have it on disk.
+    since: the sequence number of a batch of the leader's own epoch (rule commit-own-epoch-first).
     me, voters: in a shard, the leader's node id and the sets of voters; see quorum.reached().
     """
 
@@ -85,13 +89,16 @@ class AckRules:
         self._voters = voters
         self.is_bounded: bool = self._needs_others()
         """Whether a write needs another node before it is committed."""
-        self._positions: dict[bytes, tuple[int, int]] = {}  # node id: received, durable
-        self._reached = 0  # the newest position that has the level which every write needs
+        # Each replica's acknowledged (received, durable) sequence numbers, by node id.
+        self._positions: dict[bytes, tuple[int, int]] = {}
+        # The newest sequence number that has reached the ack level required of all writes.
+        self._reached = 0
         self._waits: dict[int, _Wait] = {}  # by ticket
         self._tickets = 0
-        # Heaps of tickets, so that an acknowledgement looks only at the waits that it ends: all
-        # waits by (replicas, level), those that hold a write, and those with a deadline. Tickets of
-        # waits that have ended are dropped when they come to the top.
+        # These heaps of tickets let an acknowledgement visit only the waits that it ends. `_asked`
+        # has all waits, grouped by (replicas, level); `_held` has the waits that hold a write;
+        # `_timed` has the waits with a deadline. The ticket of an ended wait is dropped lazily,
+        # when it reaches the top of a heap.
         self._asked: dict[tuple[int, Level], list[tuple[int, int]]] = {}
         self._held: list[tuple[int, int]] = []
         self._timed: list[tuple[int, int]] = []
@@ -117,7 +124,7 @@ class AckRules:
         self._positions.pop(replica, None)
 
     def set_voters(self, voters: tuple[Collection[bytes], ...], committed: int) -> None:
-        """Use new voters from now on. committed: what was committed under the old ones."""
+        """Switch to new voters. `committed` is the position committed under the old voters."""
         self._reached = max(self._reached, committed)
         self._voters = voters
         self.is_bounded = self._needs_others()
@@ -145,7 +152,7 @@ class AckRules:
 
     @property
     def awaits_disks(self) -> bool:
-        """Whether `need` or a wait asks for the disks of replicas."""
+        """Whether the server's ack level or a pending wait requires Level.ON_DISK."""
         if self.need and self.level is Level.ON_DISK:
             return True
         return any(heap and level is Level.ON_DISK for (_, level), heap in self._asked.items())
@@ -156,7 +163,10 @@ class AckRules:
         return sum(position[index] >= sequence for position in self._positions.values())
 
     def reached(self, values: Mapping[bytes, int]) -> int:
-        """The highest value that enough replicas for a commit have. A missing replica has 0."""
+        """Return the highest value that a commit quorum of replicas has reached.
+
+        values: a number for each replica, by node id. A missing replica counts as 0.
+        """
         if self._voters:
             return reached({**values, self._me: EVERYTHING}, *self._voters)
         ranked = [EVERYTHING, *sorted(values.values(), reverse=True)]
@@ -173,7 +183,7 @@ class AckRules:
         *,
         holds: bool = False,
     ) -> int | Verdict:
-        """Begin to wait until so many `replicas` have `sequence` at a level.
+        """Begin to wait until `replicas` replicas have acknowledged `sequence` at `level`.
 
         deadline_ns: on the clock that is passed to tick(); None for no limit.
         holds: keep the bound below the write meanwhile. That is possible only right after the write
@@ -189,7 +199,8 @@ class AckRules:
         ticket = self._tickets
         self._waits[ticket] = _Wait(sequence, replicas, level, deadline_ns)
         asked = self._asked.setdefault((replicas, level), [])
-        self._first(asked)  # drops the waits at the top that have ended
+        # Call _first() for its side effect: it drops ended waits from the top of the heap.
+        self._first(asked)
         heapq.heappush(asked, (sequence, ticket))
         if holds:
             heapq.heappush(self._held, (sequence, ticket))
@@ -210,7 +221,7 @@ class AckRules:
 
     @property
     def deadline_ns(self) -> int | None:
-        """When tick() has something to do."""
+        """The time at which the next wait times out; None if no wait has a deadline."""
         return self._first(self._timed)
 
     def end(self) -> list[Verdict]:
@@ -223,7 +234,7 @@ class AckRules:
         return self.need > 0 or reached({self._me: 1}, *self._voters) == 0
 
     def _count(self) -> None:
-        """Find the newest position that has the level which every write needs."""
+        """Advance `_reached` to the newest position that meets the required ack level."""
         if not self.is_bounded:
             return
         if self._voters:

@@ -15,7 +15,7 @@ from marram.cluster.replication.messages import MARKS_MAX
 
 
 class Search:
-    """The last sequence of [low, high] at which the other history agrees.
+    """Finds the last sequence number in [low, high] at which two histories agree.
 
         while not search.done: search.answer(<index of the last of search.probes that agrees>)
 
@@ -42,7 +42,8 @@ class Search:
         """Take the index of the last probe that agreed; None if none did. Raises ValueError."""
         if index is None:
             if self._agreed is None:
-                return self._end(None)  # the first probe was the lowest sequence of the range
+                # The first probe was the lowest sequence of the range, so no position agrees.
+                return self._end(None)
             self._high = self.probes[0] - 1
         else:
             if not 0 <= index < len(self.probes):

@@ -1,4 +1,4 @@
-"""The handshake of every link between servers: both ends prove that they know the password, unsent.
+"""The handshake between servers: both ends prove that they know the password without sending it.
 
     the end that connects                 the end that accepts
     Hello: nonce, run id         ->
@@ -33,7 +33,7 @@ NO_PROOF: Final = bytes(PROOF_BYTES)
 
 @dataclass(frozen=True, slots=True)
 class Secret:
-    """What an upstream keeps of its password. parameters: see Challenge; digest: 1 byte or more."""
+    """The scrypt digest of a server's password, and its parameters (see Challenge)."""
 
     parameters: bytes
     digest: bytes
@@ -58,7 +58,11 @@ class Handshake:
         return bool(self._acceptor)
 
     def hello(self, nonce: bytes, newest: int = VERSION) -> Hello:
-        """Begin as the end that connects. nonce: 16 fresh random bytes. newest: its version."""
+        """Begin as the end that connects.
+
+        nonce: 16 fresh random bytes.
+        newest: the newest protocol version that this end speaks.
+        """
         self._connects, self._connector = True, (nonce, self._run_id)
         return Hello(VERSION, newest, nonce, self._run_id)
 
@@ -75,11 +79,11 @@ class Handshake:
         self._acceptor = (challenge.nonce, challenge.run_id)
 
     def proof(self) -> bytes:
-        """This end's proof; it has PROOF_BYTES."""
+        """Return this end's proof, which is PROOF_BYTES long."""
         return self._proof_of(self._connects) if self.digest else NO_PROOF
 
     def accepts(self, proof: bytes) -> bool:
-        """Whether the other end's proof is right. Without a password, any is."""
+        """Whether the other end's proof is valid. Always True if there is no password."""
         return not self.digest or hmac.compare_digest(proof, self._proof_of(not self._connects))
 
     def _proof_of(self, connects: bool) -> bytes:

@@ -63,7 +63,8 @@ class Close:
 class FindMarks:
     """Look up this node's marks at these sequences, which ascend; then found().
 
-    An upstream first waits until those that it has are durable (rule compare-after-sync).
+    An upstream first waits until its batches up to these sequences are durable (rule
+    compare-after-sync).
     """
 
     sequences: tuple[int, ...]
@@ -109,7 +110,7 @@ class OpenTail:
 
 @dataclass(frozen=True, slots=True)
 class ReadTail:
-    """Read about so many bytes of the log after `sent`, then frames(), log_gone() or failed()."""
+    """Read about `max_bytes` of the unsent log, then frames(), log_gone() or failed()."""
 
     max_bytes: int
 
@@ -124,7 +125,7 @@ class PinState:
 
 @dataclass(frozen=True, slots=True)
 class ReadRows:
-    """Read about so many bytes of the snapshot, with expired rows, then rows(), or failed()."""
+    """Read about `max_bytes` of the snapshot, expired rows included, then rows() or failed()."""
 
     max_bytes: int
 
@@ -138,8 +139,9 @@ class ReleaseState:
 class HigherEpoch:
     """The replica knows of an epoch above ours. If this node is a primary, it has been deposed.
 
-    It must then refuse writes until it is promoted again, or follows another primary.
-    newest_epoch: that of the replica's newest batch, if the replica has named it.
+    A deposed primary must refuse writes until it is promoted again, or follows another primary.
+
+    newest_epoch: the epoch of the replica's newest batch, if the replica has reported it.
     """
 
     epoch: int
@@ -158,7 +160,8 @@ class Connect:
 class Derive:
     """Derive the secret from the password and these parameters, then derived().
 
-    The sender is not authenticated yet: answer failed() if the costs differ from this server's own.
+    The sender is not authenticated yet, so the shell must call failed() if the scrypt cost
+    parameters differ from this server's own.
     """
 
     parameters: bytes
@@ -166,7 +169,7 @@ class Derive:
 
 @dataclass(frozen=True, slots=True)
 class RaiseEpoch:
-    """Raise the store's epoch to this one, durably, then epoch_raised(), or failed()."""
+    """Durably raise the store's epoch to `epoch`, then call epoch_raised() or failed()."""
 
     epoch: int
 

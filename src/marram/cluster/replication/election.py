@@ -68,10 +68,14 @@ UNKNOWN_VOTE: Final = b"?"
 Tip = tuple[int, int]
 """(epoch, sequence) of the newest batch in the log."""
 _NO_HISTORY: Final[Tip] = (0, 0)
-_LEARNER_TIMEOUTS: Final = 4  # a learner waits for so many election timeouts before it campaigns
-_ASIDE_TIMEOUTS: Final = 4  # after giving way, a member waits for so many more
-_QUICK_TRIES: Final = 3  # enough to get past split votes
-_DOUBLINGS_MAX: Final = 3  # then a candidate waits for one to three election timeouts
+# A learner's election timeout is this many times as long as a voter's.
+_LEARNER_TIMEOUTS: Final = 4
+# After give_way(), a member waits this many extra election timeouts before it campaigns.
+_ASIDE_TIMEOUTS: Final = 4
+# This many campaigns are made without backoff, which is enough to get past split votes.
+_QUICK_TRIES: Final = 3
+# The backoff doubles at most this often, which gives a wait of one to three election timeouts.
+_DOUBLINGS_MAX: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,22 +220,30 @@ class Election:
         self.slack_ns: int = 0
         """How much longer an election may take, because syncs are slow. The shell sets it."""
         self.is_loading: bool = False
-        """Whether its log is being replaced, so that it does not campaign. The shell sets it."""
+        """True while this member's log is being replaced, during which it does not campaign.
+
+        The shell sets this flag.
+        """
         self._me = me
-        self._sets: tuple[Collection[bytes], ...] = ()  # see quorum.reached()
+        # The sets of voters that each need a majority; see quorum.reached().
+        self._sets: tuple[Collection[bytes], ...] = ()
         self._voters: list[bytes] = []  # without this member
         self._others: list[bytes] = []  # the receivers of heartbeats: voters and learners
         self._is_voter = self._may_campaign = self._is_alone = False
         self._vote = vote
         self._durable_epoch = epoch
-        self._rewrite_due_ns: int | None = None  # set if the epoch could not be persisted
+        # When to retry persisting the epoch; None unless the last attempt has failed.
+        self._rewrite_due_ns: int | None = None
         self._options = options
         self._random = random
-        # When the leader was last heard. A lease from before a restart may still be running.
+        # When the leader was last heard. With leases, assume that this was just now, because a
+        # lease from before the restart may still be running.
         self._heard_ns = now_ns if options.lease_ns else now_ns - options.timeout_ns
         self._campaign_due_ns = 0
-        self._candidacies = 0  # since a leader was last known
-        self._has_voted = False  # likewise
+        # How often this member has campaigned, and whether it has voted, since it last knew a
+        # leader.
+        self._candidacies = 0
+        self._has_voted = False
         self._heartbeat_due_ns = 0
         self._granted: dict[bytes, int] = {}  # 1 for each member that voted for this one
         self._answered: dict[bytes, int] = {}  # by member, the newest heartbeat it answered
@@ -275,7 +287,7 @@ class Election:
 
     @property
     def deadline_ns(self) -> int | None:
-        """When tick() has something to do, unless something happens before; None: never."""
+        """The time at which tick() must next be called; None if no timer is running."""
         if self.role is Role.LEADER:
             return self._heartbeat_due_ns
         if not self._may_campaign or self._awaits_own_vote:
@@ -284,7 +296,10 @@ class Election:
 
     @property
     def _awaits_own_vote(self) -> bool:
-        """Whether its vote for itself is being synced. A new campaign would only discard it."""
+        """Whether this candidate's vote for itself is still being synced.
+
+        Starting a new campaign during that time would only discard the vote.
+        """
         return self.role is Role.CANDIDATE and self._me not in self._granted
 
     def send_heartbeat(self, now_ns: int) -> list[Effect]:
@@ -310,13 +325,16 @@ class Election:
         return [SendMessage(member, TimeoutNow(self.epoch))] if self.role is Role.LEADER else []
 
     def give_way(self, now_ns: int) -> list[Effect]:
-        """Stop leading, and let the others campaign first: with its log, this member would win."""
+        """Step down, and delay the next campaign so that another member can win.
+
+        Without the delay this member would be reelected, because it has the newest log.
+        """
         effects = self._become_follower(now_ns)
         self._campaign_due_ns += _ASIDE_TIMEOUTS * self._options.timeout_ns
         return effects
 
     def retire(self) -> None:
-        """Forget the leader and any own leadership: this member takes no part any more."""
+        """Become a follower without a leader, because this member no longer takes part."""
         self.role, self.leader = Role.FOLLOWER, NO_NODE
 
     def lost(self, member: bytes, now_ns: int) -> list[Effect]:
@@ -338,9 +356,10 @@ class Election:
     # -- what the shell reports --------------------------------------------------------------------
 
     def persisted(self, persist: PersistVote, now_ns: int) -> list[Effect]:
-        """The shell has carried out a PersistVote: do what has waited for it."""
+        """Send the messages and change the role that had to wait until `persist` was durable."""
         if persist.epoch != self.epoch:
-            return []  # the epoch has moved on, so these messages are stale
+            # The epoch has moved on, so the messages in `persist.then` are stale.
+            return []
         was_durable = self._durable_epoch == self.epoch
         self._durable_epoch = self.epoch
         if persist.vote == self._me and self.role is Role.CANDIDATE:
@@ -395,7 +414,8 @@ class Election:
             self.role is Role.LEADER or now_ns - self._heard_ns < self._options.timeout_ns
         ) and not request.is_transfer
         is_up_to_date = request.tip >= tip != _NO_HISTORY  # rule up-to-date-log
-        if request.is_pre_vote or has_leader or tip == _NO_HISTORY:  # answer, and change no state
+        if request.is_pre_vote or has_leader or tip == _NO_HISTORY:
+            # In these cases the member only answers, and changes neither its epoch nor its vote.
             is_granted = (
                 request.is_pre_vote
                 and is_up_to_date
@@ -423,7 +443,9 @@ class Election:
         if heartbeat.epoch < self.epoch:
             return [SendMessage(sender, HeartbeatReply(self.epoch, heartbeat.number))]
         if heartbeat.epoch == self.epoch and self.role is Role.LEADER:
-            return []  # another machine uses our node id: that is for the shell to handle
+            # An epoch has only one leader, so two machines must be sharing a node id. The shell
+            # handles that case.
+            return []
         has_lease = self._options.lease_ns > 0
         reply = SendMessage(sender, HeartbeatReply(heartbeat.epoch, heartbeat.number, has_lease))
         effects = self.observe_epoch(heartbeat.epoch, now_ns, (reply,))
@@ -431,7 +453,8 @@ class Election:
         self._heard_ns, self._candidacies, self._has_voted = now_ns, 0, False
         self._reset_election_timer(now_ns)
         previous, self.leader = self.leader, sender
-        if self._durable_epoch < self.epoch:  # persisted() will follow
+        if self._durable_epoch < self.epoch:
+            # Don't follow before the epoch is durable. persisted() emits Follow then.
             return [*effects, *self._rewrite_epoch(now_ns)]
         return effects if previous == sender else [*effects, Follow(sender, self.epoch)]
 
@@ -522,8 +545,11 @@ class Election:
         self.role = Role.LEADER
         self.leader = self._me
         self._candidacies, self._has_voted = 0, False
-        self._confirmed_ns = now_ns - self._options.lease_ns  # votes give no lease; heartbeats do
-        self._grace_from_ns = now_ns + self.slack_ns  # the shell syncs before it sends heartbeats
+        # Start with an expired lease: only answered heartbeats grant a lease, and votes do not.
+        self._confirmed_ns = now_ns - self._options.lease_ns
+        # Extend the grace period of rule check-quorum, because the shell syncs to disk before it
+        # sends the first heartbeats.
+        self._grace_from_ns = now_ns + self.slack_ns
         self._has_lease = self._options.lease_ns > 0
         self._answered = {}
         self._sent.clear()

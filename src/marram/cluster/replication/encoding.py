@@ -68,7 +68,7 @@ _START: Final = struct.Struct("<IB")
 _FIXED: Final = _FRAME.size - 4
 _U32_MAX: Final = (1 << 32) - 1
 _SMALL: Final = 16 << 10
-"""No message is larger, unless it ends with REST."""
+"""The size limit of messages whose last field is not REST."""
 
 
 class _Layout:
@@ -82,9 +82,9 @@ class _Layout:
         self.is_large = REST in fields.values()
         self.has_payload = fields.pop("payload", None) is not None
         self.fields = tuple(fields.items())
-        # HOT: a replica that catches up may get a message for each write. So the numbers before a
-        # payload, which must be in the order of the class, are unpacked in one call. That halves
-        # the time of decoding.
+        # HOT: a replica that catches up may get a message for each write. So the numeric fields
+        # before a payload are unpacked in one call, which halves the decoding time. Their order on
+        # the wire must be the order of the message class's fields.
         codes = [{U32: "I", U64: "Q"}[field] for field in fields.values() if self.has_payload]
         self.head = struct.Struct("<" + "".join(codes))
 
@@ -110,7 +110,7 @@ _LAYOUTS: Final = (
     _Layout(4, messages.Ack, received=U64, durable=U64, consumed=U64),
     _Layout(5, messages.Preparing),
     _Layout(6, messages.Offer, received=U64, size_bytes=U64, is_memory=FLAG, is_freeing=FLAG),
-    # From its upstream.
+    # From an upstream.
     _Layout(16, messages.Challenge, version=U16, nonce=NONCE, run_id=ID, parameters=SHORT_BYTES),
     _Layout(17, messages.Compare, marks=MARKS),
     _Layout(
@@ -153,7 +153,7 @@ _LAYOUTS: Final = (
     _Layout(23, messages.SnapshotEnd, lists=U32, checksum=U32),
     _Layout(24, messages.Demand, is_needed=FLAG, data_bytes=U64),
     _Layout(25, messages.Syncs, are_awaited=FLAG),
-    # From either.
+    # From either end.
     _Layout(32, Refusal, code=one_of(Code), epoch=U64, text=TEXT),
     # Between the members of a cluster.
     _Layout(
@@ -200,7 +200,7 @@ _BY_KIND: Final = {layout.kind: layout for layout in _LAYOUTS}
 _LARGE: Final = {layout.kind for layout in _LAYOUTS if layout.is_large}
 _WITH_PAYLOAD: Final = {layout.kind for layout in _LAYOUTS if layout.has_payload}
 _HEAD_MAX: Final = _FRAME.size + max(_BY_KIND[kind].head.size for kind in _WITH_PAYLOAD)
-"""Bytes before a payload, at most."""
+"""The maximum size of the frame header and fields that precede a payload."""
 
 
 # -- the first message and its answer --------------------------------------------------------------
@@ -246,7 +246,7 @@ _CODES: Final = {code.name.replace("_", ""): code for code in Code}
 def encode(message: Any) -> list[bytes]:
     """A message's bytes, in one or two pieces: a payload is not copied.
 
-    Raises InvalidArgument: it does not fit a frame (4 GiB).
+    Raises InvalidArgument if the message exceeds the frame limit of 4 GiB.
     """
     layout = _BY_CLASS[message.__class__]
     head = b"".join([field.write(getattr(message, name)) for name, field in layout.fields])
@@ -312,7 +312,8 @@ class Decoder:
         self.too_large: bool = False
         """Whether the error is a frame above the limit."""
         self._head = b""  # the start of a frame's header, if a read ended inside it
-        # A frame that is still arriving, from its head on. Views: a payload is copied once.
+        # The pieces of an incomplete frame, header included. Keeping memoryviews means that a
+        # payload is copied only once, when the pieces are joined.
         self._pieces: list[memoryview | bytearray] = []
         self._missing = 0
 
@@ -322,7 +323,7 @@ class Decoder:
         return len(self._head) + sum(map(len, self._pieces))
 
     def feed(self, data: bytes) -> list[Any]:
-        """The messages that `data` completes, in order. Never raises for what `data` holds."""
+        """Return the messages that `data` completes. Bad data sets `error` and never raises."""
         found: list[Any] = []
         at = 0
         while self.error is None and at < len(data):

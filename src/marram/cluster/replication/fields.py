@@ -49,7 +49,7 @@ class Reader:
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """size: its bytes, or 0 if that varies."""
+    """How one kind of field is written and read. size: in bytes; 0 if the size varies."""
 
     write: Callable[[Any], bytes]
     read: Callable[[Reader], Any]
@@ -77,7 +77,7 @@ ID, NONCE, PROOF = _fixed(ID_BYTES), _fixed(NONCE_BYTES), _fixed(PROOF_BYTES)
 
 
 def _sized(length: Field, limit: int = NUMBER_MAX) -> Field:
-    """Bytes after their length."""
+    """Return a field of length-prefixed bytes."""
 
     def read(reader: Reader) -> bytes:
         if (size := length.read(reader)) > limit:
@@ -119,7 +119,10 @@ def _read_text(reader: Reader) -> str:
 
 
 TEXT: Final = Field(_write_text, _read_text)
-"""Cut to TEXT_BYTES_MAX. It ends up in logs and replies, so it must not be able to forge a line."""
+"""Printable text, truncated to TEXT_BYTES_MAX.
+
+The text ends up in logs and replies, where control characters could forge a line.
+"""
 
 TIP: Final = Field(
     lambda tip: U64.write(tip[0]) + U64.write(tip[1]), lambda r: (U64.read(r), U64.read(r))

@@ -22,7 +22,8 @@ class Window:
 
     def __init__(self, size_bytes: int) -> None:
         self.size_bytes: int = size_bytes
-        self.sent: int = 0  # weight, since the stream began
+        # The total weight of the messages sent, and consumed, since the stream began.
+        self.sent: int = 0
         self.consumed: int = 0
 
     @property

@@ -1,4 +1,4 @@
-"""How far an upstream is, and how far a replica is behind: in positions, bytes and seconds.
+"""An upstream's progress, and a replica's lag in positions, bytes and seconds.
 
 A Timeline samples when the log reached which sequence, and how many bytes that took. Between two
 samples, bytes and time are interpolated linearly. Batches before the first sample count as being as
@@ -47,12 +47,12 @@ class Lag(NamedTuple):
 
 
 class Timeline:
-    """When the log reached which sequence."""
+    """Samples of the time and size at which the log reached each sequence number."""
 
     __slots__ = ("_bytes", "_sequences", "_times_ns")
 
     def __init__(self, sequence: int, now_ns: int) -> None:
-        """sequence: the newest one at the start."""
+        """sequence: the log's newest sequence number at `now_ns`."""
         self._sequences = [sequence]
         self._bytes = [0]
         self._times_ns = [now_ns]

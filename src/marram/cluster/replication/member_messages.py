@@ -26,9 +26,10 @@ NO_SHARD: Final = bytes(ID_BYTES)
 class Introduction:
     """Answers Challenge: the node that connected identifies itself.
 
-    proof: see credentials.py. shard_id: its shard,
-    as far as it knows. is_joining: it asks to become a member. address: where it is reached,
-    "frame=host:port resp=host:port ...".
+    proof: see credentials.py.
+    shard_id: the sender's shard, as far as the sender knows it.
+    is_joining: the sender asks to become a member.
+    address: the sender's addresses, as "frame=host:port resp=host:port ...".
     """
 
     proof: bytes
@@ -61,8 +62,9 @@ class Removed:
 class Health:
     """Whether the sender could accept writes as a leader.
 
-    has_room: it could lead: its disk is not slow, and has space to spare. trouble: why it cannot
-    write and what to do about it, such as "cannot write: ..."; "" if it can.
+    has_room: the sender is fit to lead: its disk is not slow, and has space to spare.
+    trouble: why the sender cannot write and what to do about it, such as "cannot write: ..."; "" if
+        it can write.
     """
 
     has_room: bool
@@ -79,10 +81,11 @@ class Located:
 
 @dataclass(frozen=True, slots=True)
 class Duplicate:
-    """Another running process has the receiver's node id. address: that one's frame port.
+    """Reports that another running process has the receiver's node id.
 
-    is_refused: the receiver is the second of the two. Without an address, it is refused for the
-    present, and the other process may have ended.
+    is_refused: the receiver is the later of the two processes.
+    address: the other process's frame port. If it is empty, the refusal is temporary, because the
+        other process may have exited.
     """
 
     is_refused: bool
@@ -91,7 +94,7 @@ class Duplicate:
 
 @dataclass(frozen=True, slots=True)
 class Expected:
-    """The sender has dialled the address of this member of its shard, and met the receiver."""
+    """The sender dialled the address of its shard's member `node_id`, but reached the receiver."""
 
     node_id: bytes
 
@@ -112,7 +115,7 @@ class Published:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A command, in RESP, for a member of another shard. number: its Response has the same."""
+    """A command, in RESP, for a member of another shard. The Response repeats `number`."""
 
     number: int
     command: bytes
@@ -127,4 +130,4 @@ class Response:
 
 
 SINCE_VERSION: Final[dict[type, int]] = {Health: 2, Duplicate: 3, Expected: 3}
-"""The messages that version 1 lacks."""
+"""The protocol version that introduced each message that version 1 lacks."""

@@ -33,13 +33,14 @@ from typing import Any, Final
 from marram.errors import InvalidArgument
 
 VOTERS_MAX: Final = 7
-_REMOVED_MAX: Final = 64  # the row keeps the ids of so many removed nodes, the newest
+# The membership row keeps the ids of this many of the most recently removed nodes.
+_REMOVED_MAX: Final = 64
 
 _EMPTY: Final[frozenset[bytes]] = frozenset()
 
 
 class Kind(Enum):
-    """What a change makes of a member."""
+    """The status that a membership change gives a member."""
 
     VOTER = "voter"
     LEARNER = "learner"
@@ -124,8 +125,8 @@ def due_changes(members: Members, ready: Iterable[bytes], lost: Iterable[bytes])
 
     ready: learners that have caught up. lost: members that have been silent for long.
 
-    A learner replaces a lost voter. Other learners become voters only so that the number stays odd:
-    with two voters both would have to be up, where one was enough before.
+    A learner replaces a lost voter. Other learners are promoted only if that leaves an odd number
+    of voters: with two voters both would have to be up, where one was enough before.
     """
     learners = sorted((members.learners - members.leaving) & set(ready))
     silent = sorted(members.voters & set(lost))
@@ -161,7 +162,10 @@ class Roster:
     removed: tuple[bytes, ...] = ()
 
     def without(self, member: bytes) -> Roster:
-        """Remove a member. It must be committed that it is leaving (rule removed-for-good)."""
+        """Return a roster without `member`.
+
+        The row that marks the member as leaving must already be committed (rule removed-for-good).
+        """
         addresses = {each: at for each, at in self.addresses.items() if each != member}
         return replace(
             self,
@@ -188,7 +192,7 @@ class Roster:
 def decode(value: bytes) -> Roster:
     """The inverse of Roster.encode(). Raises ValueError if this is no membership row.
 
-    The first releases wrote neither `removed` nor `replaced`, which then was all of `before`.
+    The first releases wrote neither `removed` nor `replaced`. A missing `replaced` equals `before`.
     """
     try:
         found: dict[str, Any] = json.loads(value)

@@ -19,9 +19,9 @@ from marram.storage.store.history import Mark
 VERSION: Final = 1
 """The oldest version of the protocol that this module speaks."""
 OFFERS_VERSION: Final = 2
-"""It adds Offer and Demand, which the shells handle (server/replication/room.py)."""
+"""The protocol version that adds Offer and Demand, which server/replication/room.py handles."""
 SYNCS_VERSION: Final = 3
-"""The newest. It adds Syncs, which the shells handle too."""
+"""The newest protocol version. It adds Syncs, which the shells handle, not the state machines."""
 
 ID_BYTES: Final = 16
 NONCE_BYTES: Final = 16
@@ -33,7 +33,7 @@ ROUTE_MAX: Final = 64
 TEXT_BYTES_MAX: Final = 1024
 """Bytes of any text in a message, at most."""
 MESSAGE_OVERHEAD_BYTES: Final = 64
-"""What a message weighs in flow control besides its payload; more than its header takes."""
+"""Bytes that flow control charges for a message on top of its payload. This covers its header."""
 MAX_FRAME_BYTES: Final = 1 << 30
 """The default limit of a frame's size. The format, and a replica, allow 4 GiB - 1."""
 GREETING_FRAME_BYTES: Final = 4096
@@ -68,9 +68,9 @@ class Code(IntEnum):
 class Plan(IntEnum):
     """How a replica is brought up to date. Numbers are never reused."""
 
-    TAIL = 1  # its history is a prefix of the upstream's: stream the log from there
+    TAIL = 1  # the replica's history is a prefix of the upstream's: stream the rest of the log
     FULL = 2  # send a snapshot, then stream the log
-    ROLL_BACK = 3  # it rolls back the batches that the upstream lacks; then stream the log
+    ROLL_BACK = 3  # roll back the replica's batches that the upstream lacks, then stream the log
 
 
 # -- from the replica ------------------------------------------------------------------------------
@@ -117,7 +117,7 @@ class Login:
 
 @dataclass(frozen=True, slots=True)
 class Agreed:
-    """Answers Compare: index of the last mark that is in the replica's history; None: none is."""
+    """Answers Compare with the index of the last mark in the replica's history, or None."""
 
     index: int | None
 
@@ -147,10 +147,10 @@ class Ack:
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """The replica has room for `size_bytes` of log after the batch `received`.
+    """The replica has space for `size_bytes` of log after the batch `received`.
 
-    is_memory: its memory is the limit, and not its disk. is_freeing: its disk is short, and a
-    checkpoint or a compaction is running.
+    is_memory: the replica is limited by its memory, not by its disk.
+    is_freeing: the replica is low on disk space, and a checkpoint or a compaction is running.
     """
 
     received: int
@@ -210,7 +210,7 @@ class Welcome:
 
 @dataclass(frozen=True, slots=True)
 class Batches:
-    """Batches as they are in the log: some small frames of it, or a part of a large one.
+    """Encoded batches from the log: several small frames joined, or a part of a large frame.
 
     They are `count` batches from sequence `first` on, written in `epoch`, the last at `time_ms`.
     committed: the upstream's committed sequence. chain: the history checksum after the last batch,
@@ -230,10 +230,12 @@ class Batches:
 class Heartbeat:
     """Sent every heartbeat_ms, and whenever `committed` has moved and no Batches carry it.
 
-    newest: the upstream's last durable sequence. time_ms: its store clock. stream: how many
-    Streamed messages it has sent since Ready. behind_bytes, behind_ms: the size of the log that the
-    replica has not acknowledged as durable, and the age of its oldest batch. ahead_ms: how far the
-    primary's store clock is ahead of its wall clock.
+    newest: the upstream's last durable sequence.
+    time_ms: the upstream's store clock.
+    stream: how many Streamed messages the upstream has sent since Ready.
+    behind_bytes, behind_ms: the size of the log that the replica has not acknowledged as durable,
+        and the age of the oldest batch in that part.
+    ahead_ms: how far the primary's store clock is ahead of its wall clock.
     """
 
     newest: int
@@ -247,7 +249,11 @@ class Heartbeat:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotBegin:
-    """A full sync begins: the state at `mark`. rows: about how many; time_ms: of the state."""
+    """Begins a full sync of the snapshot at `mark`.
+
+    time_ms: the store's clock at the snapshot.
+    rows: the approximate number of rows.
+    """
 
     mark: Mark
     time_ms: int
@@ -284,7 +290,7 @@ class Demand:
 
 @dataclass(frozen=True, slots=True)
 class Syncs:
-    """Says whether a write or a client waits for the replica's disk. At first none does."""
+    """Whether a write or a client is waiting for the replica's fsync. Initially False."""
 
     are_awaited: bool
 
@@ -321,7 +327,7 @@ Streamed = Batches | SnapshotBegin | Rows | SnapshotEnd
 
 
 def weight_of(message: Streamed) -> int:
-    """What a message takes of the window, bytes."""
+    """Return how many bytes of the flow-control window a message occupies."""
     if isinstance(message, Batches | Rows):
         return len(message.payload) + MESSAGE_OVERHEAD_BYTES
     return MESSAGE_OVERHEAD_BYTES

@@ -95,7 +95,7 @@ _MS_NS: Final = 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """The server that feeds. If any of this changes, its links must end (ReplicaFeed.stop).
+    """The state of the upstream server. If it changes, all links must end (ReplicaFeed.stop).
 
     run_id: new with every start of the process.
     epoch: the newest one known here: the store's, or the election's if that is higher.
@@ -171,16 +171,21 @@ class ReplicaFeed:
         timeline: Timeline,
         now_ns: int,
     ) -> None:
-        """secret: checks the replica's password; None for no password. timeline: of our log."""
+        """secret: verifies the replica's password; None for no password.
+
+        timeline: the samples of this server's log, from which the replica's lag is computed.
+        """
         self.phase: Phase = Phase.CHALLENGED
-        self.node_id: bytes = b""  # the replica's, after Admit
+        self.node_id: bytes = b""  # the replica's node id, set at its login
         self.address: str = ""
         self.version: int = VERSION
-        self.had: int = 0  # its newest batch at that time
-        self.received: int = 0  # acknowledged positions, 0 before the tail
+        self.had: int = 0  # the replica's newest sequence number at its login
+        # The positions that the replica has acknowledged; 0 until log streaming begins.
+        self.received: int = 0
         self.durable: int = 0
-        self.sent: Mark = Mark(0, 0, 0)  # the last batch sent, or that the replica had
-        self.stream: int = 0  # messages of the stream sent
+        # The last batch that was sent; initially, the position from which the replica resumes.
+        self.sent: Mark = Mark(0, 0, 0)
+        self.stream: int = 0  # the number of Streamed messages sent
         self.window: Window = Window(options.window_bytes)
         self._host = host
         self._options = options
@@ -197,7 +202,7 @@ class ReplicaFeed:
         self._has_more = False  # more has become durable since the last read was asked for
         self._pending: deque[Streamed] = deque()  # read, and waiting for room in the window
         self._lists = 0
-        self.checksum: int = 0  # of the rows so far
+        self.checksum: int = 0  # the CRC-32 of the snapshot rows read so far
         self._throttle = Throttle(options.sync_rate, 0)
         self._open_ns = 0  # when the throttle lets more through
         self._sent_committed = 0  # the last `committed` that was sent
@@ -264,7 +269,8 @@ class ReplicaFeed:
             return []
         self._newest = newest
         if self._search is not None:
-            if None in marks:  # old log was deleted meanwhile: the replica must reconnect
+            if None in marks:
+                # Old log was deleted during the comparison, so the replica must reconnect.
                 return self._refuse(Code.LOG_GONE, "the log was cut during the comparison")
             self.phase = Phase.COMPARING
             ours = tuple(mark for mark in marks if mark is not None)
@@ -294,7 +300,7 @@ class ReplicaFeed:
         self._status = status
         if frames:
             last = frames[-1]
-            # If the newest batch was read, don't read again: an empty read costs as much as any.
+            # If the newest batch was read, don't read again: even an empty read is expensive.
             self._is_at_end = last.first_sequence + last.count - 1 >= status.newest
         else:
             self._is_at_end = not self._has_more
@@ -314,9 +320,10 @@ class ReplicaFeed:
         return [Hold(mark.sequence), *self._pump(now_ns)]
 
     def rows(self, encoded: tuple[bytes, int], now_ns: int) -> list[Effect]:
-        """Take the result of ReadRows: encode_rows() of them, and of `checksum`.
+        """Take the result of ReadRows. An empty payload ends the snapshot.
 
-        The shell encodes them, because it can do that in the background. No rows end the snapshot.
+        encoded: the result of encode_rows(rows, self.checksum). The shell does the encoding,
+            because it can do so in the background.
         """
         payload, checksum = encoded
         if self.phase is not Phase.SNAPSHOT:
@@ -337,7 +344,7 @@ class ReplicaFeed:
     # -- progress and time -------------------------------------------------------------------------
 
     def advanced(self, status: UpstreamStatus, now_ns: int) -> list[Effect]:
-        """More is durable here, or committed."""
+        """Continue streaming, because this server's durable or committed position has advanced."""
         if self.phase is not Phase.TAIL:
             return []
         self._status = status
@@ -383,7 +390,7 @@ class ReplicaFeed:
 
     @property
     def deadline_ns(self) -> int:
-        """When tick() has something to do, unless something happens before."""
+        """The time at which tick() must next be called."""
         if self.phase is Phase.REFUSING:
             return self._refuse_ns
         silent_ns = self.heard_ns + self._options.silence_ns + 1
@@ -396,11 +403,11 @@ class ReplicaFeed:
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether the replica's disk has all that ours had at its login."""
+        """Whether the replica has durably stored every batch that we had when it logged in."""
         return self.phase is Phase.TAIL and self.durable >= self._newest.sequence
 
     def lag(self, now_ns: int) -> Lag:
-        """How far the replica's disk is behind ours. Until it acknowledges, by the whole log."""
+        """Return the lag of the replica's durable position, which is 0 until its first Ack."""
         return self._timeline.behind(self.durable, now_ns)
 
     # -- private: the handshake --------------------------------------------------------------------
@@ -450,7 +457,8 @@ class ReplicaFeed:
         if low > high:
             return self._diverged(login, None, now_ns, is_compared=False)
         end = self._host.epoch_ends.get(theirs.epoch, low)
-        if end < low:  # they have diverged before anything that can be compared
+        if end < low:
+            # The histories diverged before the oldest position that both logs still contain.
             return self._welcome(Plan.FULL, max(login.oldest, end), now_ns)
         self._search = Search(low, high)
         return [FindMarks(self._search.probes)]
@@ -520,7 +528,8 @@ class ReplicaFeed:
         if self._plan is Plan.FULL:
             self.phase = Phase.SNAPSHOT
             self._reading = True
-            return [Hold(self._newest.sequence), PinState()]  # the log from there on will be needed
+            # Retain the log from here on: the replica will need it after the snapshot.
+            return [Hold(self._newest.sequence), PinState()]
         self.phase = Phase.OPENING
         self.received = self.durable = self.sent.sequence
         return [Acked(self.received, self.durable), OpenTail(self.sent.sequence)]
@@ -663,7 +672,7 @@ class ReplicaFeed:
 
 @dataclass(frozen=True, slots=True)
 class _Joined:
-    """Several frames as one. time_ms, chain: of the last of them."""
+    """Several log frames merged into one. `time_ms` and `chain` are those of the last frame."""
 
     first_sequence: int
     count: int
@@ -674,10 +683,11 @@ class _Joined:
 
 
 def _joined(frames: Sequence[LogFrame], limit: int) -> Iterator[LogFrame]:
-    """Join consecutive small frames of one epoch and nearly one time, up to `limit` bytes.
+    """Merge consecutive small frames, up to `limit` bytes.
 
-    A log of single writes has a frame for each. A message for each frame costs 15 times as much.
-    See rule batches-keep-their-time.
+    A log of single writes has one frame per write, and sending a message per frame costs 15 times
+    as much. Merged frames must have the same epoch and nearly the same timestamp (rule
+    batches-keep-their-time).
     """
     start = 0
     while start < len(frames):
@@ -717,7 +727,7 @@ def _parts(payload: bytes, count: int, limit: int) -> Iterator[tuple[int, bytes]
 
 
 def encode_rows(rows: Sequence[Row], checksum: int) -> tuple[bytes, int]:
-    """Return the payload of Rows, b"" for no rows, and the snapshot's checksum continued by it."""
+    """Return the payload of a Rows message (b"" for no rows), and `checksum` updated with it."""
     changes: list[Change] = [(PUT, row[0], row[1], row[2], row[3], row[4]) for row in rows]
     payload = encode(changes) if changes else b""
     return payload, crc32(payload, checksum)

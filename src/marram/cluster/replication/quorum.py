@@ -13,7 +13,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 EVERYTHING: Final = (1 << 64) - 1
-"""Higher than any real value. It is the result if there are no voters, as nothing limits it."""
+"""A value higher than any real one. reached() returns it if there are no voters."""
 
 
 def reached(values: Mapping[bytes, int], *voters: Collection[bytes]) -> int:

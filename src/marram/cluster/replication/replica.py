@@ -146,7 +146,7 @@ class FollowerOptions:
 class State(Enum):
     """The states of a Follower, in the order in which it passes through them."""
 
-    WAITING = auto()  # for the next try
+    WAITING = auto()  # waiting for the next connection attempt
     CONNECTING = auto()
     GREETING = auto()  # Hello was sent
     DERIVING = auto()  # the shell computes the secret
@@ -182,11 +182,13 @@ class Follower:
     ) -> None:
         self.state: State = State.WAITING
         self.is_verified: bool = False
-        """Whether the log here is known to match that of the current epoch's primary: it was a
-        prefix of the upstream's, and no later epoch has been adopted since. See primary.Host.
+        """Whether this log is known to match the log of the current epoch's primary.
+
+        That is so if this log was found to be a prefix of the upstream's, and no later epoch has
+        been adopted since. See primary.Host.
         """
         self.trouble: str = ""
-        """Why the last link ended; "" once there is one that works."""
+        """Why the last link ended; "" once a new link has made progress."""
         self.primary: str = ""
         """Where the primary serves clients, as the upstream said; "" where that is not known."""
         self.route: tuple[bytes, ...] = ()
@@ -202,7 +204,10 @@ class Follower:
         self.heard_ns: int = 0
         """When the upstream's last bytes arrived."""
         self.are_syncs_awaited: bool = False
-        """What Syncs last said on this link. It is True if the upstream is too old to say."""
+        """Whether the upstream is waiting for our fsyncs, according to its last Syncs message.
+
+        Always True if the upstream's protocol version has no such message.
+        """
         self.links: int = 0
         self.full_syncs: int = 0
         self._node_id = node_id
@@ -225,10 +230,12 @@ class Follower:
         self.tip: Mark = tip
         """The last batch that was accepted."""
         self._received = self._durable = self._acked_received = 0
-        self._synced = 0  # as the shell reported it, which may be before it calls appended()
+        # The last sequence number passed to synced(), which may be called before appended().
+        self._synced = 0
         self._stream = 0  # how many messages of the stream have arrived
         self._taken = self._consumed = self._acked_bytes = 0
-        self._appending: deque[tuple[int, int]] = deque()  # last sequence, weight
+        # (last sequence, weight) of each message that the shell has not finished applying.
+        self._appending: deque[tuple[int, int]] = deque()
         self._sync: SnapshotBegin | None = None
         self._lists = 0
         self._checksum = 0
@@ -265,7 +272,8 @@ class Follower:
             effects: list[Effect] = handler(self, message, now_ns)
             return effects
         if self.state in (State.WAITING, State.CONNECTING, State.STOPPED):
-            return []  # it belongs to a link that has ended
+            # The message belongs to a link that has ended.
+            return []
         if isinstance(message, Refusal):
             return self._end(f"{message.code.name}: {message.text}", now_ns, message.code)
         what = type(message).__name__
@@ -306,13 +314,15 @@ class Follower:
         if self.state in _SENDS_HEARTBEATS and now_ns >= self._heartbeat_due_ns:
             self._heartbeat_due_ns = now_ns + self._options.heartbeat_ns
             if self._is_member and now_ns - self.heard_ns > 2 * self._options.heartbeat_ns:
-                return []  # a leader takes a heartbeat as a sign that its log arrives
+                # Stay silent while nothing arrives from the leader, which would take our heartbeat
+                # as proof that its log is reaching us.
+                return []
             return [Send(Preparing()) if self.state is State.PREPARING else self._ack(now_ns)]
         return []
 
     @property
     def deadline_ns(self) -> int | None:
-        """When tick() has something to do, unless something happens before; None: never."""
+        """The time at which tick() must next be called; None after stop()."""
         if self.state is State.STOPPED:
             return None
         if self.state is State.WAITING:
@@ -375,12 +385,13 @@ class Follower:
         """The store has been rolled back to `tip`, and the later batches are saved to a file."""
         if self.state is State.PREPARING and self._todo and self._todo[0] == RollBack(tip.sequence):
             self.tip = tip
-            self.committed = min(self.committed, tip.sequence)  # other batches will follow `tip`
+            # The batches after `tip` will be replaced, so their positions are no longer committed.
+            self.committed = min(self.committed, tip.sequence)
             return self._prepared(now_ns)
         return []
 
     def appended(self, last: int, now_ns: int) -> list[Effect]:
-        """Batches up to this one are applied; the shell may report several Appends at once."""
+        """Record that the batches up to `last` are applied. This may cover several Appends."""
         if self.state is not State.STREAMING:
             return []
         self._note_progress()
@@ -390,12 +401,12 @@ class Follower:
         return self._ack_durable(now_ns) or self._maybe_ack(now_ns)
 
     def written(self, now_ns: int) -> list[Effect]:
-        """The store serves its batches before their sync, so acknowledge them as received now."""
+        """Acknowledge the applied batches as received, for a store that serves before it syncs."""
         is_news = self.state is State.STREAMING and self._received > self._acked_received
         return [self._ack(now_ns)] if is_news else []
 
     def synced(self, last: int, now_ns: int) -> list[Effect]:
-        """Batches up to this one survive a power cut."""
+        """Record that the batches up to `last` are durable, and acknowledge them."""
         if self.state is not State.STREAMING:
             return []
         self._synced = max(self._synced, last)
@@ -431,7 +442,10 @@ class Follower:
         return self._refuse(Code.FAILED if needs_operator else Code.RESTART, why, now_ns)
 
     def full(self, why: str, now_ns: int) -> list[Effect]:
-        """An Append has found no room. Retry soon at first: the next Demand may allow more."""
+        """End the link because an Append ran out of space.
+
+        The first retries come soon, because the upstream's next Demand may allow more space.
+        """
         refusal = Send(Refusal(Code.FAILED, self._own.epoch, why))
         return [refusal, *self._end(f"{Code.FAILED.name}: {why}", now_ns, None)]
 
@@ -502,8 +516,8 @@ class Follower:
             text = "the upstream follows this server, by a circle of replicas"
             return self._refuse(Code.SELF, text, now_ns)
         diverged_after = message.diverged_after
-        # Rule keep-committed-batches. A `diverged_after` of `oldest` does not prove that the
-        # histories diverge there: it may only mean that nothing older could be compared.
+        # Enforce rule keep-committed-batches. If `diverged_after` equals `own.oldest`, the
+        # histories need not diverge there: it may only mean that nothing older could be compared.
         is_known = message.plan is Plan.ROLL_BACK or (
             diverged_after is not None and diverged_after > own.oldest
         )
@@ -553,7 +567,9 @@ class Follower:
     def _streams(self) -> list[Effect]:
         self.state = State.STREAMING
         self.is_verified = True
-        return [Committed(self.committed)]  # new batches are uncommitted until the upstream says so
+        # Set the store's commit bound, so that new batches stay hidden until the upstream commits
+        # them.
+        return [Committed(self.committed)]
 
     def _note_progress(self) -> None:
         """The link has made progress. A handshake is not enough: the first batch may still fail."""
@@ -691,7 +707,9 @@ class Follower:
         wait_ns = min(options.retry_max_ns, options.retry_ns << doublings)
         if code in _NEEDS_OPERATOR:
             wait_ns = options.retry_max_ns
-        elif not was_connected:  # that has cost the upstream nothing, and writes may be waiting
+        elif not was_connected:
+            # Retry soon: a failed connection attempt costs the upstream nothing, and writes may be
+            # waiting for this replica.
             wait_ns = min(wait_ns, options.heartbeat_ns)
         # Jitter of up to a half, so that the replicas of a primary don't all reconnect at once.
         spread = crc32(b"%d" % self.links, crc32(self._run_id)) % 1000

@@ -71,7 +71,8 @@ def plan(weights: Mapping[bytes, float], present: Sequence[bytes]) -> list[Move]
             with_room = [shard_id for shard_id in takers if state.has_room(shard_id)]
             state.place(_slots_of(state.owners, crowded), with_room, limits)
     if needy:
-        # Down to SLACK below their share: much from a few shards keeps the runs longer.
+        # A donor may drop to SLACK below its share. Taking many slots from a few shards keeps the
+        # runs of slots longer than taking a few slots from each.
         givers = {
             shard_id: floor(share[shard_id] * (1 - SLACK))
             for shard_id in share
