@@ -95,10 +95,10 @@ class AckLevels:
     def wait(
         self, sequence: int, replicas: int, level: Level, timeout_ms: int, on_done: OnVerdict
     ) -> Callable[[], None]:
-        """Call on_done() once so many replicas have `sequence`, or on timeout (0: no limit).
+        """Call on_done() once `replicas` replicas have `sequence`, or on timeout (0: no limit).
 
-        That may be at once. Returns a function that ends the wait early, and calls on_done() with
-        the number of replicas so far.
+        on_done() may be called before this method returns. Returns a function that ends the wait
+        early, and calls on_done() with the number of replicas so far.
         """
         return self._wait(sequence, replicas, level, timeout_ms, on_done, holds=False)
 

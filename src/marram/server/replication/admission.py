@@ -1,4 +1,4 @@
-"""Whether a node accepts a further replica, and the making of its link.
+"""Decides whether a node accepts another replica, and creates the replica's link.
 
 Unauthenticated connections cannot lock a replica out: when there are too many, the oldest is
 closed. A replica that knows the password logs in within a round trip, before it is the oldest.
@@ -52,13 +52,13 @@ def accept(
 
 
 def own_secret(settings: Settings) -> Secret | None:
-    """What other servers must prove to this one; None if it has no password."""
+    """Return the secret that other servers must prove to know; None without a password."""
     password = settings.password
     return None if password is None else Secret(password.parameters, password.secret)
 
 
 def _refusal(role: ServerRole, known: int) -> Refusal | None:
-    """Why no further replica is accepted. known: how many have logged in."""
+    """Return why a new replica is refused, or None. known: the number of logged-in replicas."""
     epoch = role.node.store.epoch
     if not role.is_steady:
         return Refusal(Code.RESTART, epoch, "the role is being changed")

@@ -24,13 +24,16 @@ from typing import Final, NamedTuple
 from marram.server.node.reports.problems import Problem
 from marram.server.node.state import NodeState
 
-_HOLD_MIN_S: Final = 1.0  # the other members need that long to dial and log in
-_HOLD_MAX_S: Final = 5.0  # a supervisor may take a longer start for a failure
-_FRESH_NS: Final = 3 * 10**9  # they repeat it for as long as it holds
+# Hold clients back at least this long, so that the other members have time to dial and log in.
+_HOLD_MIN_S: Final = 1.0
+# Hold them back no longer than this, or a supervisor may treat the start as failed.
+_HOLD_MAX_S: Final = 5.0
+# A claim expires after this time. Members repeat their claim for as long as it is true.
+_FRESH_NS: Final = 3 * 10**9
 
 
 class _Claim(NamedTuple):
-    """contact: the frame port of the member that has made it."""
+    """A shard's report that it expects `member` here. contact: the reporting node's frame port."""
 
     shard_id: bytes
     member: bytes
@@ -46,7 +49,7 @@ class Expectation:
         """Whether this server was about to serve alone, so that it answers a shard's members."""
         self.is_holding: bool = False
         self.stop: Problem | None = None
-        """Why this server serves nothing."""
+        """Why this server refuses all requests; None if it serves normally."""
         self._node = node
         self._claim: _Claim | None = None
 
@@ -58,7 +61,7 @@ class Expectation:
         return min(max(_HOLD_MIN_S, timeout_s), _HOLD_MAX_S)
 
     def hear(self, shard_id: bytes, member: bytes, contact: str) -> None:
-        """A node of that shard, whose frame port is `contact`, looks for that member here."""
+        """Record that the node at frame port `contact` expects its shard's `member` here."""
         self._claim = _Claim(shard_id, member, contact, self._node.env.monotonic_ns())
 
     def decide(self) -> None:
@@ -75,7 +78,7 @@ class Expectation:
         self.stop = Problem("not_joined", text, f"{advice}. Then run {_removal(claim)}")
 
     def problems(self) -> Iterator[Problem]:
-        """The problem of a server that is expected, whether it has stopped or not."""
+        """Yield a problem if a shard expects a member here, even if this server is serving."""
         claim = self._claim
         if self.stop is not None:
             yield self.stop

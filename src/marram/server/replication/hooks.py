@@ -58,7 +58,7 @@ class LinkTransport(Protocol):
 
 
 class UpstreamEnd(Protocol):
-    """A replica's end of its links to the upstream. link: the number of the present one."""
+    """A replica's end of its links to the upstream. link: the number of the current link."""
 
     link: int
 
@@ -76,7 +76,7 @@ class UpstreamEnd(Protocol):
 
 
 class Mismatch(Enum):
-    """Why two nodes that both run cannot complete a handshake."""
+    """Why two running nodes cannot complete a handshake."""
 
     PASSWORD = auto()
     TLS = auto()

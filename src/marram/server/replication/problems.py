@@ -23,7 +23,7 @@ _PROMOTE: Final = "If the primary is lost, `marram promote` this replica"
 
 
 def find_problems(replication: ServerRole, own: Iterable[Problem]) -> Iterator[Problem]:
-    """All problems of a server outside a cluster. own: as for of_server()."""
+    """Yield all problems of a server outside a cluster. own: the result of Problems.own()."""
     yield from of_server(replication, own, "this server")
     if replication.expected.stop is not None:
         return
@@ -47,7 +47,8 @@ def of_server(
 ) -> Iterator[Problem]:
     """The problems that a server may have in any role.
 
-    own: those that need no other server (Problems.own()). name: the server in messages.
+    own: the server's local problems, from Problems.own().
+    name: what the server is called in messages.
     """
     for each in chain(own, of_access(replication.node.users)):
         yield each._replace(text=f"{name} {each.text}", node=node_id)
@@ -67,7 +68,7 @@ def of_server(
 def of_replica(
     replication: ServerRole, advice: str, name: str, node_id: bytes = b""
 ) -> Iterator[Problem]:
-    """The problems of a server that follows another. advice: for a link that is down."""
+    """Yield the problems of a replica. advice: what to suggest if its link is down."""
     link = replication.upstream_connection
     if link is None:
         return
@@ -84,7 +85,7 @@ def of_replica(
 
 
 def _of_lost_writes(replication: ServerRole) -> Iterator[Problem]:
-    """The signs that a primary has lost writes: at the primary, and at a replica."""
+    """Yield the problems, at a primary or a replica, which show that the primary lost writes."""
     cause = "as after its disk was replaced, or put back from a snapshot"
     if replicas := ", ".join(replication.refused_replicas.values()):
         text = f"this primary lacks writes that replica {replicas} has from it, {cause}"
@@ -110,7 +111,8 @@ def _of_primary(replication: ServerRole) -> Iterator[Problem]:
     if replication.is_replica:
         return
     advice = "Start the replicas, or restart this server with a lower --min-acks"
-    if replication.refused_replicas:  # without --min-acks they would be rolled back
+    if replication.refused_replicas:
+        # Don't advise lowering --min-acks: without it, these replicas' writes would be rolled back.
         advice = _advice_for_lost_writes(replication)
     if replication.deposed_by:
         advice = (

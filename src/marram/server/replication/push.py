@@ -32,14 +32,16 @@ PUSH_S: Final = 0.005
 _PUSH_NS: Final = int(PUSH_S * 1e9)
 _PAUSE_MAX_NS: Final = 50_000_000
 _PAUSE_FACTOR: Final = 20
-"""The pause is so many times as long as the last push took. So a busy server spends about 5 % of
-its time on pushes at most."""
-# A larger group is read from the log, in chunks.
+"""The pause lasts this many times as long as the last push took.
+
+A busy server therefore spends at most about 5 % of its time on pushes.
+"""
+# A commit group above this size is not sent ahead, but read from the log later, in chunks.
 _AHEAD_BYTES: Final = knob("cluster.push.ahead_bytes", 256 << 10)
 
 
 class Pusher:
-    """Has the links of one node send their replicas what is new."""
+    """Decides when a node's links send new batches to their replicas."""
 
     def __init__(
         self,
@@ -48,7 +50,10 @@ class Pusher:
         levels: AckLevels,
         note_log_end: Callable[[], None],
     ) -> None:
-        """links: the caller keeps it up to date. note_log_end: called before each push."""
+        """links: the node's links, in a list that the caller keeps up to date.
+
+        note_log_end: called before each push.
+        """
         self._links = links
         self._levels = levels
         self._note_log_end = note_log_end
@@ -56,7 +61,7 @@ class Pusher:
         self._store = node.store
         self._now = node.env.monotonic_ns
         self._paused_until_ns = 0
-        self._is_due = False  # a timer ends the pause
+        self._is_due = False  # True while a call of _end_pause() is scheduled
 
     def send_ahead(self) -> None:
         """At a shard's leader: send the open commit group to all replicas, before its sync."""
@@ -69,7 +74,7 @@ class Pusher:
                     link.send_ahead(frame)
 
     def advanced(self) -> None:
-        """More may be durable or committed: push now, or when the pause ends."""
+        """Push now, or when the pause ends. Called when the log's positions may have advanced."""
         left_ns = self._paused_until_ns - self._now()
         if self._levels.is_urgent or left_ns <= 0:
             self.push()

@@ -66,7 +66,7 @@ class Ballot:
 
 
 def removal(shard: bytes) -> str:
-    """What has happened to a removed node. shard: the one that removed it."""
+    """Return the message that tells the operator that `shard` has removed this node."""
     return (
         f"this node was removed from its cluster: shard {shard.hex()[:8]} continues without it. "
         "It keeps its data, and serves nothing"

@@ -50,7 +50,7 @@ from marram.storage.store.history import LogTail, Mark, is_newly_restored
 _logger = logging.getLogger("marram.server.node")
 
 LIVE_BYTES: Final = knob("cluster.replica_connection.live_bytes", 1 << 20)
-"""How far behind its end the log is still read on the node's thread."""
+"""A replica that lags by more bytes than this has its log read by the worker thread."""
 
 _STATES: Final = {
     Phase.SNAPSHOT: "send_bulk",
@@ -66,7 +66,7 @@ class Upstream(Protocol):
     """The server that feeds a replica (role.py)."""
 
     def upstream_status(self) -> UpstreamStatus:
-        """Its positions and its clock."""
+        """Return the upstream's positions and clock."""
 
     def behind_bytes(self, sequence: int) -> int:
         """About how many bytes of the log are after a position."""
@@ -84,7 +84,7 @@ class Upstream(Protocol):
         """The replica has acknowledged new positions."""
 
     def offered(self, link: ReplicaConnection, offer: Offer | None) -> None:
-        """The replica has sent an offer; None: it is about to get its first batches."""
+        """Record the replica's Offer. `offer` is None when log streaming is about to begin."""
 
     def observe_epoch(self, epoch: int) -> None:
         """The replica knows of a higher epoch."""
@@ -105,17 +105,20 @@ class ReplicaConnection:
         peer: str,
         number: int,
     ) -> None:
-        """peer: "host:port" of its end of the connection. number: unique among the links."""
+        """peer: the replica's "host:port" on this connection. number: unique among the links."""
         self.feed = feed
         self.peer = peer
         self._number = number
         self.since_ms: int = node.now_ms
         self.full_syncs = 0
-        self.is_tail: bool = False  # it is sent the log, and no full copy
+        # True once the link has begun to stream the log, after any full sync.
+        self.is_tail: bool = False
         self.offer: Offer | None = None
-        self.offered_until: int = 0  # the LogFiles.written_bytes() at which that is used up
-        self._is_needed: bool | None = None  # as the replica was told
-        self._are_syncs_awaited = False  # likewise
+        # The value of LogFiles.written_bytes() at which `offer` is used up.
+        self.offered_until: int = 0
+        # The values last sent to the replica in a Demand and in a Syncs message.
+        self._is_needed: bool | None = None
+        self._are_syncs_awaited = False
         self._upstream = upstream
         self._transport = transport
         self._is_member = node.is_member
@@ -149,7 +152,7 @@ class ReplicaConnection:
 
     @property
     def name(self) -> str:
-        """The replica in messages: by its id and address, once it has logged in."""
+        """The replica's name for log messages: its id and address, once it has logged in."""
         node_id = self.feed.node_id
         return f"{node_id.hex()[:8]} at {self.address}" if node_id else self.peer
 
@@ -163,7 +166,7 @@ class ReplicaConnection:
         return self.feed.lag(self._now())
 
     def figures(self) -> dict[str, Any]:
-        """The link as plain values, for figures.py."""
+        """Return the link's statistics, for INFO and the metrics (figures.py)."""
         lag = self.lag()
         return {
             "address": self.address,
@@ -200,21 +203,21 @@ class ReplicaConnection:
         self.do(self.feed.lost())
 
     def advanced(self) -> None:
-        """More is durable, or committed."""
+        """Notify the feed that the durable or committed position has advanced."""
         self.do(self.feed.advanced(self._upstream.upstream_status(), self._now()))
 
     def send_ahead(self, frame: fx.LogFrame) -> None:
-        """Send the batches that follow the durable log, if the replica was sent all of that."""
+        """Send a frame that is not synced yet, if the replica has been sent all earlier frames."""
         self.do(self.feed.ahead(frame, self._upstream.upstream_status(), self._now()))
 
     def demand(self, is_needed: bool) -> None:
-        """Tell the replica whether commits need it, if that is news."""
+        """Tell the replica whether commits depend on it, if that has changed."""
         if is_needed != self._is_needed and self.feed.version >= OFFERS_VERSION:
             self._is_needed = is_needed
             self.do([fx.Send(Demand(is_needed, self._store.live_bytes()))])
 
     def await_syncs(self, are_awaited: bool) -> None:
-        """Tell the replica whether anything waits for its disk, if that is news."""
+        """Tell the replica whether anything waits for its fsyncs, if that has changed."""
         is_news = are_awaited != self._are_syncs_awaited
         if is_news and self.is_tail and self.feed.version >= SYNCS_VERSION:
             self._are_syncs_awaited = are_awaited
@@ -255,7 +258,8 @@ class ReplicaConnection:
         if self._is_answered:
             self._out += encode(message)
             return
-        self._is_answered = True  # the first message answers the request
+        # The first message is wrapped as the reply to the replica's REPLICATE request.
+        self._is_answered = True
         if isinstance(message, Refusal):
             self._out.append(encode_error(refusal_line(message)))
         else:
@@ -294,7 +298,8 @@ class ReplicaConnection:
         self._release(None)
         tail, self._tail = self._tail, None
         if tail is not None:
-            self._work.do(tail.close, lambda _: None)  # after any read that is still running
+            # Close the reader on the worker, so that any running read finishes first.
+            self._work.do(tail.close, lambda _: None)
         self._store.history.unhold(self._hold_name)
         self._transport.close()
         self._upstream.replica_left(self, effect.why)
@@ -341,7 +346,8 @@ class ReplicaConnection:
         assert tail is not None
 
         def read() -> list[Frame]:
-            tail.skip_to(sent)  # past the batches that were sent ahead
+            # Skip the batches that send_ahead() has already sent.
+            tail.skip_to(sent)
             return tail.read(effect.max_bytes)
 
         if self._upstream.behind_bytes(sent) > LIVE_BYTES:
@@ -406,13 +412,15 @@ class ReplicaConnection:
     def _release(self, effect: fx.ReleaseState | None) -> None:
         pin, self._pin = self._pin, None
         if pin is not None:
-            # On the worker, so that it comes after any read of the snapshot that is still running.
+            # Release the pin on the worker, so that any running read of the snapshot finishes
+            # first.
             self._work.do(partial(self._store.release, pin), lambda _: None)
         self._rows = iter(())
 
     def _higher_epoch(self, effect: fx.HigherEpoch) -> None:
-        # A restore raises the epoch, but is no sign of another primary, so it deposes none. A shard
-        # adopts the epoch all the same: after one election, the replica can follow it.
+        # Restoring a backup raises the replica's epoch, but does not mean that another primary
+        # exists, so it must not depose this primary. A shard adopts the epoch anyway: after one
+        # election, the replica can follow the shard.
         epoch, newest = effect.epoch, effect.newest_epoch
         if self._is_member or newest is None or not is_newly_restored(epoch, newest):
             self._upstream.observe_epoch(epoch)

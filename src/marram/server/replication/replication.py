@@ -36,10 +36,10 @@ _SERVES_A_COPY: Final = (
 
 
 class Replication(ServerRole):
-    """All that a node has to do with other servers."""
+    """The interface through which commands and the server use a node's replication."""
 
     def __init__(self, node: Pipeline, count_rejected: Callable[[], int]) -> None:
-        """count_rejected: as for Problems."""
+        """count_rejected: returns the number of rejected connections; passed to Problems."""
         super().__init__(node)
         self.waits: Waits = Waits(self)
         self.problems: Problems = Problems(
@@ -85,7 +85,10 @@ class Replication(ServerRole):
             self._update_refusals()
 
     def _tick_role(self, now_ns: int, *, has_checked: bool) -> None:
-        """Nothing: only an operator changes this role. has_checked: for problems, in this tick."""
+        """Do nothing: outside a cluster, only an operator changes the role.
+
+        has_checked: True if the periodic check for problems ran in this tick.
+        """
 
     def _find_problems(self) -> Iterator[Problem]:
         return find_problems(self, self.problems.own())
@@ -110,7 +113,7 @@ class Replication(ServerRole):
 
     @property
     def _part(self) -> Slots | None:
-        """At a replica of one of several shards, the slots of that shard."""
+        """The slots held here, if this node replicates one shard of several; otherwise None."""
         return part_held(self._store) if self.is_replica else None
 
     @property
@@ -142,14 +145,14 @@ class Replication(ServerRole):
         return False
 
     def level_of(self, session: Session) -> AbstractContextManager[None]:
-        """Give what is written in the block the session's ack level. Raises CommandError."""
+        """Return a context that applies the session's ack level to writes. Raises CommandError."""
         return self.waits.level_of(session)
 
     def send_ahead(self) -> None:
-        """The open commit group is about to be written. A primary keeps it (rule send-ahead)."""
+        """Do nothing: only a shard's leader sends batches before their sync (rule send-ahead)."""
 
     def lead(self) -> None:
-        """Also warn if a server outside any cluster begins to serve the data of one shard."""
+        """Become the primary, and warn if this serves one shard's data outside its cluster."""
         super().lead()
         if not self.is_member and (part := part_held(self._store)) is not None:
             _logger.warning(

@@ -1,4 +1,4 @@
-"""Room for data beyond this server's own disk: in its memory, and at the replicas that it needs.
+"""Admission control for this server's memory, and for the space at the replicas that it needs.
 
 Rule leader-decides-room: a write that needs replicas is admitted only if enough of them have room
 for it. Otherwise it could never be committed, and all later reads and deletions would wait for it.
@@ -33,31 +33,37 @@ if TYPE_CHECKING:
     from marram.server.replication.replica_connection import ReplicaConnection
 
 _UNLIMITED: Final = (1 << 63) - 1
-_DISK_COPIES: Final = 3  # a batch takes room in the log, in a flush, and in the reserve
-_MEMORY_COPIES: Final = 2  # in the map, and in its frame
-_ARRIVING_COPIES: Final = 3  # at a replica, in the link's buffer too
-_WINDOW_BYTES: Final = 1 << 20  # a replica that offers less is nearly full: no writer waits for it
+# A batch takes disk space three times: in the log, in a flush, and in the disk reserve.
+_DISK_COPIES: Final = 3
+# A batch takes memory twice: in the map, and in its log frame.
+_MEMORY_COPIES: Final = 2
+# A replica holds a third copy, in the link's receive buffer.
+_ARRIVING_COPIES: Final = 3
+# A replica that offers less than this is nearly full, so writers don't wait for its next offer.
+_WINDOW_BYTES: Final = 1 << 20
 
 
 class ServerRoom:
-    """The OuterLimits of a node's store (store/room/room.py).
+    """Limits writes by free memory and by the replicas' offers (OuterLimits, store/room/room.py).
 
-    is_needed: this is a replica, without which its upstream cannot commit.
+    is_needed: True if this node is a replica without which its upstream cannot commit.
     arrived_bytes: the size of the upstream's frame that is being written. It is in memory already.
     """
 
     def __init__(
         self, node: Pipeline, links: Sequence[ReplicaConnection], levels: AckLevels
     ) -> None:
-        """links: the caller keeps it up to date."""
+        """links: the links to the replicas, in a list that the caller keeps up to date."""
         self.memory: MemoryLimit = MemoryLimit(node.store)
         self.is_needed: bool = False
         self.arrived_bytes: int = 0
         self._node = node
         self._links = links
         self._levels = levels
-        self._until = _UNLIMITED  # the LogFiles.written_bytes() for which a quorum has room
-        self._offer: Offer | None = None  # of the last replica in that quorum
+        # The value of LogFiles.written_bytes() up to which a quorum of replicas has space.
+        self._until = _UNLIMITED
+        # The offer of the replica with the least space in that quorum.
+        self._offer: Offer | None = None
         node.store.room.limits = self
 
     @property
@@ -84,27 +90,31 @@ class ServerRoom:
                 raise OutOfMemory(f"not enough memory {what}; delete keys, or raise their limits")
             raise StoreFull(f"no room {what}: No space left on device; delete keys, or add space")
         window_bytes = there - self._kept_bytes(self._offer)
-        if may_refuse and window_bytes < 0:  # only the node's thread adds data
-            self._node.upkeep.stalls.await_replica(True)  # at once, for the rest of this turn
+        # Only writes that add data may be refused, and these run on the node's thread. So it is
+        # safe to use `stalls` here.
+        if may_refuse and window_bytes < 0:
+            # Stall writers at once, so that the rest of this turn cannot overrun the offer.
+            self._node.upkeep.stalls.await_replica(True)
             self._node.loop.call_soon_threadsafe(self.count_offers)
         return min(here, window_bytes)
 
     @staticmethod
     def _kept_bytes(offer: Offer | None) -> int:
-        """Return the part of an offer that is kept for the write at which a stall begins."""
+        """Return the part of an offer that is reserved for the write that triggers a stall."""
         return offer.size_bytes // 2 if offer and offer.size_bytes >= _WINDOW_BYTES else 0
 
     def _is_outrun(self, link: ReplicaConnection) -> bool:
         """Whether so much is in flight to a replica that writers should wait for its next offer."""
         store, kept_bytes = self._node.store, self._kept_bytes(link.offer)
         if not kept_bytes or link.offer is None or link.offer.received >= store.last:
-            return False  # no better offer is due
+            # The replica is nearly full or has all batches, so waiting would bring no better offer.
+            return False
         groups = (store.positions.in_flight, store.positions.open)
         pending = sum(group.size_bytes for group in groups if group is not None)
         return store.logs.written_bytes() + pending > link.offered_until - kept_bytes
 
     def tick(self) -> None:
-        """Measure the memory, free a memtable if it is short, and count the offers."""
+        """Measure memory, flush a memtable if memory is low, and reevaluate the offers."""
         self.memory.measure()
         if self.memory.fill_ratio > 0.98:
             self._node.store.room.pace.free_memory()
@@ -116,7 +126,9 @@ class ServerRoom:
         for link in links:
             link.demand(not reached({each.feed.node_id: 1 for each in links if each is not link}))
         until = reached({link.feed.node_id: link.offered_until for link in links})
-        if until:  # else the last offers hold: their replicas may have left because they are full
+        # If no quorum has made an offer, the last limit stays in force: the replicas may have
+        # disconnected because they are full.
+        if until:
             self._until = min(until, _UNLIMITED)
             self._offer = next((link.offer for link in links if link.offered_until == until), None)
         is_freeing = self._offer is not None and self._offer.is_freeing
@@ -126,11 +138,14 @@ class ServerRoom:
         self._node.store.room.narrow(min(window_bytes, self.memory.spare_bytes))
 
     def offer(self) -> Offer:
-        """Return what this replica has room for, without its reserves."""
-        from marram.cluster.replication.messages import Offer  # a lone server starts without it
+        """Return an Offer of this replica's free space, not counting its reserves."""
+        # Import lazily, so that a server without replication starts without this module.
+        from marram.cluster.replication.messages import Offer
 
         store, disk_bytes = self._node.store, _UNLIMITED
-        with suppress(OSError):  # then only the log finds out
+        # If the free space cannot be read, assume no limit. A full disk then shows when the log is
+        # written.
+        with suppress(OSError):
             disk_bytes = store.reserve.disk().spare_bytes() + store.history.stats()["kept_bytes"]
         if disk_bytes < PIECE_BYTES or store.why_full(PIECE_BYTES) or store.room.pace.flush_error():
             disk_bytes = 0

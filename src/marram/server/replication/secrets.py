@@ -20,7 +20,7 @@ from marram.server.node.access.passwords import derive_secret
 from marram.server.node.settings import Settings
 from marram.server.node.work import Work
 
-_KEPT_MAX: Final = 64  # servers whose secrets are kept
+_KEPT_MAX: Final = 64  # the maximum number of secrets in each cache
 
 K = TypeVar("K")
 

@@ -34,7 +34,8 @@ def part_held(store: Store) -> Slots | None:
     return _part(read_row(store, MEMBERS_KEY), read_row(store, SLOT_MAP_KEY))
 
 
-@lru_cache(1)  # a replica asks before each command
+# The result is cached because a replica needs it before each command.
+@lru_cache(1)
 def _part(members: bytes | None, claims: bytes | None) -> Slots | None:
     if members is None or claims is None:
         return None
@@ -50,7 +51,8 @@ def _part(members: bytes | None, claims: bytes | None) -> Slots | None:
 def refusal_at_replica(part: Slots, session: Session, row: Row, args: list[bytes]) -> str:
     """The error for a command that needs other slots than `part`; "" if it may run here.
 
-    As at a node, Redis's clients may scan what it has. marram's own would take that for all keys.
+    Redis clients may scan the partial data, as they can at a cluster node. marram's own client is
+    refused, because it would mistake the result for all keys.
     """
     slots, writes = slots_of_command(session, row, args)
     if slots is None or writes:

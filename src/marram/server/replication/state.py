@@ -27,7 +27,7 @@ from marram.storage.store.write.frames import batches_of
 
 
 class ReplicationState:
-    """Who this node is to other servers, how it reaches them, and what it has received."""
+    """This node's identity, its means of reaching other servers, and its receive counters."""
 
     def __init__(self, node: Pipeline) -> None:
         store = node.store
@@ -36,7 +36,8 @@ class ReplicationState:
         self.address = ""
         """Where this server is reached: "resp=host:port http=host:port ..."."""
         self.run_id: bytes = node.env.random_bytes(16)
-        # Derived from the store's location, not stored in it: a copied directory is a new replica.
+        # The node id is derived from the store's location instead of being stored, so that a copied
+        # directory counts as a new replica.
         where = f"{node.env.hostname()}\0{store.directory}".encode("utf-8", "surrogateescape")
         self.node_id: bytes = hashlib.sha256(where).digest()[:16]
         self.secrets: Secrets = Secrets(node.settings, Work(node.env, node.loop, "marram-secret"))
@@ -45,9 +46,15 @@ class ReplicationState:
         self.received_batches = 0
         self.diverged_files: list[str] = []
         self.forgotten_file: str = ""
-        """The newest of them with writes of the primary's own epoch, which it must have lost."""
+        """The newest of `diverged_files` that has writes of the primary's current epoch, or "".
+
+        Such a file shows that the primary has lost those writes.
+        """
         self.may_lack_rows: bool = store.engine.drops_expired
-        """Until it has caught up once: see storage/store/earlier/dropped_rows.py."""
+        """True while this replica may lack expired rows that the upstream's log still changes.
+
+        It is cleared once the replica has caught up. See storage/store/earlier/dropped_rows.py.
+        """
 
     def write_frame(self, frame: Frame) -> None:
         """Apply batches from the upstream, and notify the clients that observe their keys.

@@ -23,7 +23,7 @@ from marram.storage.store.history import Mark
 
 
 class Waits:
-    """Completes the replies of those commands."""
+    """Implements the waiting for WAIT, WAITAOF, ACKS and WAITPOS."""
 
     def __init__(self, replication: ServerRole) -> None:
         self._replication = replication
@@ -39,7 +39,9 @@ class Waits:
         *,
         on_disk: bool,
     ) -> Answer:
-        """WAIT: once so many replicas have the position, or on timeout, reply answer(how many).
+        """WAIT: wait until `replicas` replicas have `position`, or until the timeout.
+
+        The reply is answer(n), where n is the number of replicas that have the position.
 
         timeout_ms: 0 for no limit. Raises CommandError on a replica.
         """
@@ -115,11 +117,12 @@ class Waits:
         self._node.depend_on(position)
 
     def _begin_level(self, on_disk: bool) -> Level:
-        """Return the level of a new wait, and have the replicas sync at once if it needs that."""
+        """Return a new wait's ack level. For ON_DISK, also ask the replicas to sync promptly."""
         if not on_disk:
             return Level.RECEIVED
         for link in self._replication.replica_connections:
-            link.await_syncs(True)  # until a tick finds no such wait
+            # ServerRole's tick turns this off again once no wait needs the replicas' disks.
+            link.await_syncs(True)
         return Level.ON_DISK
 
     def wait_position(
@@ -168,7 +171,8 @@ class Waits:
             elif epoch < store.epoch or (mark is not None and mark.epoch == epoch):
                 reply_with(answer(True))
             else:
-                # Our batch is of an older epoch: is it also in the history of the present one?
+                # Our batch at `sequence` is from an older epoch. Wait until our log is known to
+                # match the history of the current epoch.
                 reply_with(
                     node.upkeep.wait_until(
                         lambda: self._replication.is_verified and sequence <= store.committed,

@@ -33,19 +33,21 @@ class AddressBook:
         self._mesh = mesh
         self._state = state
         self._hints: dict[bytes, str] = {}  # from Located: the frame port, by node id
-        self._hosts: dict[bytes, str] = {}  # where each node was met last, this one included
+        self._hosts: dict[bytes, str] = {}  # the last known host of each node, including this node
 
     def of(self, member: bytes) -> dict[str, str]:
         """A member's addresses, by protocol."""
         host = self._hosts.get(member, "")
-        for peer in self._mesh.peers:  # the newest connection counts
+        # The peers are ordered by age, so the host of the newest connection wins.
+        for peer in self._mesh.peers:
             if peer.node_id == member:
                 host = peer.host or host
         return read_addresses(self.announced().get(member, ""), host)
 
     def name_of(self, member: bytes) -> str:
-        """A member in messages: by its id, and the address at which it serves clients."""
-        known = self.of(member)  # empty while this node joins
+        """Return a member's name for messages: its id, and the address where it serves clients."""
+        # While this node is joining, it knows no addresses but those that it has dialled.
+        known = self.of(member)
         dialled = [peer.address for peer in self._mesh.peers if peer.node_id == member]
         address = known.get("resp") or known.get("frame") or max(dialled, default="")
         return f"node {member.hex()[:8]}" + (f" at {address}" if address else "")
@@ -74,7 +76,11 @@ class AddressBook:
         }
 
     def hear(self, peer: Peer, message: Located) -> None:
-        """Record where a member has met a node of any shard, or where any node has met this one."""
+        """Record the address in a Located message.
+
+        This node's own host is accepted from any node, and other addresses only from members of
+        this shard.
+        """
         if message.node_id == self._state.node_id:
             self._note_host(message)
         elif not self._mesh.is_foreign(peer):
@@ -87,7 +93,11 @@ class AddressBook:
         return [places[member] for member in members if member in places]
 
     def spread(self, met: Peer) -> None:
-        """After a handshake, send the peer and this shard its address, and a member all ours."""
+        """Share addresses after a handshake with `met`.
+
+        The address of `met` is sent to that node itself and to this shard's members. If `met` is a
+        member, it also gets the addresses of all nodes that are connected here.
+        """
         places = self._places()
         if met.node_id not in places:
             return

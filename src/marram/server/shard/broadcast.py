@@ -50,7 +50,7 @@ class Broadcast:
         self._outbox.put(position, send)
 
     def deliver(self, published: Published) -> None:
-        """Deliver what was published on another node; pass it on if that is of another shard."""
+        """Deliver another node's message here; forward it in this shard if `is_for_all` is set."""
         channel, message = published.channel, published.message
         if published.is_for_all:
             _send_to(self._mesh.reached(), Published(channel, message))

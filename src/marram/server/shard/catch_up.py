@@ -1,4 +1,4 @@
-"""CatchUp: how a recovered shard, or the heir of a lost one, finds out which slots it has.
+"""CatchUp: how a recovered shard, or one that replaces a lost shard, finds out its slots.
 
 A recovery takes a shard back in time, and slots may have moved since. So the shard is *stale*, and
 serves nothing, until it has asked every other shard for two things: its slot map, and the slots
@@ -21,8 +21,8 @@ Why no slot gets two owners, and no key is given up while a shard has it:
 * All shards must answer, and agree on which shards there are. A shard that knows of a replacement
   no longer merges the replaced shard's gossip, gives it slots, or takes any from it. So the answers
   have every move of the replaced shard that will ever count.
-* All shards must agree on the claims of the slots in question. A giver records the claim and the
-  kept keys in one batch, and is asked for the second after the first.
+* All shards must agree on the claims of the slots in question. A giver records a claim and the keys
+  that it keeps in one batch, and is asked for its map first and for the kept slots afterwards.
 
 Not here: marking a shard as stale (recover.py); whether it may return (vetting.py); merging maps
 (shard_leader.py); importing and deleting keys (slot_migration.py).
@@ -52,14 +52,14 @@ _logger = logging.getLogger("marram.server.node")
 
 
 class _Answer(NamedTuple):
-    """A shard's slot map. leaving: the slots that it has given away, and whose keys it keeps."""
+    """Another shard's slot map, and the slots that it gave away but still has the keys of."""
 
     known: SlotMap
     leaving: Slots
 
 
 class CatchUp:
-    """On a leader, asks all other shards whenever that is needed, and settles the slots."""
+    """On a leader, queries all other shards when slot ownership is in doubt, and resolves it."""
 
     def __init__(
         self,
@@ -68,12 +68,16 @@ class CatchUp:
         importer: SlotImporter,
         gossip: Callable[[bytes, Callable[[bytes], None]], None],
     ) -> None:
-        """gossip: exchanges maps with a shard, and passes on that shard's; b"" if it has failed."""
+        """gossip(shard_id, then): exchanges slot maps with a shard.
+
+        It calls then() with that shard's encoded map, or with b"" on failure.
+        """
         self._shard = shard
         self._connections = connections
         self._importer = importer
         self._gossip = gossip
-        self._noticed = NO_SLOTS  # gossip gives them to this shard, which has not taken them
+        # Slots that other shards' maps assign to this shard, but that this shard has not claimed.
+        self._noticed = NO_SLOTS
         self._answers: dict[bytes, _Answer] = {}
         self._asked: set[bytes] = set()  # the shards whose answer is in flight
 
@@ -89,7 +93,7 @@ class CatchUp:
         return [each for each in self._shard.slot_map.present if each not in self._answers]
 
     def notice(self, theirs: SlotMap) -> None:
-        """Gossip has brought another shard's map."""
+        """Note the slots that another shard's newer map assigns to this shard."""
         shard = self._shard
         self._noticed |= theirs.slots_of(shard.shard_id) & shard.slot_map.newer_in(theirs)
 
@@ -97,7 +101,9 @@ class CatchUp:
         """Ask the shards that have not answered, or settle the slots. Raises Error, OSError."""
         shard = self._shard
         if self._noticed:
-            self._noticed -= shard.claimed  # as after any hand-over
+            # Forget the slots that have been claimed meanwhile, as happens in every normal
+            # migration.
+            self._noticed -= shard.claimed
         if shard.moves.ended_by or not (self.is_due or self._noticed):
             self._answers = {}
         elif awaited := self.awaited:
@@ -115,7 +121,9 @@ class CatchUp:
             if isinstance(reply, bytes):
                 known, status = slot_map.decode(text), json.loads(reply)
                 own, (epoch, _) = status["groups"][0], known.groups[shard_id].stamp
-                if (own["leader"], own["epoch"]) == (status["node"], epoch):  # the same leader
+                # Accept the map and the status only if both came from the same leader in the same
+                # epoch.
+                if (own["leader"], own["epoch"]) == (status["node"], epoch):
                     self._answers[shard_id] = _Answer(known, Slots.read(own.get("leaving", "")))
 
         if text:
@@ -146,16 +154,24 @@ class CatchUp:
     def _write(
         self, newest: SlotMap, kept: Slots, owed: Slots, held: Mapping[bytes, Slots]
     ) -> None:
-        """Write the outcome. kept: this shard's as before. owed: given to it. held: by giver."""
+        """Write the resolved slot map and migrations to the log.
+
+        kept: the slots that this shard owned before, and still owns.
+        owed: the slots that have been assigned to this shard since.
+        held: by source shard, the owed slots whose keys that shard still has.
+        """
         shard, arrival = self._shard, self._shard.moves.arrival
         if arrival is not None and not (arrival.slots & owed) <= held.get(arrival.source, NO_SLOTS):
             self._importer.restart()
         moves = shard.moves
-        if moves.is_stale:  # the imports that it wanted back then are forgotten
+        if moves.is_stale:
+            # Discard the imports that were planned before the recovery.
             self._importer.restart()
             foreign = ALL_SLOTS - kept - moves.unconfirmed
             moves = Moves(leaving=moves.leaving, orphaned=moves.orphaned | foreign)
-        for giver, slots in held.items():  # as it was before the giver gave them
+        # Revert these slots to their claims from before the hand-over, so that they can be
+        # imported.
+        for giver, slots in held.items():
             newest = newest.given(slots, giver, -1)
         coming = union(held.values())
         taken = owed - coming
@@ -166,10 +182,12 @@ class CatchUp:
             wanted=(moves.wanted | to_import) - taken,
             promised=(moves.promised | to_import) - taken,
             leaving={target: slots for target, slots in leaving.items() if slots},
-            # Slots on their way from here to a lost shard come back with their keys.
+            # Slots that were being handed over to a lost shard come back with their keys, so they
+            # are not orphaned.
             orphaned=moves.orphaned | (taken - moves.unconfirmed),
         )
-        if taken:  # from no shard, so that change feeds end here
+        if taken:
+            # Record NO_SHARD as the source, so that change feeds end at this gap in the history.
             shard.write_taken(newest, moves, taken, NO_SHARD, "0-0")
             _logger.warning("takes %d slots without the changes that were lost", len(taken))
         elif (newest, moves) != (shard.slot_map, shard.moves):

@@ -41,7 +41,7 @@ class GroupMember(NamedTuple):
 
     @property
     def has_data(self) -> bool:
-        """Whether it is known to have the shard's present data. A learner may still be copying."""
+        """Whether the node is known to have the shard's current data. A learner may still copy."""
         has_copy = self.role != "learner" or self.is_own or bool(self.is_following)
         return has_copy and self.is_sound
 
@@ -55,7 +55,7 @@ class ShardMembers(NamedTuple):
 
 
 class Standing(NamedTuple):
-    """What a change feed over all shards must know of one: its position, and its slots' sources.
+    """A shard's position and the sources of its slots, as a cluster-wide change feed needs them.
 
     ids: the shard's id, and its former ones.
     position: that of its newest batch, committed or not. The other fields are as of that position.

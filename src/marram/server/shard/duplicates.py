@@ -5,8 +5,8 @@ answers. Both would vote and acknowledge as that member, each from its own disk,
 need not share a disk.
 
 Nothing is stored, and the refused process keeps trying. It may be the same node after a reboot or a
-move, whose old connections have not ended yet. So a refusal is not reported at first. Only if the
-first process still answers a second later do both run, and then each gets the other's address.
+move, whose old connections have not ended yet. So a refusal is not reported at first. If the first
+process still answers a second later, both must be running, and each is sent the other's address.
 
 A member that restarts may meet the second process first, and could make a majority with it. So a
 process neither gives nor counts votes from its first refusal on. Once it has the other's address,
@@ -25,11 +25,13 @@ from marram.server.shard.member import SILENT_NS, MemberState
 from marram.server.shard.mesh import Mesh
 from marram.server.shard.peers import Peer
 
-_PROOF_NS: Final = 10**9  # what arrives sooner may have been sent before the first process ended
+# The first process counts as alive only if it is heard this long after the refusal. Bytes that
+# arrive sooner may have been sent before it exited.
+_PROOF_NS: Final = 10**9
 
 
 class Sighting(NamedTuple):
-    """A further process with a node's id. address: its frame port."""
+    """A report of another process that uses a node's id. address: that process's frame port."""
 
     address: str
     at_ns: int
@@ -42,10 +44,12 @@ class Duplicates:
         self._state = state
         self._mesh = mesh
         self._now = state.replication.node.env.monotonic_ns
-        # By the run id of a refused process: the connection that keeps it out, and since when.
+        # For each refused process, by run id: the connection of the first process with that node
+        # id, and the time of the first refusal.
         self._refused: dict[bytes, tuple[Peer, int]] = {}
         self._sightings: dict[bytes, Sighting] = {}  # by node id
-        self._first: Sighting | None = None  # the process that keeps this one out
+        # If this process is the duplicate, the process that had the node id first.
+        self._first: Sighting | None = None
         self._abstains_until_ns = self._now()
 
     def second_of(self, member: bytes) -> str:
@@ -59,7 +63,7 @@ class Duplicates:
 
     @property
     def abstains(self) -> bool:
-        """Whether a member has just refused this process, with or without an address."""
+        """Whether this process must not vote, because a member has just refused it."""
         return self._now() < self._abstains_until_ns
 
     def admits(self, peer: Peer) -> bool:
@@ -67,7 +71,8 @@ class Duplicates:
         now_ns = self._now()
         if self._mesh.is_foreign(peer):
             return True
-        if peer.node_id == self._state.node_id:  # the other members know which one was first
+        if peer.node_id == self._state.node_id:
+            # Just close the connection. The other members decide which process was first.
             peer.close("it has the id of this node")
             return False
         rivals = [
@@ -96,7 +101,10 @@ class Duplicates:
             self._sightings[self._state.node_id] = sighting
 
     def _refuse(self, second: Peer, first: Peer, heard_ns: int) -> None:
-        """heard_ns: when the first process last sent anything."""
+        """Refuse `second`, and report the duplicate if `first` has proved to be alive.
+
+        heard_ns: when the first process last sent anything.
+        """
         second.send_if_known(Duplicate(True, ""))
         before, since_ns = self._refused.get(second.run_id, (None, 0))
         if before is not first:

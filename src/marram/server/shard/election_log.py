@@ -22,7 +22,8 @@ _logger = logging.getLogger("marram.server.node")
 _LEADERSHIPS_MAX: Final = 20
 
 Cause = tuple[bytes, ElectionMessage] | str | None
-"""What the election was handling: a message with its sender; an event, in words; None, a tick."""
+"""What ended a leadership: (sender, message), the description of an event, or None for a timeout.
+"""
 
 
 class Leadership(NamedTuple):
@@ -34,32 +35,32 @@ class Leadership(NamedTuple):
 
 
 class ElectionLog:
-    """leaderships: the most recent ones, the oldest first."""
+    """Records and logs changes of leader. leaderships: the most recent leaders, oldest first."""
 
     def __init__(self, node: NodeState, node_id: bytes, name_of: Callable[[bytes], str]) -> None:
-        """name_of: names a member in messages."""
+        """name_of: returns a member's name for log messages."""
         self.leaderships: deque[Leadership] = deque(maxlen=_LEADERSHIPS_MAX)
         self._node = node
         self._node_id = node_id
         self._name_of = name_of
-        self._leader = b""  # the one that the election knew last
+        self._leader = b""  # the node id of the last known leader
         self._why = "this node has started, and has heard from no leader"
 
     def elected(self, epoch: int, leader: bytes) -> None:
-        """The election knows this leader, which may be this node."""
+        """Record the leader of an epoch, which may be this node."""
         self._leader = leader
         if not self.leaderships or self.leaderships[-1][1:] != (epoch, leader):
             now_ms = self._node.env.wall_ms()
             self.leaderships.append(Leadership(now_ms, epoch, leader))
 
     def lost_leader(self, cause: Cause) -> None:
-        """The election knows no leader any more."""
+        """Log why this node has lost its leader, or its own leadership."""
         self._why = self._in_words(cause)
         is_own = self._leader == self._node_id
         _logger.warning("%s: %s", "leads no longer" if is_own else "lost its leader", self._why)
 
     def campaigns(self, epoch: int) -> None:
-        """This node has voted for itself."""
+        """Log that this node has become a candidate."""
         _logger.info("begins an election for epoch %d: %s", epoch, self._why)
 
     def _in_words(self, cause: Cause) -> str:

@@ -29,8 +29,9 @@ class Figures:
         """The members of this node's shard, the leader first."""
         membership = self._membership
         roster, leader = membership.roster, membership.leader
-        if membership.trouble:  # it has withdrawn, as after a removal or a failure of its store
-            # Its knowledge goes stale: clients and `marram cluster` must ask another node.
+        if membership.trouble:
+            # This node has withdrawn, as after its removal or a failure of its store. It names no
+            # leader, so that clients and `marram cluster` ask a node with current knowledge.
             leader = b""
         now_ns = membership.replication.node.env.monotonic_ns()
         store = membership.replication.node.store

@@ -43,9 +43,10 @@ NOT_FOLLOWING: Final = "does not follow the leader, or is still catching up"
 AWAIT_FOLLOWER: Final = "Stop no other node yet. If that lasts, run `marram doctor` on that node"
 
 _BEHIND: Final = f"{NOT_FOLLOWING}. {AWAIT_FOLLOWER}"
-"""The trouble of a member that is behind. Releases before 0.9 show it like any other trouble."""
+"""The `trouble` text of a member that is behind. Releases before 0.9 show it as any other."""
 _BEHIND_NS: Final = 3 * 10**9
-_FRESH_NS: Final = 3 * 10**9  # an older report does not count: its sender may be frozen
+# Reports older than this are ignored, because their sender may be frozen.
+_FRESH_NS: Final = 3 * 10**9
 _STALL_TIMEOUTS: Final = 4
 _SHORT_BYTES: Final = 8 << 20  # with less spare disk space, a leader tries to hand over
 
@@ -60,7 +61,7 @@ class HealthReports:
         problems: Problems,
         resign: Callable[[str], None],
     ) -> None:
-        """resign: as Membership.resign_soon()."""
+        """resign: starts a transfer of leadership (Membership.resign_soon())."""
         self.own: Health = Health(False, "")
         self._state = state
         self._mesh = mesh
@@ -103,9 +104,10 @@ class HealthReports:
         return report.has_room and self._now() - at_ns < _FRESH_NS
 
     def tick(self, now_ns: int, *, has_checked: bool) -> None:
-        """Report after each check for problems.
+        """Send a health report if the check for problems has just run (`has_checked`).
 
-        A node that is behind reports at every tick, so that a new connection gets that at once.
+        A node that is behind reports at every tick, so that a newly connected member finds out at
+        once.
         """
         if self._state.has_caught_up:
             self._behind_from_ns = now_ns + _BEHIND_NS
@@ -119,19 +121,24 @@ class HealthReports:
         self.own, self._is_short = self._check()
         for peer in self._mesh.reached():
             peer.send_if_known(self.own)
-        # It must be short twice, so that the others' reports are up to date.
+        # Hand over only after two checks in a row, so that the other members' reports are up to
+        # date.
         if was_short and self._is_short and self._can_others_write():
             why = self.own.trouble or "is short of disk space"
             self._resign(f"to a node that can store writes: this one {why}")
 
     def why_give_way(self, leadership: Leadership, now_ns: int) -> str:
-        """At each tick of a leader: why rule stalled-leader-gives-way applies; "" if not."""
+        """Return why this leader must step down, or "" (rule stalled-leader-gives-way).
+
+        Call this at each of the leader's ticks.
+        """
         state, node = self._state, self._state.replication.node
         before, leadership.committed = leadership.committed, node.store.committed
         if leadership.committed != before or leadership.committed == node.store.last:
             leadership.progress_ns = now_ns
             return ""
-        # A follower keeps sending on its link only while bytes arrive on it.
+        # A follower sends on its link only while it is receiving bytes, so `heard_ns` shows that
+        # the log is reaching it.
         links = state.replication.replica_connections
         heard = {link.feed.node_id: link.feed.heard_ns for link in links} | {state.node_id: now_ns}
         heard_ns = reached(heard, *state.roster.members.sets)
@@ -160,7 +167,8 @@ class HealthReports:
         """Return this node's report, and whether it is too short of space to lead."""
         problems = self._problems
         problem = problems.of_store()
-        if problem is not None and problem.reason != "memory_limit":  # the others have that too
+        # Handing over does not cure `memory_limit`, because the other members have reached it too.
+        if problem is not None and problem.reason != "memory_limit":
             return Health(False, str(problem)), problem.reason != "disk_hangs"
         if (damage := problems.of_damage()) is not None:
             return Health(False, str(damage)), True

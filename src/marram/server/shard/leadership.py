@@ -1,8 +1,8 @@
 """Leadership: all that a node knows and does as the leader of one epoch.
 
-Rule leadership-ends-whole: Membership makes one when the store begins to lead, and drops it when
-the node steps down. Nothing is cleared one by one, and the next leadership begins from the log
-alone. A callback that a leadership has left behind is not called (MemberState.while_leading()).
+Rule leadership-ends-whole: Membership creates a Leadership when the store begins to lead, and drops
+it when the node steps down. No field is reset individually, and the next leadership starts from the
+log alone. The pending callbacks of an ended leadership do nothing (MemberState.while_leading()).
 
 Not here: beginning and ending it (membership.py); what the followers have acknowledged, which a
 primary without elections tracks too (replication/ack_levels.py).
@@ -32,15 +32,15 @@ class _Importer(Protocol):
 
 
 class SlotLeader(Protocol):
-    """ShardLeader (shard_leader.py), as far as the modules that it imports use it."""
+    """The part of ShardLeader (shard_leader.py) that is used by the modules that it imports."""
 
     @property
     def vetting(self) -> _Vetting:
-        """Whether this shard, and each other one, has a place."""
+        """Checks whether this shard and the others still belong to the cluster (vetting.py)."""
 
     @property
     def importer(self) -> _Importer:
-        """The import of slots."""
+        """Imports slots from other shards (slot_migration.py)."""
 
     def tick(self, now_ns: int) -> None:
         """Called every 100 ms."""
@@ -51,23 +51,23 @@ class Leadership:
     """The state of a leader. Times are of the monotonic clock."""
 
     row_at: int
-    """The position of its last row of members or slots, or else of its first batch."""
+    """The position of this leader's last membership or slot row; at first, of its first batch."""
     progress_ns: int
     """When a majority was last known to keep up, or to receive the log (health.py)."""
     committed: int = 0
-    """What was committed at its last tick."""
+    """The committed position at the previous tick."""
     untouched_at: int = -1
-    """The newest batch, while no key or slot has changed since the shard was recovered."""
+    """Equals the store's newest position until a key or slot changes after a recovery."""
     is_heartbeat_wanted: bool = False
     """Whether reads wait for a heartbeat that will be sent once the one in flight is answered."""
     heard_ns: dict[bytes, int] = field(default_factory=dict)
-    """When each member last sent a message of the election, or else was first missed."""
+    """When each member last sent an election message; if never, when that was first checked."""
     unlinked_at: dict[bytes, int] = field(default_factory=dict)
     """Each member's position when its link ended."""
     forgetful: dict[bytes, int] = field(default_factory=dict)
-    """The members that have returned without batches that they had acknowledged, and how many."""
+    """How many acknowledged batches each member had lost when it reconnected, by node id."""
     shard_leader: SlotLeader | None = None
-    """Its work among other shards. None until its first batch is committed, and it serves."""
+    """Runs gossip and slot migrations. None until this leader's first batch is committed."""
     transfer: Transfer | None = None
     """The transfer of leadership that is running."""
     next_transfer_ns: int = 0

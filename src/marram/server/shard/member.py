@@ -39,7 +39,8 @@ _logger = logging.getLogger("marram.server.node")
 NEW: Final = "new"
 """The value of `contact` that means: create a new shard, rather than join one."""
 _MS_NS: Final = 1_000_000
-SILENT_NS: Final = 3_000 * _MS_NS  # a member that is silent for so long counts as disconnected
+# A member that has been silent this long counts as disconnected.
+SILENT_NS: Final = 3_000 * _MS_NS
 
 Arguments = TypeVarTuple("Arguments")
 
@@ -64,8 +65,9 @@ class MemberState:
         """Why this node has withdrawn, for the operator; "" if it has not."""
         self.leadership: Leadership | None = None
         self.leader_heard_ns: int = 0
-        """At a follower: when its leader's last message of the election arrived."""
-        self._seeks_until_ns = 0  # without a leader, commands wait for one until then
+        """At a follower: when the last election message from its leader arrived."""
+        # Until this time, commands wait for a leader to be elected instead of being refused.
+        self._seeks_until_ns = 0
         self._ballot = ballot
         self._store = node.store
         self._now = env.monotonic_ns
@@ -88,7 +90,7 @@ class MemberState:
 
     @property
     def shard_id(self) -> bytes:
-        """The shard's id; NO_SHARD while it joins, even if its store still has another shard's."""
+        """The shard's id. NO_SHARD while this node is joining, even if its store has an old id."""
         return NO_SHARD if self.is_joining else self.roster.shard_id
 
     @property
@@ -99,7 +101,7 @@ class MemberState:
 
     @property
     def may_found(self) -> bool:
-        """Before the start: whether this node is told to found a shard, and was in none yet."""
+        """Whether this node was started with `--cluster new`, and has never been in a shard."""
         return self.contact == NEW and not (self._ballot.has_joined or self.is_removed)
 
     @property
@@ -119,7 +121,7 @@ class MemberState:
 
     @property
     def shard_leader(self) -> SlotLeader | None:
-        """This node's work among other shards; None unless it leads."""
+        """The object that runs gossip and slot migrations; None unless this node leads."""
         return None if self.leadership is None else self.leadership.shard_leader
 
     @property
@@ -129,7 +131,7 @@ class MemberState:
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether this node is the leader, or follows it and has all that it had at the login."""
+        """Whether this node leads, or has all batches that its leader had when it connected."""
         link = self.replication.upstream_connection
         return self.leader == self.node_id or (link is not None and link.follower.has_caught_up)
 
@@ -183,12 +185,14 @@ class MemberState:
         return guarded
 
     def append(self, changes: list[Change], *, is_row: bool = True) -> None:
-        """Write a batch of the shard's own, which is no client's. Raises as Store.write() does.
+        """Write an internal batch, which no client asked for. Raises as Store.write() does.
 
-        is_row: it changes the members or the slots, so that their next step must wait for it.
+        is_row: the batch changes the membership or the slots, so the next such change must wait
+            until it is committed.
         """
         position = self._store.write(Batch(None, changes))
-        if (leadership := self.leadership) is not None:  # a founder has none yet
+        # There is no leadership yet while a node writes the first rows of a new shard.
+        if (leadership := self.leadership) is not None:
             if is_row:
                 leadership.row_at = position
             if position == leadership.untouched_at + 1:
@@ -212,7 +216,8 @@ class MemberState:
     def position_of(self, member: bytes) -> int:
         """At the leader: the newest batch that a member is known to have on disk.
 
-        One that has not followed this leader lacks at least all batches of this leadership.
+        A member that has never followed this leader is assumed to have the log up to the start of
+        this leadership.
         """
         link = self.link_to(member)
         if link is not None and link.feed.phase is Phase.TAIL:
@@ -221,7 +226,10 @@ class MemberState:
         return unlinked_at.get(member, self.replication.levels.rules.since - 1)
 
     def linked(self, link: ReplicaConnection) -> None:
-        """A member has logged in, and its earlier links are still open: check what it has kept."""
+        """Check whether a member that has just logged in has lost batches that it acknowledged.
+
+        Call this while the member's earlier links are still open.
+        """
         if (leadership := self.leadership) is None:
             return
         member, links = link.feed.node_id, self.replication.replica_connections

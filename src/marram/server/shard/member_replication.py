@@ -30,7 +30,7 @@ from marram.server.shard.sentinel import Sentinel
 
 
 class MemberReplication(Replication):
-    """All that a node of a cluster has to do with other servers."""
+    """Replication for a cluster node, whose role is decided by elections."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class MemberReplication(Replication):
         return self.membership.may_found
 
     def stop(self, then: Callable[[], None]) -> None:
-        """Also close the connections to the other nodes."""
+        """Stop replication, and close the connections to the other nodes."""
         self._is_stopping = True
         self.membership.close()
         super().stop(then)
@@ -113,12 +113,12 @@ class MemberReplication(Replication):
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether it joins, takes a full copy, or has no link to a leader."""
+        """Whether this node is joining, is taking a full copy, or has no link to a leader."""
         return self.membership.is_joining or not self.is_verified
 
     @property
     def why_no_data(self) -> str:
-        """A removed node gives replicas nothing either."""
+        """Why this node has no data to send to a replica, such as its removal; otherwise ""."""
         return self.membership.trouble if self.membership.is_removed else super().why_no_data
 
     def observe_epoch(self, epoch: int) -> None:
@@ -126,7 +126,7 @@ class MemberReplication(Replication):
         self.membership.observe_epoch(epoch)
 
     def set_loading(self, is_loading: bool) -> None:
-        """A node does not campaign meanwhile, because it could not serve."""
+        """Also stop campaigning while the data is reloaded, because this node could not serve."""
         self.membership.election.is_loading = is_loading
         super().set_loading(is_loading)
 

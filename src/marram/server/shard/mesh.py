@@ -5,8 +5,9 @@ Either carries messages in both directions. The connections to other shards are 
 shard_connections.py chooses them.
 
 Any leader admits a joining node that connects to it, and that node's directory may still name the
-nodes of any shard or cluster. So it dials only its contact, and the leader that it is referred to.
-The contact may be a name of several nodes, so a member is also dialled at its own address.
+nodes of any shard or cluster. So a joining node dials only its contact, and the leader that it is
+referred to. The contact's name may resolve to several nodes, so a member is also dialled at its own
+address.
 
 A server that answers at a missing member's address is notified of that, so that it does not serve
 alone (rule expected-server-stops).
@@ -34,7 +35,7 @@ from marram.server.shard.peers import Peer, PeerEvents
 
 _MS_NS: Final = 1_000_000
 _DIAL_NS: Final = 300 * _MS_NS  # between two tries to reach a member
-_ASK_AGAIN_NS: Final = 500 * _MS_NS  # after so long, a node repeats its request to join
+_ASK_AGAIN_NS: Final = 500 * _MS_NS  # the interval at which a node repeats its request to join
 
 
 class Failure(NamedTuple):
@@ -51,7 +52,7 @@ class Mesh:
         self.peers: list[Peer] = []
         """The connections to nodes of any shard, also unfinished ones; the newest one last."""
         self.failures: dict[str, Failure] = {}
-        """By address, for those whose last attempt failed."""
+        """The reason of the last failed connection attempt, by address. Success removes it."""
         self.shards_met: dict[str, bytes] = {}
         """By address, the shard of the node that last answered there."""
         self._state = state
@@ -62,7 +63,7 @@ class Mesh:
     # -- opening and closing -----------------------------------------------------------------------
 
     def dial(self, now_ns: int, to_try: Callable[[bytes], set[str]]) -> None:
-        """Connect to each member without an outgoing connection; to the contact if none leads.
+        """Dial each member that has no outgoing connection, and the contact if there is no leader.
 
         The contact is dialled at least once, to find out whether it is of another cluster.
         to_try: returns the addresses at which a member may be.
@@ -83,7 +84,8 @@ class Mesh:
         for peer in [each for each in self.peers if each.address and each.password != password]:
             if peer.node_id in state.roster.members.all_nodes:
                 self.meet(peer.address, now_ns, is_probe=True)
-        # A leader can die before an admission commits, and a joining node has no election timer.
+        # A joining node must ask again if its leader falls silent: the leader may have died before
+        # the admission was committed, and a joining node has no election timer.
         is_silent = now_ns - state.leader_heard_ns > SILENT_NS
         is_led = state.leader and not (state.is_joining and is_silent)
         if not self._contact or (is_led and self._contact in self._dialled_ns):
@@ -91,12 +93,14 @@ class Mesh:
         for peer in [each for each in self.peers if each.node_id and each.address]:
             if state.is_joining and now_ns - self._dialled_ns[peer.address] > _ASK_AGAIN_NS:
                 peer.close("this node was not admitted, and asks again")
-        self.meet(self._contact, now_ns)  # even as a member: all the others may have moved
+        # Even a member dials the contact, because all other members may have new addresses.
+        self.meet(self._contact, now_ns)
 
     def _close_misdialled(self, places: Mapping[bytes, set[str]], now_ns: int) -> None:
         """Close the connections on which one member has answered at the address of another.
 
-        That happens while a name is outdated, and the other node has taken over its former IP.
+        That happens when a stale DNS record points to an IP address that another node has taken
+        over.
         """
         for peer in [each for each in self.peers if each.address and each.node_id in places]:
             expected = [member for member, at in places.items() if peer.address in at]
@@ -129,7 +133,8 @@ class Mesh:
         self.failures.pop(peer.address, None)
         self.shards_met[peer.address] = peer.shard_id
         others = [each for each in self.peers if each.address == peer.address and each is not peer]
-        if others:  # it was a probe
+        if others:
+            # `peer` was only a probe of the new password, so keep the older connection.
             others[0].password = peer.password
             peer.close("the password is right")
         peer.is_probe = False
@@ -153,11 +158,11 @@ class Mesh:
         return any(peer.node_id == node_id for peer in self.peers)
 
     def is_foreign(self, peer: Peer) -> bool:
-        """Whether the other node is of another shard. One without a shard yet may join this one."""
+        """Whether the peer belongs to another shard. False if either node has no shard yet."""
         return len({peer.shard_id, self._state.shard_id} - {NO_SHARD}) > 1
 
     def reached(self) -> Collection[Peer]:
-        """The oldest connection to each connected member: heartbeats take another one."""
+        """Return the oldest connection to each member. Heartbeats use the newest, in send()."""
         return {
             peer.node_id: peer
             for peer in reversed(self.peers)

@@ -16,7 +16,7 @@ from marram.server.replication.state import ReplicationState
 
 
 class Outbox(PendingReplies):
-    """A queue of calls that wait for a position. It waits at the ReplyGate for the first one."""
+    """A queue of calls that each wait for a position. Only its head waits at the ReplyGate."""
 
     __slots__ = ("_replication", "_waiting")
 

@@ -1,4 +1,4 @@
-"""Outsider: answers the nodes of a cluster, at a server that is in none, or in none yet.
+"""Outsider: answers cluster nodes that connect to a server which is not (yet) in a cluster.
 
 Its only use is to learn whether a shard expects a member here (replication/expected.py). It takes
 part in the handshake as a node without a shard, so only a peer that knows the password counts.
@@ -15,11 +15,13 @@ from marram.cluster.replication.member_messages import NO_SHARD, Expected, Intro
 from marram.server.replication.role import ServerRole
 from marram.server.shard.peers import Peer
 
-_OPEN_S: Final = 0.5  # then the other node dials again, and may find that a shard was founded
+# The connection is closed after this time, so that the other node redials and notices if this
+# server has founded a shard meanwhile.
+_OPEN_S: Final = 0.5
 
 
 class Outsider:
-    """The Identity and the PeerEvents of one such connection."""
+    """Implements Identity and PeerEvents (peers.py) for a server without a shard."""
 
     shard_id = NO_SHARD
     is_joining = False
@@ -33,7 +35,7 @@ class Outsider:
         return False, ""
 
     def greeted(self, peer: Peer) -> None:
-        """Listen for a moment."""
+        """Keep the connection open just long enough to receive an Expected message."""
         self.replication.node.loop.call_later(_OPEN_S, lambda: peer.close("this is no node"))
 
     def take(self, peer: Peer, message: object) -> None:
@@ -42,7 +44,7 @@ class Outsider:
             self.replication.expected.hear(peer.shard_id, message.node_id, peer.place)
 
     def received(self, peer: Peer, message: Reception) -> None:
-        """An outsider opens no connection."""
+        """Never called, because an outsider opens no connections."""
 
     def left(self, peer: Peer, why: str) -> None:
-        """Nothing refers to the connection."""
+        """Do nothing: an outsider keeps no state about its connections."""

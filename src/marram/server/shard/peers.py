@@ -55,11 +55,11 @@ class Identity(Protocol):
 
     @property
     def shard_id(self) -> bytes:
-        """Its shard, or NO_SHARD."""
+        """This node's shard id, or NO_SHARD."""
 
     @property
     def is_joining(self) -> bool:
-        """Whether it asks to become a member."""
+        """Whether this node asks to become a member."""
 
 
 class PeerEvents(Protocol):
@@ -69,7 +69,7 @@ class PeerEvents(Protocol):
         """The other node has connected. Return whether it was removed, and where to ask next."""
 
     def greeted(self, peer: Peer) -> None:
-        """That node has been sent its Reception."""
+        """The handshake of an incoming connection is complete: the Reception has been sent."""
 
     def received(self, peer: Peer, message: Reception) -> None:
         """This node has connected, and the other has answered."""
@@ -85,7 +85,7 @@ class Peer:
     """One connection to another node.
 
     address: the "host:port" that this node dialled; "" if the other node connected.
-    host: the other node's host, in that case.
+    host: the other node's host, if the other node connected.
     is_probe: it only tests whether the other node has this one's present password (mesh.py).
     """
 
@@ -104,11 +104,11 @@ class Peer:
         self.node_id: bytes = b""
         """The other node's id, once it is authenticated."""
         self.run_id: bytes = b""
-        """The id of its process, which is new with each start."""
+        """The id of the other node's process, which is new with each start."""
         self.shard_id: bytes = NO_SHARD
-        """Its shard, as of the handshake."""
+        """The other node's shard id, as of the handshake."""
         self.announced: str = ""
-        """Its addresses, as it announced them. Only the node that connects announces any."""
+        """The addresses that the other node announced; "" if this node opened the connection."""
         self.version: int = VERSION
         """The newest version of the protocol that both ends speak."""
         self.is_open: bool = True
@@ -128,7 +128,7 @@ class Peer:
         self._parser = FrameReplyParser(GREETING_FRAME_BYTES) if address else None
         self._decoder = Decoder(GREETING_FRAME_BYTES)
         self._handshake = Handshake(member.replication.run_id)
-        self._parameters = b""  # from which this node derived the handshake's secret
+        self._parameters = b""  # the Challenge's parameters, from which the secret was derived
         self._is_introduced = False  # this node has connected, and sent its proof
         member.replication.node.loop.call_later(MEET_S, self._give_up)
 
@@ -149,7 +149,7 @@ class Peer:
         transport.write(encode_request(Op.MEET, b"", encode_hello(hello)))
 
     def accepted(self, transport: LinkTransport, value: bytes) -> None:
-        """The other node has connected; value: of its request. Raises ProtocolError."""
+        """Answer the Hello in `value` from a node that has connected. Raises ProtocolError."""
         hello = decode_hello(value)
         self._transport, self.run_id = transport, hello.run_id
         nonce, secret = self._env.random_bytes(16), own_secret(self._replication.node.settings)
@@ -159,7 +159,8 @@ class Peer:
 
     def lost(self, why: str, mismatch: Mismatch | None = None) -> None:
         """Connecting failed, or the other node has closed the connection."""
-        if self._parameters and not self.node_id:  # that is its answer to a wrong proof
+        # A node answers a wrong password proof by closing the connection.
+        if self._parameters and not self.node_id:
             why, mismatch = _OTHER_PASSWORD, Mismatch.PASSWORD
         self._end(why, mismatch)
 
@@ -174,7 +175,7 @@ class Peer:
         self.write(encode_message(message))
 
     def send_if_known(self, message: object) -> None:
-        """Send a message that version 1 lacks, unless the other node's version does too."""
+        """Send a message, unless the other node's protocol version is too old to know it."""
         if self.version >= SINCE_VERSION[type(message)]:
             self.send(message)
 

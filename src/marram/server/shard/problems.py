@@ -3,8 +3,9 @@
 A follower knows which nodes it reaches, and what they report of their stores. Only the leader knows
 which nodes follow it, and so whether a majority can store a write.
 
-A voter has the problem `node_not_following` until it has all that its leader had at its login,
-because it cannot acknowledge a new write before. Any later lag is no problem: load causes that too.
+A voter has the problem `node_not_following` until it has all batches that the leader had when the
+voter logged in, because it cannot acknowledge a new write before. Later lag is not reported,
+because ordinary load causes lag too.
 
 The advice never names a command that this server would refuse, or one that could lose data in the
 present state: while other nodes are known to run, it does not mention `marram cluster recover`.
@@ -44,13 +45,14 @@ _MISMATCHES: Final = {
 
 
 def find_problems(membership: Membership, own: Iterable[Problem]) -> Iterator[Problem]:
-    """All problems of a node. own: those that need no other server (Problems.own())."""
+    """Yield all problems of a cluster node. own: its local problems, from Problems.own()."""
     node_id = membership.node_id
     yield from of_server(membership.replication, own, membership.name_of(node_id), node_id)
     if membership.is_removed:
         yield Problem("removed", removal(membership.removed_from), HOW_TO_REJOIN, node_id)
     elif membership.trouble:
-        return  # it has withdrawn, so what it knows of the other nodes is stale
+        # This node has withdrawn, so its knowledge of the other nodes is stale.
+        return
     elif first := membership.duplicates.first:
         text = (
             f"this server is refused: the one at {first} already runs as node {node_id.hex()[:8]}"
@@ -89,7 +91,7 @@ def _not_joined(membership: Membership) -> Problem:
 
 
 def _of_disks(membership: Membership) -> Iterator[Problem]:
-    """The members whose disks were cloned, or put back from a snapshot."""
+    """Yield a problem for each member whose disk was cloned, or restored from a snapshot."""
     members, leadership = membership.roster.members, membership.leadership
     for node in sorted(members.all_nodes):
         if second := membership.duplicates.second_of(node):
@@ -108,7 +110,7 @@ def _of_disks(membership: Membership) -> Iterator[Problem]:
 
 
 def _of_contact(membership: Membership) -> Iterator[Problem]:
-    """A --cluster that leads to another cluster. A member ignores it."""
+    """Yield a note if --cluster points to another cluster. A member ignores that option."""
     shard, roster = membership.shard, membership.roster
     contact = shard.connections.contact or membership.contact
     met = membership.mesh.shards_met.get(contact, NO_SHARD)
@@ -125,7 +127,7 @@ def _of_contact(membership: Membership) -> Iterator[Problem]:
 
 
 def _of_mode(membership: Membership) -> Iterator[Problem]:
-    """A --cluster-mode that has no effect."""
+    """Yield a note if `--cluster-mode disabled` is ignored because there are several shards."""
     me, settings = membership.node_id, membership.replication.node.settings
     if settings.replication.hides_cluster and not membership.shard.hides_cluster:
         text = (
@@ -162,7 +164,7 @@ def _of_nodes(membership: Membership) -> Iterator[Problem]:
 
 
 def _has_caught_up(membership: Membership, node: bytes) -> bool:
-    """At the leader: whether both the link and the node's own report say so."""
+    """At the leader: whether `node` has caught up, by both its link and its health report."""
     link = membership.link_to(node) if membership.is_followed_by(node) else None
     return link is not None and link.feed.has_caught_up and not membership.health.is_behind(node)
 
@@ -183,7 +185,7 @@ def _advice_for_absent(membership: Membership, node: bytes) -> str:
 
 
 def _of_leadership(membership: Membership) -> Iterator[Problem]:
-    """Whether the shard can serve requests."""
+    """Yield the problems of electing, following or committing that keep requests from running."""
     me = membership.node_id
     if not membership.leader:
         yield _no_leader(membership)
@@ -193,7 +195,8 @@ def _of_leadership(membership: Membership) -> Iterator[Problem]:
             text = f"{membership.name_of(me)} does not follow in epoch {membership.epoch} yet"
             yield Problem("upstream_down", text, "If that lasts, check its disk and its log", me)
         yield from of_replica(membership.replication, advice, membership.name_of(me), me)
-        # A full store cannot catch up, and must not block the rollout that gives it room.
+        # Don't report a full store as catching up: it cannot, and the problem would block the
+        # rolling restart that gives it more space.
         is_awaited = me in membership.roster.members.voting and not membership.problems.of_store()
         if is_awaited and not membership.has_caught_up:
             text = f"{membership.name_of(me)} {NOT_FOLLOWING}"
@@ -254,7 +257,7 @@ def _of_changes(membership: Membership) -> Iterator[Problem]:
 
 
 def _of_strangers(membership: Membership) -> Iterator[Problem]:
-    """The shards that this one refuses, by rule recovered-writes-stay."""
+    """Yield a problem for each shard that is refused by rule recovered-writes-stay."""
     leader = membership.shard_leader
     for stranger in () if leader is None else leader.vetting.strangers:
         text = (
@@ -273,7 +276,7 @@ def _choice(stranger: bytes) -> str:
 
 
 def _of_shard(membership: Membership) -> Iterator[Problem]:
-    """Why this shard has no place in its cluster, or none yet."""
+    """Yield the reason why this shard is not, or not yet, serving as a part of its cluster."""
     shard, name = membership.shard, f"shard {membership.shard_id.hex()[:8]}"
     heir, leader = shard.moves.ended_by, membership.shard_leader
     if shard.moves.is_tentative and heir in shard.whole_map().heirs:

@@ -32,8 +32,9 @@ from marram.server.shard.member import MemberState
 
 _logger = logging.getLogger("marram.server.node")
 
-_LOST_NS: Final = 10 * 10**9  # a voter that is silent for so long may be replaced
-_CAUGHT_UP: Final = 1000  # batches; a learner that lacks no more is fit to vote
+_LOST_NS: Final = 10 * 10**9  # a voter that is silent this long may be replaced
+# A learner that lags by at most this many batches may become a voter.
+_CAUGHT_UP: Final = 1000
 
 
 class Reconfiguration:
@@ -46,7 +47,7 @@ class Reconfiguration:
         write: Callable[[Roster], None],
         resign: Callable[[str], None],
     ) -> None:
-        """write: writes a new row. resign: as Membership.resign_soon()."""
+        """write: writes a new membership row. resign: starts a transfer of leadership."""
         self._state = state
         self._addresses = addresses
         self._write = write
@@ -60,7 +61,8 @@ class Reconfiguration:
         if self._store.committed < leadership.row_at:
             return
         self._note_addresses()
-        leaving = members.leaving - {state.node_id}  # the next leader removes this one
+        # A leader does not remove itself. It hands over, and the next leader removes it.
+        leaving = members.leaving - {state.node_id}
         if members.old:
             self._change(members.leave())
         elif leaving:
@@ -78,7 +80,8 @@ class Reconfiguration:
         """Add a node that asks to join, as a learner."""
         roster = self._state.roster
         if message.node_id in roster.members.all_nodes or roster.members.old:
-            return  # it asks again
+            # A node that is not admitted now repeats its request.
+            return
         members = roster.members.change([(Kind.LEARNER, message.node_id)])
         addresses = {**roster.addresses, message.node_id: message.address}
         _logger.info("node %s joins, at %s", message.node_id.hex()[:8], message.address)
@@ -95,7 +98,8 @@ class Reconfiguration:
     def remove(self, node: str) -> None:
         """Begin to remove a member. node: as for find(). Raises CommandError."""
         member = self.find(node)
-        if member not in self._stable_members().leaving:  # otherwise advance() takes the next step
+        # If the member is already leaving, advance() completes the removal.
+        if member not in self._stable_members().leaving:
             self._remove(member)
 
     def replace(self, old: str, new: str) -> None:
@@ -107,7 +111,8 @@ class Reconfiguration:
         members, name = self._stable_members(), self._addresses.name_of(joining)
         if leaving == joining or joining in members.leaving:
             raise CommandError(f"ERR {name} is being removed, and can replace no node")
-        if leaving not in members.voters:  # it was silent for so long that it lost its vote
+        if leaving not in members.voters:
+            # The old node has no vote to pass on, for example because it was silent for too long.
             self.remove(old)
         elif joining in members.voters:
             raise CommandError(f"ERR {name} votes already: use `marram cluster remove {old}`")
@@ -130,7 +135,7 @@ class Reconfiguration:
         state = self._state
         members = state.roster.members
         if member in members.voting:
-            # First make it a learner: until that change is committed, its vote may be needed.
+            # Demote the voter to a learner first: its vote may be needed until that is committed.
             joint = members.enter([(Kind.LEAVING, member)])
             following = {each: 1 for each in joint.voters if state.is_followed_by(each)}
             if not reached(following | {state.node_id: 1}, joint.voters):
@@ -142,7 +147,8 @@ class Reconfiguration:
             self._change(joint)
         elif member not in members.leaving:
             self._change(members.change([(Kind.LEAVING, member)]))
-        elif member != state.node_id:  # a leader that is leaving is about to hand over
+        elif member != state.node_id:
+            # A leader never removes itself: it hands over, and its successor removes it.
             _logger.info("%s is removed", self._addresses.name_of(member))
             self._write(state.roster.without(member))
 

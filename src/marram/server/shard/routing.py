@@ -73,15 +73,16 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
 
 
 def _serves_stale_reads(membership: Membership) -> bool:
-    """A node that joins has no data yet, and one whose store has failed gets no more."""
+    """Whether READONLY clients may read here: not while joining, nor after the store failed."""
     return not membership.is_joining and membership.replication.node.store.failure is None
 
 
 def _next_node(membership: Membership) -> bytes:
     """The node that clients are redirected to; b"" for none.
 
-    A node whose store has failed misses all elections, and some clients leave a node only at a
-    MOVED. So it names a voter that has dialled it since, which knows the leader.
+    A node whose store has failed misses all elections, so it does not know the leader. But some
+    clients leave a node only after a MOVED. So such a node redirects to any connected voter, which
+    does know the leader.
     """
     if membership.replication.node.store.failure is None:
         return membership.leader

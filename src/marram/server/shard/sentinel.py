@@ -36,16 +36,19 @@ from marram.server.shard.membership import Membership
 _logger = logging.getLogger("marram.server.node")
 
 _NOT_LEADING: Final = ("MOVED ", "CLUSTERDOWN ", "READONLY ", "MASTERDOWN ", "MISCONF ")
-"""The refusals of a node that does not lead, or whose store has failed. At a working leader these
-codes have other causes, such as a full disk or a script's own reply, which no reconnect cures."""
+"""The error codes of a node that does not lead, or whose store has failed.
+
+At a working leader the same codes have causes that reconnecting does not cure, such as a full disk
+or a script's own error reply.
+"""
 _INTERRUPTED: Final = (NOT_RUN, CATCHING_UP, CLOSED, f"ERR {STOPPING}")
-"""The refusals that a new connection cures, whichever role this node has by now."""
+"""The errors that reconnecting cures, whatever this node's role is now."""
 _SET_NAME: Final = [b"CLIENT", b"SETINFO", b"LIB-NAME", b"redis-py"]
 _LOG_EVERY_NS: Final = 10 * 10**9
 
 
 class Sentinel:
-    """What a node does unasked for the clients of Sentinel, and for those behind a proxy."""
+    """Publishes Sentinel events and closes connections, so that clients find the new leader."""
 
     def __init__(self, membership: Membership) -> None:
         self._membership = membership
@@ -60,8 +63,8 @@ class Sentinel:
             return
         former, self._announced = self._announced or leader, leader
         old, new = _as_words(former), _as_words(leader)
-        # Lettuce subscribes to `*` for the events, but an application that subscribes to `*`
-        # expects only its own messages. So the mode decides.
+        # Lettuce subscribes to `*` to get these events, but an application that subscribes to `*`
+        # expects only its own messages. So wildcards match only with `--cluster-mode disabled`.
         wildcards = self._membership.shard.hides_cluster
         for channel, text in (
             (b"+switch-master", f"mymaster {old} {new}"),
@@ -70,9 +73,10 @@ class Sentinel:
             self._node.channels.deliver(channel, text.encode(), 0, wildcards=wildcards)
 
     def refused(self, session: Session) -> None:
-        """This node has refused a command because it does not lead."""
+        """Disconnect a redis-py client whose command was refused because this is not the leader."""
         if self._may_be_redis_py(session) and not session.is_readonly:
-            self._node.loop.call_later(0, session.close)  # first answer the rest of a pipeline
+            # Close later, so that the rest of the client's pipeline is answered first.
+            self._node.loop.call_later(0, session.close)
 
     def withholds(self, session: Session, error: ErrorReply) -> bool:
         """Whether rule close-instead-of-redirect applies to an error. If so, the log says why."""
@@ -86,7 +90,7 @@ class Sentinel:
         return True
 
     def _may_be_redis_py(self, session: Session) -> bool:
-        """Whether a client has that name, or its user has no permission to send a name."""
+        """Whether the client calls itself redis-py, or its ACL forbids sending a library name."""
         if session.lib_name:
             return session.lib_name.startswith(b"redis-py")
         row = self._node.find(_SET_NAME)

@@ -48,8 +48,10 @@ _logger = logging.getLogger("marram.server.node")
 
 _EMPTY_MAP: Final = SlotMap().encode()
 _ONE_SHARD: Final = "one_shard"
-"""The objection to an unknown shard under `--cluster-mode disabled`. Only a new shard heeds it: one
-that returns with slots must still be vetted."""
+"""The objection that a shard with `--cluster-mode disabled` sends to an unknown shard.
+
+Only a new shard obeys it. A shard that returns with slots must still be vetted (vetting.py).
+"""
 
 
 class ShardLeader:
@@ -62,13 +64,14 @@ class ShardLeader:
         self.catch_up: CatchUp = CatchUp(shard, shard.connections, self.importer, self._gossip)
         self.vetting: Vetting = Vetting(state, shard, shard.exemption)
         self.is_unwanted: bool = False
-        """Whether this shard is new, and the cluster's mode keeps it from joining."""
+        """Whether this new shard was refused, because the cluster has `--cluster-mode disabled`."""
         self._state = state
         self._leadership = leadership
         self._shard = shard
         self._sweeper = OrphanSweeper(shard)
         self._gossiped_ns = 0
-        self._encoded: tuple[SlotMap | None, ShardInfo | None, bytes] = (None, None, b"")  # a cache
+        # The cache of _gossip_text(): the slot map, this shard's description, and their encoding.
+        self._encoded: tuple[SlotMap | None, ShardInfo | None, bytes] = (None, None, b"")
         if shard.moves.is_stale:
             leadership.untouched_at = shard.store.last
 
@@ -81,7 +84,9 @@ class ShardLeader:
             groups = self._shard.connections.shard_ids()
             if groups:
                 self._gossip(groups[now_ns // GOSSIP_NS % len(groups)])
-            if arrival := self._shard.moves.arrival:  # so that a slow request does not time out
+            # Ping the source of an import: each reply extends the deadline of a slow CHANGES
+            # request.
+            if arrival := self._shard.moves.arrival:
                 self._shard.connections.ask(arrival.source, [b"PING"], lambda _: None)
 
     def advance(self) -> None:
@@ -92,7 +97,8 @@ class ShardLeader:
             if not self._shard.is_idle and self._leadership.transfer is None:
                 self.importer.advance()
                 self._sweeper.advance()
-        except (Error, OSError) as error:  # such as a full disk; the next tick tries again
+        except (Error, OSError) as error:
+            # The disk may be full, for example. The next tick tries again.
             self._shard.trouble = str(error)
 
     # -- gossip ------------------------------------------------------------------------------------
@@ -107,7 +113,7 @@ class ShardLeader:
         self._shard.after(self._leadership.row_at, send)
 
     def ask_unanswered(self) -> None:
-        """While commands are held back for them, gossip with the shards that have not answered."""
+        """While commands are held back, gossip with each shard that has not answered yet."""
         if self.vetting.is_asking:
             for shard_id in self._shard.connections.shard_ids():
                 if not self.vetting.has_answered(shard_id):
@@ -129,7 +135,8 @@ class ShardLeader:
                     if put_to_vote is not None:
                         self.vetting.count(shard_id, put_to_vote, remarks_in(reply).objection)
                     self.vetting.advance()
-                except (Error, OSError, ValueError) as error:  # such as a full disk; it is repeated
+                except (Error, OSError, ValueError) as error:
+                    # The disk may be full, for example. The next round of gossip tries again.
                     shard.trouble = str(error)
             then(merged)
 
@@ -143,7 +150,7 @@ class ShardLeader:
         shard.connections.ask(shard_id, args, on_reply)
 
     def _gossip_text(self, objection: str = "") -> bytes:
-        """whole_map(), encoded, with its remarks."""
+        """Return the encoded whole_map(), with this shard's Remarks (vetting.py)."""
         shard = self._shard
         own = shard.own_info()
         if self._encoded[0] is not shard.slot_map or self._encoded[1] != own:
@@ -171,7 +178,8 @@ class ShardLeader:
         shard = self._shard
         if text == _EMPTY_MAP:
             return False, _ONE_SHARD if shard.hides_cluster else ""
-        if text == self._gossip_text() and not shard.moves.leaving:  # both know the same
+        if text == self._gossip_text() and not shard.moves.leaving:
+            # Both shards have the same map, so there is nothing to merge.
             self.vetting.heard(sender)
             return True, ""
         ours, theirs = shard.whole_map(), slot_map.decode(text)
@@ -202,23 +210,25 @@ class ShardLeader:
         both = shard.whole_map().merged(theirs, shard.shard_id, *self._state.roster.before)
         self._adopt(both, sender, theirs)
         self.catch_up.notice(theirs)
-        if is_reply and sender not in ours.groups:  # it has only been sent an empty map
+        if is_reply and sender not in ours.groups:
+            # The sender was unknown, so it has only been sent an empty map. Send the real map now.
             self.gossip_to_all()
         return True, ""
 
     def _belongs_here(
         self, sender: bytes, ours: SlotMap, theirs: SlotMap, *, is_reply: bool, is_tentative: bool
     ) -> bool:
-        """Whether a map's sender is of this cluster, and has not ended. Raises as its caller.
+        """Whether a map's sender belongs to this cluster, and was neither removed nor replaced.
 
-        A tentative shard ends if the sender has the place that it would take.
+        If this shard is tentative and the sender is a shard that it would replace, this shard ends.
+        Raises as _merge_gossip() does.
         """
         asking, asked = (ours, theirs) if is_reply else (theirs, ours)
         is_joining = asking.is_blank and not asked.is_blank
         if not is_joining and ours.ids.isdisjoint(theirs.ids):  # rule own-cluster-only
             if is_reply:
                 return False
-            # A shard of release 0.4 would merge our map, if that were the reply.
+            # Reply with an error, because a shard of release 0.4 would merge any map that we sent.
             raise ValueError("this shard is of another cluster")
         both = ours.with_shards(theirs.groups)
         rival = both.rival_of(sender) if sender in both.present.keys() - ours.groups.keys() else b""
@@ -229,7 +239,7 @@ class ShardLeader:
         return sender in both.present and not rival
 
     def _end_in(self, known: SlotMap) -> bytes:
-        """Moves.ended_by, if a map shows that this shard has ended; else b""."""
+        """Return Moves.ended_by if `known` shows that this shard has ended, or b""."""
         shard = self._shard
         me = shard.shard_id
         if me not in known.present:
@@ -239,7 +249,7 @@ class ShardLeader:
         return me if rival and known.groups[rival].is_removed else rival
 
     def _adopt(self, known: SlotMap, sender: bytes, theirs: SlotMap) -> None:
-        """Write the merged map `known`, and what follows from the sender's map for the moves."""
+        """Write the merged map `known`, and update the migrations according to the sender's map."""
         shard = self._shard
         before, moves = shard.slot_map, shard.moves
         newer, heirs = before.newer_in(theirs), known.heirs
@@ -248,8 +258,8 @@ class ShardLeader:
             heir = heirs.get(target, target)
             leaving[heir] = leaving.get(heir, NO_SLOTS) | (slots - newer)
         if lost := shard.claimed & newer:
-            # This shard gave them away, and a recovery has lost the record of that. Their first
-            # target may still wait for the keys.
+            # This shard gave the slots in `lost` away, but a recovery has erased the record of
+            # that. The shard that received them may still be waiting for their keys.
             given = (lost - moves.orphaned) & known.known_to(before.given(lost, b""))
             for target in known.present.keys() - {shard.shard_id}:
                 leaving[target] = leaving.get(target, NO_SLOTS) | (given & known.slots_of(target))
@@ -346,10 +356,13 @@ class ShardLeader:
         self.gossip_to_all()
 
     def give_up(self, prefix: str, write_roster: Callable[[Roster], None]) -> None:
-        """Become the heir of a lost shard; catch_up.py then takes its slots. Raises CommandError.
+        """Replace a lost shard; catch_up.py then takes over its slots. Raises CommandError.
 
-        A stranger (vetting.py) has no slots here, and is only recorded as removed.
-        prefix: as for forget(). write_roster: Membership.write().
+        A shard that vetting.py has refused as a stranger has no slots in this map, and is only
+        recorded as removed.
+
+        prefix: the start of the lost shard's id, in hex.
+        write_roster: Membership.write().
         """
         shard = self._shard
         if stranger := _named(self.vetting.strangers, prefix):
@@ -363,7 +376,8 @@ class ShardLeader:
         roster = self._state.roster
         ids = (*roster.replaced, *shard.slot_map.groups[lost].before, lost)
         write_roster(replace(roster, replaced=tuple(dict.fromkeys(ids))))
-        shard.joins_others = False  # it may have been the last other shard
+        # Stop insisting on reaching another shard: the lost shard may have been the only other one.
+        shard.joins_others = False
         shard.write(shard.whole_map().without(shard.shard_id))
         _logger.warning("shard %s is given up, and this one takes its slots", lost.hex()[:8])
         self.gossip_to_all()

@@ -68,7 +68,8 @@ from marram.storage.store.clock import APART_MS
 _logger = logging.getLogger("marram.server.node")
 
 _COUNT: Final = knob("cluster.slot_migration.count", 1000)  # changes in one reply
-_WAIT_MS: Final = 50  # how long the source waits for a change, if it has sent all
+# How long a CHANGES request blocks at the source if there are no new changes.
+_WAIT_MS: Final = 50
 _RETRY_S: Final = 0.2
 _SLICE_KEYS: Final = knob("cluster.slot_migration.slice_keys", 500)
 _PAUSE_S: Final = 0.002
@@ -87,28 +88,33 @@ class SlotImporter:
         """on_retry: calls advance() after a failed step. on_taken: called once slots are taken."""
         self.rows: int = 0
         """How many changes the present import has applied, including the keys of its copy."""
-        self._failed_at = 0  # `rows` at the last failure; a copy past it clears `trouble`
+        # The value of `rows` at the last failure. `trouble` is cleared once a copy gets further.
+        self._failed_at = 0
         self._shard = shard
         self._connections = connections
         self._on_retry = on_retry
         self._on_taken = on_taken
-        self._arrival: Arrival | None = None  # the running import; callbacks of others are stale
+        # The running import. Callbacks for any other Arrival are stale, and do nothing.
+        self._arrival: Arrival | None = None
         self._after = b""  # where the source's feed continues
         self._written_at = 0  # the position of the last batch that was imported
         self._given: tuple[str, slot_map.SlotMap] | None = None  # the reply to CLUSTER GIVE
         self._ahead_ms = 0  # how far the store's clock is ahead of the source's wall clock
         self._throttle = Throttle(0, 0)
         self._copied_bytes = 0  # the size of the present copy so far
-        self._is_measuring = False  # the present copy is no longer stored
+        # True if the current copy is only read to learn its size, and is no longer stored.
+        self._is_measuring = False
         self._measured: tuple[Slots, int] = (NO_SLOTS, 0)  # slots, and the size of their copy
-        self._seen: tuple[object, object] = (None, None)  # what _has_all() last passed
-        # The number of an import that this leader began, until it asks the source; otherwise 0.
+        # The Arrival and the slot map for which _has_all() last returned True.
+        self._seen: tuple[object, object] = (None, None)
+        # The number of the import that this leader began, until CLUSTER GIVE is sent; otherwise 0.
         self._unasked = 0
 
     @property
     def may_cancel(self) -> bool:
-        """Whether the present import can be cancelled: the source has surely not been asked."""
-        arrival = self._shard.moves.arrival  # it is recorded a tick before it begins to run
+        """Whether the import can be cancelled, because CLUSTER GIVE was certainly not sent."""
+        # Use the logged Arrival, because `_arrival` is set only one tick later.
+        arrival = self._shard.moves.arrival
         if arrival is None or arrival.slots & self._shard.moves.promised:
             return False
         return arrival.number == self._unasked or not self._recorded(arrival)
@@ -134,7 +140,10 @@ class SlotImporter:
             self._fetch(arrival)
 
     def _recorded(self, arrival: Arrival) -> bytes | None:
-        """The feed's position in the log; b"" within the copy, and None before its first keys."""
+        """Return the position in the source's change feed that the log records for this import.
+
+        Returns b"" during the initial copy, and None if no keys have been imported yet.
+        """
         number, _, position = self._shard.moved.partition(b" ")
         return position if number == b"%d" % arrival.number else None
 
@@ -176,14 +185,16 @@ class SlotImporter:
         """Choose the next wanted slots of one source, and record their import in the log."""
         shard, moves = self._shard, self._shard.moves
         wanted = moves.wanted - shard.own
-        if wanted & (moves.orphaned | moves.unconfirmed) or not wanted:  # old keys are swept first
+        # An import cannot begin until the old keys of its slots have been deleted here.
+        if wanted & (moves.orphaned | moves.unconfirmed) or not wanted:
             if wanted != moves.wanted:
                 shard.write(moves=replace(moves, wanted=wanted, promised=moves.promised & wanted))
             return
         source = shard.slot_map.claim(wanted.runs[0][0]).group
         slots = wanted & shard.slot_map.slots_of(source)
         if source not in shard.slot_map.present:
-            return  # every slot has an owner, but it is not known yet which one this slot has
+            # Wait until gossip reveals the slot's current owner.
+            return
         if slots == self._measured[0] and (why := _why_too_large(shard, self._measured[1])):
             shard.trouble = why
             return
@@ -197,8 +208,11 @@ class SlotImporter:
             return
         wait_s = (self._throttle.open_at_ns(self._shard.now_ns()) - self._shard.now_ns()) / 1e9
         if self._shard.store.committed < self._written_at:
-            wait_s = max(wait_s, _PAUSE_S)  # followers with a backlog would miss their heartbeats
-        if wait_s > 0 and self._after.startswith(b"copy"):  # later it has to outpace the writers
+            # Wait for the last batch to be committed: followers with a backlog would miss
+            # heartbeats.
+            wait_s = max(wait_s, _PAUSE_S)
+        # Throttle only the initial copy. After it, the import must outpace the source's writers.
+        if wait_s > 0 and self._after.startswith(b"copy"):
             self._shard.later(wait_s, lambda: self._fetch(arrival))
             return
         args = [
@@ -242,7 +256,8 @@ class SlotImporter:
         """Apply the changes that have arrived. Raises Error, ValueError."""
         shard = self._shard
         if not self._after and events and events[0].kind == "delete_range":
-            del events[0]  # every copy begins with one, and there is nothing to delete yet
+            # Every copy begins with a range deletion, but there is nothing to delete here yet.
+            del events[0]
         changes = _changes_of(events, arrival.slots, self._ahead_ms)
         if changes is None:
             self.restart()
@@ -255,7 +270,9 @@ class SlotImporter:
             self._measured = arrival.slots, self._copied_bytes
             self.restart()
             return
-        is_whole_copy = position and not self._after  # may_cancel needs it recorded, even if empty
+        # A copy that is complete in one reply is logged even if it is empty, because `may_cancel`
+        # relies on that record.
+        is_whole_copy = position and not self._after
         if (events or is_whole_copy) and not self._is_measuring:
             shard.write_moved(changes, b"%d %b" % (arrival.number, position))
             self._written_at = shard.store.last
@@ -292,7 +309,8 @@ class SlotImporter:
         """Ask the source to give the slots away, once our copy is committed."""
         if arrival is not self._arrival:
             return
-        if self._shard.store.committed < self._written_at:  # after() gives up at the ack timeout
+        # Poll, because OwnSlots.after() would drop the callback at the ack timeout.
+        if self._shard.store.committed < self._written_at:
             self._shard.later(_PAUSE_S, lambda: self._ask(arrival))
             return
         shard, unasked, self._unasked = self._shard, self._unasked, 0
@@ -304,7 +322,9 @@ class SlotImporter:
         if arrival is not self._arrival:
             return
         if isinstance(reply, ErrorReply) and reply.text in (KEYSPACES_IN_USE, ONE_SHARD_ONLY):
-            self._unasked = unasked  # this request gave nothing away, so it prevents no cancelling
+            # The source refused without giving any slots away, so the import can still be
+            # cancelled.
+            self._unasked = unasked
         try:
             position, text = _list_of(reply)
             self._given = str(read_feed_position(position.decode())), slot_map.decode(text)
@@ -354,7 +374,7 @@ class OrphanSweeper:
 
     def __init__(self, shard: OwnSlots) -> None:
         self._shard = shard
-        self._slots: Slots = NO_SLOTS  # of the running pass
+        self._slots: Slots = NO_SLOTS  # the slots that the running pass deletes
 
     def advance(self) -> None:
         """Begin a pass if there are orphaned slots, and none is running."""
@@ -377,7 +397,8 @@ class OrphanSweeper:
                 swept, self._slots = self._slots, NO_SLOTS
                 shard.write(moves=replace(shard.moves, orphaned=shard.moves.orphaned - swept))
                 return
-        except (Error, OSError) as error:  # such as a full disk; the next tick begins another pass
+        except (Error, OSError) as error:
+            # The disk may be full, for example. The next tick begins another pass.
             store.note_damage(error)
             self._slots = NO_SLOTS
             return

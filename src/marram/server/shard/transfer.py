@@ -5,8 +5,8 @@ be answered and the successor has the whole log. Only then does it ask the succe
 no reply is in doubt when it steps down, and the held commands are redirected without having run.
 Importing slots and deleting their keys pause too, or the successor would never have the whole log.
 
-The waiting may take one election timeout, and so may the successor's election. Slow syncs add their
-slack to each. After that the leader serves again.
+The waiting may take one election timeout, and so may the successor's election. Each limit is
+extended by Election.slack_ns for slow syncs. When a limit passes, the leader serves again.
 
 Not here: choosing the successor (membership.py); its election (replication/election.py).
 Threading: the thread that owns the node.
@@ -24,11 +24,12 @@ from marram.cluster.replication.primary import ReplicaFeed
 from marram.server.node.state import NodeState
 
 _POLL_S: Final = 0.002
-_PAUSE_LIMITS: Final = 4  # after a failure, the leader serves for so many times the limit
+# After a failed transfer, the leader serves for this multiple of the transfer's time limit.
+_PAUSE_LIMITS: Final = 4
 
 
 class Transfer:
-    """One attempt. callers: called when it ends, whether this node still leads or not."""
+    """One attempt to transfer leadership. callers: called when it ends, whatever the outcome."""
 
     def __init__(
         self,
@@ -52,14 +53,14 @@ class Transfer:
         self._limit_ns = node.settings.replication.election_timeout_ms * 10**6 + election.slack_ns
         self._until_ns = self._node.env.monotonic_ns() + self._limit_ns
         self.heartbeat: int = election.last_heartbeat + 1
-        """The last that any reply waits for. No read begins after it, because reads are held."""
+        """The last heartbeat that any reply waits for. New reads are held, so need no later one."""
         self._latest_ns = math.inf
         self._has_asked = False
         self._node.loop.call_later(0, self._advance)
 
     @property
     def pause_ns(self) -> int:
-        """For how long the leader should serve before it tries again, if this one fails."""
+        """How long the leader should serve before another attempt, if this transfer fails."""
         return _PAUSE_LIMITS * self._limit_ns
 
     def end_within(self, limit_s: float) -> None:
@@ -72,7 +73,8 @@ class Transfer:
         if is_late or (self._election.role, self._election.epoch) != (Role.LEADER, self._epoch):
             self._end()
             return
-        # A successor that was asked closes its link before its request for votes arrives here.
+        # Don't look for the successor again once it has been asked: it closes its link before its
+        # RequestVote arrives here.
         if not self._has_asked:
             successor = self._choose(self.to)
             if successor is None:

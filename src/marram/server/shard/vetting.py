@@ -1,15 +1,17 @@
-"""Vetting: whether a shard that starts, returns or was recovered has a place in its cluster.
+"""Vetting: whether a shard that starts, returns or was recovered still belongs to its cluster.
 
-Gossip merges maps by their versions. That is right only while no shard goes back in time, so three
-rules stand before the merge.
+Gossip merges slot maps by their versions. That is correct only while no shard goes back in time, so
+three rules are checked before a merge.
 
 Rule replace-only-the-silent: a recovered shard's map is *tentative*, and the other shards answer it
 with a vote instead of merging it. Each agrees once the shards that the map replaces have been
 silent for a round of gossip and an election. The map stops being tentative when all have agreed. If
-one of them hears a replaced shard, the recovered one ends: waiting, it would take over at that
-shard's next restart. Shards that are recovered together would wait for each other, so a tentative
-shard merges a map to which it has agreed. Its own map is then put to the vote again. They may
-all have new addresses, so a voter passes on where the shards are to whose maps it has agreed.
+a voter hears from a replaced shard, the recovered shard ends for good: if it only waited, it would
+take over at the live shard's next restart.
+
+Shards that are recovered together would wait for each other, so a tentative shard merges a map to
+which it has agreed. Its own map is then put to the vote again. All recovered shards may have new
+addresses, so a voter passes on the addresses of the shards that it has agreed to.
 
 Rule ask-before-serving: a new leader holds commands back until all other shards have answered its
 gossip, or for ASK_NS. So a shard that was replaced while it was down learns that first, unless it
@@ -43,13 +45,14 @@ GOSSIP_NS: Final = 10**9
 """How often a leader sends its map to one of the other shards."""
 ASK_NS: Final = 3 * 10**9
 
-# The objections to a tentative map. The third is the id of a shard that is alive, in hex.
+# The objections to a tentative map. An objection may also be the hex id of a shard that the map
+# replaces, but that is alive.
 _NOT_YET: Final = "wait"
 _STRANGER: Final = "stranger"
 
 
 class Remarks(NamedTuple):
-    """What gossip says besides the map. Releases up to 0.5 send none, and ignore them.
+    """Extra fields that gossip sends with a slot map. Releases up to 0.5 ignore them.
 
     objection: in a reply, why the map of the request was not agreed to; "" if it was.
     candidates: (id in hex, frame address) of the tentative shards that the sender has agreed to.
@@ -78,7 +81,7 @@ def remarks_in(text: bytes) -> Remarks:
 
 
 class Exemption:
-    """Until when a leadership may begin without asking, because it is an ordinary failover."""
+    """Tracks until when a new leader is exempt from rule ask-before-serving, as in a failover."""
 
     def __init__(self, state: MemberState) -> None:
         self.until_ns: int = 0
@@ -87,7 +90,7 @@ class Exemption:
         self._follows_since_ns = 0
 
     def follow(self, now_ns: int) -> None:
-        """On a node that does not lead: note when it last heard a leader that has asked."""
+        """At a follower: renew the exemption if the leader has had time to ask the other shards."""
         state = self._state
         if (state.epoch, state.leader) != self._followed:
             self._followed, self._follows_since_ns = (state.epoch, state.leader), now_ns
@@ -95,7 +98,7 @@ class Exemption:
             self.renew(state.leader_heard_ns)
 
     def renew(self, led_ns: int) -> None:
-        """At that time the shard had a leader that has asked."""
+        """Extend the exemption: at `led_ns`, the shard had a leader that had asked the others."""
         self.until_ns = led_ns + GOSSIP_NS + _election_ns(self._state)
 
 
@@ -105,11 +108,11 @@ def _election_ns(state: MemberState) -> int:
 
 
 class Vetting:
-    """Applies the rules above for one leadership. Silence counts from its beginning."""
+    """Applies this module's rules for one leadership. Silence is timed from its start."""
 
     def __init__(self, state: MemberState, shard: OwnSlots, exemption: Exemption) -> None:
         self.refused_by: bytes = b""
-        """A shard to which this one is a stranger; b"" if none has said so."""
+        """The shard that has objected that this shard is a stranger to it; b"" if none has."""
         self._state = state
         self._shard = shard
         self._exemption = exemption
@@ -117,12 +120,18 @@ class Vetting:
         self._has_asked = self._leads_since_ns < exemption.until_ns
         self._heard_ns: dict[bytes, int] = {}  # when each shard's gossip last arrived
         self._doubted_ns: dict[bytes, int] = {}  # when each shard's tentative map first arrived
-        self._agreed: dict[bytes, set[bytes]] = {}  # by voter: the ids that may be replaced
-        self._candidates: dict[bytes, str] = {}  # the frame address of each shard agreed to
+        # For each shard that has agreed to this shard's map, the replaced shard ids that it
+        # accepted.
+        self._agreed: dict[bytes, set[bytes]] = {}
+        # The frame address of each tentative shard whose map this shard has agreed to.
+        self._candidates: dict[bytes, str] = {}
         self._strangers: set[bytes] = set()
 
     def advance(self) -> None:
-        """End the asking, and the vote, if they are over. Raises as OwnSlots.write()."""
+        """Release the held commands, and clear `is_tentative`, once the other shards allow it.
+
+        Raises as OwnSlots.write() does.
+        """
         shard = self._shard
         if not self._has_asked:
             is_late = shard.now_ns() - self._leads_since_ns >= ASK_NS
@@ -146,7 +155,7 @@ class Vetting:
         return heard_ns is not None and self._shard.now_ns() - heard_ns < self._round_ns
 
     def _is_silent(self, shard_id: bytes) -> bool:
-        """Whether this leader has not heard a shard for a round, and an election's time."""
+        """Whether a shard has been silent for a round of gossip plus the time of an election."""
         since_ns = self._heard_ns.get(shard_id, self._leads_since_ns)
         return self._shard.now_ns() - since_ns >= self._round_ns + _election_ns(self._state)
 
@@ -166,14 +175,19 @@ class Vetting:
             return False
         if present := shard.slot_map.present:
             return not all(map(self.has_answered, present))
-        return shard.joins_others  # its contact may be its heir
+        # Even with no other shard in the map, the contact's shard may have replaced this shard.
+        return shard.joins_others
 
     # -- the other shards' maps --------------------------------------------------------------------
 
     def vote(self, sender: bytes, ours: SlotMap, theirs: SlotMap) -> str:
-        """The objection to a tentative map; "" if there is none. ours: with this shard's entry."""
+        """Return the objection to the tentative map `theirs`, or "" to agree.
+
+        ours: this shard's map, including its own entry.
+        """
         replaced = sorted(ours.present.keys() & theirs.heirs.keys())
-        # Gossip that is in flight says nothing about its sender's life.
+        # A replaced shard counts as alive only if it is heard GOSSIP_NS after the tentative map
+        # first arrived. Earlier gossip may have been in flight when its sender died.
         alive_ns = self._doubted_ns.setdefault(sender, self._shard.now_ns()) + GOSSIP_NS
         for each in replaced:
             if each == self._shard.shard_id or self._heard_ns.get(each, 0) > alive_ns:
@@ -188,7 +202,7 @@ class Vetting:
         return ""
 
     def remarks(self, objection: str) -> Remarks:
-        """What this shard's gossip says besides its map."""
+        """Return the Remarks that this shard sends with its map."""
         candidates = tuple(
             (each.hex(), address)
             for each, address in self._candidates.items()
@@ -213,7 +227,7 @@ class Vetting:
         return sorted(self._strangers - self._shard.slot_map.groups.keys())
 
     def keep_slots(self, theirs: SlotMap) -> None:
-        """Outbid the claims of a stranger that was removed, if another shard has accepted them."""
+        """Reclaim our slots with a higher version, if `theirs` assigns them to a removed shard."""
         shard, known = self._shard, self._shard.slot_map
         if void := shard.own & known.newer_in(theirs) & theirs.slots_of(*known.removed):
             shard.write(known.taken(void, theirs).given(void, shard.shard_id))
@@ -248,7 +262,7 @@ class Vetting:
         return [each for each in known.present if each not in agreed]
 
     def yield_to(self, alive: bytes) -> None:
-        """End this shard, if its map is tentative: the shard whose place it would take is alive."""
+        """End this shard if it is tentative, because the shard that it would replace is alive."""
         moves = self._shard.moves
         if moves.is_tentative and not moves.ended_by:
             self._shard.write(moves=replace(moves, ended_by=alive))
