@@ -39,13 +39,17 @@ from marram.server.node.loop import Loop, Timer
 from marram.server.node.rows import Row
 from marram.server.node.session import Session
 
-_UNPAUSE: Final = "client|unpause"  # is never paused, or CLIENT PAUSE ALL could not be ended
+# This command is never paused, or CLIENT PAUSE ALL could not be ended.
+_UNPAUSE: Final = "client|unpause"
 
 _LOCK: Final = "snapshot|lock"
 
-_STEP_WAIT_MS: Final = 100  # its client then uses a transaction, which can read meanwhile
+# STEP waits only briefly for the write lock. Its client then falls back to a transaction, which can
+# read while the lock is held.
+_STEP_WAIT_MS: Final = 100
 
-CHANGE_USERS: Final = ("acl|setuser", "acl|deluser")  # they write, though Redis's flags deny it
+# These commands write to the store, although their flags in Redis do not say so.
+CHANGE_USERS: Final = ("acl|setuser", "acl|deluser")
 
 NOT_RUN: Final = "UNBLOCKED the command had to wait, and was not run"
 
@@ -77,7 +81,7 @@ class Clients:
         self.lock_holder: Session | None = None
         self._locked_ns = 0
         self.undone_claims: OrderedDict[bytes | int, None] = OrderedDict()
-        """The claims of jobs that clients have lately undone (control/steps.py), oldest first."""
+        """The job claims that clients have recently undone, oldest first (control/steps.py)."""
         self._may_write = may_write
         self._env = env
         self._loop = loop
@@ -87,7 +91,9 @@ class Clients:
         self._sessions: dict[int, Session] = {}
         self._next_id = 1
         self.opened: int = 0
-        self._is_passing_lock = False  # it is free, but only for the commands that are held
+        # True after the write lock is released, until the held commands have had their chance to
+        # take it. New commands must not overtake them.
+        self._is_passing_lock = False
         self._stalled = False
         self._is_leaderless = False
         self.is_loading = False
@@ -101,7 +107,9 @@ class Clients:
         self._releasing = False
         # When held commands stop waiting for the write lock. One timer serves all of them.
         self._lock_deadlines: dict[Deferred, int] = {}
-        self._waited_since_ns: dict[Session, int] = {}  # while the rest of a pipeline runs
+        # For a session whose write has just timed out on the lock, when that wait began. The rest
+        # of its pipeline counts its wait from the same time.
+        self._waited_since_ns: dict[Session, int] = {}
         self._lock_timer: Timer | None = None
         self._lock_timer_ns = 0
 
@@ -216,18 +224,19 @@ class Clients:
         self.release()
 
     def lock_writes(self, holder: Session | None) -> None:
-        """Hold back the writes of all sessions but this one; None ends that."""
+        """Give the write lock to `holder`, so that other writers wait; None releases it."""
         self.lock_holder, self._locked_ns = holder, self._env.monotonic_ns()
         if holder is None and self._held:
             self._is_passing_lock = True
-            if not self._releasing:  # as release(), without the system calls that wake a loop
+            # Do what release() does, but without the system calls that wake the loop.
+            if not self._releasing:
                 self._releasing = True
                 self._loop.call_later(0, self._release)
         else:
             self._on_change()
 
     def lock_held_s(self) -> float:
-        """Return for how long its holder has had the write lock; 0 if it is free."""
+        """Return how many seconds the write lock has been held; 0 if it is free."""
         return (self._env.monotonic_ns() - self._locked_ns) / 1e9 if self.lock_holder else 0
 
     def holds(self, session: Session, row: Row, args: list[bytes]) -> bool:
@@ -250,7 +259,8 @@ class Clients:
         if self._stalled:
             if row.name == "exec":
                 return any(r.writes for r, _ in session.queue or ())
-            return row.writes and session.queue is None  # queueing writes nothing
+            # Inside MULTI the command is only queued, so it need not wait.
+            return row.writes and session.queue is None
         return False
 
     def hold(self, session: Session, row: Row, args: list[bytes]) -> Deferred:
@@ -283,13 +293,15 @@ class Clients:
             if session.id not in self._sessions:
                 self._held.pop(deferred, None)
             elif self.lock_holder is not None and deferred in self._lock_deadlines:
-                continue  # HOT: an earlier one has taken the lock
+                # HOT: an earlier command has taken the lock, so this command must keep waiting.
+                continue
             # Check each command afresh: one that ran may have closed a session or begun a pause.
             # is_connected() catches a disconnect that the loop has not reported yet.
             elif (
                 deferred in self._held
                 and not self.holds(session, row, args)
-                and (row.name == _LOCK or session.is_connected())  # a lock changes nothing
+                # SNAPSHOT LOCK changes no data, so it is harmless after a disconnect.
+                and (row.name == _LOCK or session.is_connected())
             ):
                 del self._held[deferred]
                 self._resume(session, args, deferred)
@@ -303,7 +315,8 @@ class Clients:
             return False
         if row.name == "exec":
             return any(starmap(self._writes, session.queue or ()))
-        return session.queue is None and self._writes(row, args)  # queueing writes nothing
+        # Inside MULTI the command is only queued, so it need not wait.
+        return session.queue is None and self._writes(row, args)
 
     def _writes(self, row: Row, args: list[bytes]) -> bool:
         return self._may_write(row, args) if row.is_script else row.writes
@@ -324,7 +337,8 @@ class Clients:
                     session, row, args = self._held.pop(deferred)
                     self._waited_since_ns[session] = until_ns - int(_lock_wait_s(row, args) * 1e9)
                     self._settle(deferred, self._refuse(session, row, f"LOCKED {WRITE_LOCKED}"))
-        # After the callbacks in which the listeners go on, and before they parse anything new.
+        # Clear the start times after the listeners have resumed these pipelines, and before they
+        # parse new requests.
         self._loop.call_soon_threadsafe(self._waited_since_ns.clear)
         if self._lock_deadlines:
             self._arm_lock_timer(min(self._lock_deadlines.values()))
@@ -351,9 +365,10 @@ def reads_keys(row: Row, queue: Iterable[tuple[Row, list[bytes]]] = ()) -> bool:
 
 
 def _is_renewal(session: Session, args: list[bytes]) -> bool:
-    """Whether a PEXPIRE renews a lease of a handle (rule renewals-wait-for-nothing).
+    """Whether a PEXPIRE is a marram client's lease renewal (rule renewals-wait-for-nothing).
 
-    Without XX it must wait: a lock's waiter sends that to await the last holder's transaction.
+    A PEXPIRE without XX must wait for the write lock: a client that waits for a lock sends it in
+    order to wait for the previous holder's transaction.
     """
     is_own = session.lib_name.startswith(b"marram") or args[1].startswith(b"marram-")
     return is_own and args[3:] == [b"XX"] and not args[2].startswith((b"0", b"-"))
@@ -371,7 +386,8 @@ def _lock_wait_s(row: Row, args: list[bytes]) -> float:
             timeout_ms = _STEP_WAIT_MS
         elif row.name == _LOCK:
             timeout_ms = lock_options(args)[0]
-    except CommandError:  # it has none, or the handler reports it
+    except CommandError:
+        # The command has no timeout, or a malformed one that its handler will report.
         pass
     return LOCK_WAIT_S if timeout_ms is None else timeout_ms / 1000
 

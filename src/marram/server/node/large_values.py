@@ -50,15 +50,16 @@ AT_ONCE: Final = AtOnce()
 
 _TRIES: Final = 3
 
-_Outcome = Reply | Batch | Exception  # of a job
-_JobId = tuple[str, KeyId]  # what is done, to which key
+_Outcome = Reply | Batch | Exception  # the result of a background job
+_JobId = tuple[str, KeyId]  # (kind of job, key)
 
 
 class _Command:
     """A postponed command.
 
-    waited_for: its jobs so far, which ends with this one. entry, reply: the value that this job
-    read, and what it made of it; None if it only loaded the value.
+    waited_for: the jobs that the command has waited for, the current job last.
+    entry, reply: the value that the current job read, and the reply or batch that it computed; None
+        if the job only loaded the value.
     """
 
     __slots__ = ("args", "deferred", "entry", "reply", "session", "waited_for")
@@ -107,7 +108,8 @@ class LargeValues:
         job = found.job, (found.keyspace, found.key)
         before = self._resumed if self._resumed and self._resumed.args is args else None
         if before is not None:
-            # A tracking client may cache the reply, and has had its invalidation already.
+            # A tracking client must not get an outdated reply: it would cache the reply, and the
+            # invalidation has already been sent.
             is_tracked = self._tracking.of(session) is not None
             may_be_old = not (isinstance(before.reply, Batch) or is_tracked)
             is_current = may_be_old or before.entry == found.entry
@@ -127,15 +129,17 @@ class LargeValues:
             self._loading[job] = [command]
             worker = self._counts if found.job == "count" else self._loads
             worker.do(work, partial(self._loaded, job))
-        row.calls -= 1  # it is counted when it runs again
+        # The call is counted when the command runs again.
+        row.calls -= 1
         return command.deferred
 
     def count_beforehand(self, reader: KeyspaceReader, keyspace: int) -> None:
-        """Raise Postponed if DBSIZE would take long, for a caller that can't wait later on."""
+        """Raise Postponed if DBSIZE would be slow. EXEC and scripts cannot wait once they run."""
         store, counted = self._node.store, Counted(keyspace, with_expired=True)
 
         def work(_: object) -> None:
-            count(store, counted)  # the engine keeps the result, except while slots move
+            # The engine caches the count, except while slots are moving.
+            count(store, counted)
 
         if store.served is None and count_at_once(store, counted) is None:
             reader.postpone("count", keyspace, work)
@@ -156,7 +160,7 @@ class LargeValues:
         )
 
     def tick(self) -> None:
-        """Start freeing what was dropped since the last tick."""
+        """Start a background job that frees the large objects dropped since the last tick."""
         if BACKLOG and not self._is_freeing:
             self._is_freeing = True
             self._frees.do(self._free, self._freed)
@@ -171,7 +175,9 @@ class LargeValues:
         self, command: _Command, work: Callable[[], Reply | Batch], moving: list[KeyId]
     ) -> None:
         node = self._node
-        pin = node.store.snapshot()  # so that a change goes to a copy of what the work reads
+        # While the snapshot is pinned, writers copy the value that the job reads before changing
+        # it.
+        pin = node.store.snapshot()
         self.moving += moving
         self._on_change()
 
@@ -190,7 +196,8 @@ class LargeValues:
         node, session = self._node, command.session
         if node.clients.get(session.id) is not session:
             return
-        # HTTP's sessions have that name too, but no version. Their clients may half-close and wait.
+        # Don't run the command if marram's own client has disconnected. HTTP sessions have the same
+        # `lib_name` but no version; they are exempt because they may half-close and wait.
         if session.lib_name == OWN_CLIENT and session.lib_version and not session.is_connected():
             outcome = CommandError(NOT_RUN)  # rule abandoned-means-reset
         if isinstance(outcome, Exception):

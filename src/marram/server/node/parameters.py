@@ -283,7 +283,7 @@ class _Password:
 
 
 class _PrimaryPassword:
-    """masterauth: what this server presents to others. CONFIG GET never shows it."""
+    """masterauth: the password for logging in to other servers. CONFIG GET never shows it."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -514,7 +514,9 @@ def _redis_format(declared: Declaration) -> _Format:
         return _choice(*declared.choices) if declared.choices else _TEXT
     assert isinstance(declared.default, int), "CONFIG has no format for this type of option"
     least, most = declared.redis_bounds or (int(declared.minimum), int(declared.maximum))
-    if not declared.changeable:  # so that another number gets "immutable", not "out of bounds"
+    if not declared.changeable:
+        # Widen the bounds, so that a different number is refused as immutable, not as out of
+        # bounds.
         least, most = min(least, 0), INT64_MAX
     return _number(least, most, _parse_memory if declared.syntax is SIZE else _parse_integer)
 
@@ -546,7 +548,7 @@ def _option_text(value: Any) -> str:
 
 
 def _fixed(settings: Settings) -> dict[bytes, _Parameter]:
-    """Return the facts about every marram server, and those that the node's settings have."""
+    """Return the read-only parameters: constants, and values taken from the node's settings."""
 
     no_file = _Fixed("", _TEXT, "can't set protected config")
     limits = "set client-output-buffer-limit and client-query-buffer-limit instead"
@@ -622,7 +624,7 @@ _OLD_NAMES: Final = {
     "repl-ping-slave-period": "repl-ping-replica-period",
     "list-max-ziplist-size": "list-max-listpack-size",
 }
-"""The names of older versions of Redis, which it still accepts, with the current ones."""
+"""Maps the parameter names of older Redis versions, which are still accepted, to current names."""
 
 _COMPAT_NUMBERS: Final = {
     "active-defrag-cycle-max": 25,

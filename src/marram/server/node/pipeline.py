@@ -84,7 +84,7 @@ _FROM_BROWSERS: Final = (b"post", b"host:")
 class Pipeline(Runner):
     """Opens sessions, and runs their requests."""
 
-    # Node sets these.
+    # The subclass Node (server/assembly.py) creates these parts.
     logins: Logins
     channels: Channels
     shard_channels: Channels
@@ -98,7 +98,8 @@ class Pipeline(Runner):
 
     def __init__(self, store: Store, settings: Settings, env: Env, loop: Loop, rows: Rows) -> None:
         Runner.__init__(self, store, settings, env, loop, rows)
-        self._spellings = rows.spellings  # HOT: execute() reads it
+        # HOT: this alias saves execute() an attribute lookup.
+        self._spellings = rows.spellings
 
     # -- sessions ----------------------------------------------------------------------------------
 
@@ -189,10 +190,11 @@ class Pipeline(Runner):
     # -- the steps ---------------------------------------------------------------------------------
 
     def _begin_request(self, session: Session, args: list[bytes]) -> None:
-        """Give a new request the modifiers that are meant for it."""
+        """Apply a preceding ACKS, CLIENT CACHING or CLIENT REPLY SKIP to this request."""
         row = self.find(args)
         name = args[0].lower().decode("latin-1")
-        if session.queue is not None:  # they are for the whole transaction
+        if session.queue is not None:
+            # Inside MULTI, the modifiers apply to the whole transaction, so EXEC takes them.
             writes = any(self._may_change(each, words) for each, words in session.queue)
             session.begin_request(name == "exec" and writes, name in ("exec", "discard"))
         else:
@@ -246,7 +248,9 @@ class Pipeline(Runner):
                 reply = self.run(session, row, args)
                 could_write = not (self.role.write_refusal or isinstance(reply, ErrorReply))
                 if could_write and self.store.last == last and not isinstance(reply, Deferred):
-                    # It may repeat a write that no replica has, so an empty batch gets its level.
+                    # The command changed nothing, but it may be the retry of a write that no
+                    # replica has yet. Write an empty batch, so that the reply still waits for the
+                    # ack level.
                     self.append(session, [])
                 return reply
         except CommandError as error:
@@ -298,7 +302,10 @@ class Pipeline(Runner):
         return self.check_keys(row, args)
 
     def _check_elements(self, row: Row, args: list[bytes]) -> str | None:
-        """Return why an element is too long, or None. Unlike a string's, its size is known now."""
+        """Return why a collection element is too long, or None.
+
+        A string's final size is known only after its handler has run, so runner.py checks that.
+        """
         limit = self.store.options.max_value_bytes
         if max(map(len, args)) > limit and any(
             len(element) > limit for element in row.command.added_elements(args)

@@ -111,7 +111,8 @@ class Channels:
         listeners = self._channels.get(channel)
         if listeners:
             push = Push([self._prefix + b"message", channel, message])
-            for session in list(listeners):  # a push may close a session that reads too slowly
+            # Iterate over a copy, because a push may close a session that reads too slowly.
+            for session in list(listeners):
                 session.push(push, position)
                 found += 1
         for pattern, (glob, sessions) in list(self._patterns.items()):

@@ -22,7 +22,8 @@ from marram.commands.spec import Args, Command
 from marram.foundation.native.requests import name_of
 from marram.foundation.protocol.replies import wire_to_text
 
-_NAMES_CACHED_MAX: Final = 4096  # spellings such as "Get"; the commands have a few hundred
+# The limit of cached spellings, such as "Get". The standard spellings take a few hundred entries.
+_NAMES_CACHED_MAX: Final = 4096
 _ANY_NUMBER: Final = 1 << 62
 _SHOWN_MAX: Final = 128  # bytes of a name, or of all arguments, that an error text quotes
 _HISTOGRAM_BUCKETS: Final = 32
@@ -90,8 +91,10 @@ class Row:
         self.least: int = abs(command.arity)
         self.most: int = command.arity if command.arity >= 0 else _ANY_NUMBER
         self.writes: bool = command.writes
-        self.may_write: bool = command.writes or command.may_replicate  # a write pause holds it
-        self.adds: bool = "denyoom" in words  # it is rejected while memory is over the limit
+        # Whether CLIENT PAUSE WRITE holds this command back.
+        self.may_write: bool = command.writes or command.may_replicate
+        # Whether this command may add data, and so is rejected above the memory limit.
+        self.adds: bool = "denyoom" in words
         self.is_script: bool = command.runs_script
         self.no_auth: bool = "no_auth" in words
         self.no_multi: bool = "no_multi" in words
@@ -104,12 +107,13 @@ class Row:
         self.fast: bool = "fast" in words or (not command.control and command.complexity == "O(1)")
         self.timed: bool = not self.fast
         self.has_keys: bool = command.keys[0] > 0 or command.find_keys is not None
-        # Time spent on background work counts; waiting for other clients or a password does not.
+        # Whether a deferred reply's wait counts as the command's time. It does for the background
+        # work of admin commands, but not for waiting on other clients or after a wrong password.
         self.measured_to_end: bool = "admin" in words
         self.subs: dict[bytes, Row] = {
             row.name.partition("|")[2].encode(): Row(row) for row in command.subcommands
         }
-        # Whether it reads or writes data, as opposed to the state of the server or the connection.
+        # Whether this command uses stored data, as opposed to server or connection state.
         self.reveals: bool = (
             self.has_keys
             or not command.control
@@ -221,7 +225,8 @@ class Rows:
     def total_calls(self) -> int:
         """Commands run so far."""
         total = 0
-        for row in self._all:  # HOT: every tick
+        # HOT: this loop runs at every tick.
+        for row in self._all:
             total += row.calls
         return total
 

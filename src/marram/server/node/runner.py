@@ -50,7 +50,7 @@ _logger = logging.getLogger("marram.server.node")
 class Runner(NodeState):
     """Runs handlers."""
 
-    # Node sets these.
+    # The subclass Node (server/assembly.py) creates these parts.
     users: Users
     waiting: BlockedCommands
     tracking: Tracking
@@ -59,7 +59,8 @@ class Runner(NodeState):
     slowlog: SlowLog
     latency: Latency
     large_values: LargeValues
-    _context: object  # the first argument of control handlers, which is only passed on
+    # The first argument of control handlers (control/context.py). This class only passes it on.
+    _context: object
 
     def __init__(self, store: Store, settings: Settings, env: Env, loop: Loop, rows: Rows) -> None:
         NodeState.__init__(self, store, settings, env, loop, rows)
@@ -97,10 +98,12 @@ class Runner(NodeState):
         session.last_row = row
         session.last_ms = self.now_ms
         if self.needs_checks and row.is_script and self.monitors.sessions:
-            self.monitors.show(session, args, self._clock.wall_ms())  # before what it calls
+            # Show a script to monitors now, so that it appears before the commands that it calls.
+            self.monitors.show(session, args, self._clock.wall_ms())
         started_ns = ask(self._monotonic_ns) if row.timed or self._time_all else 0
         reader = session.reader
-        reader.now_ms = self.now_ms  # HOT: reader.begin(), whose call is 1 % of a GET
+        # HOT: this inlines reader.begin(), because the call costs 1 % of a GET.
+        reader.now_ms = self.now_ms
         reader.reads_at = 0
         if reader.expired:
             reader.expired = []
@@ -120,9 +123,11 @@ class Runner(NodeState):
             if reader.expired:
                 self._delete_expired(reader)
             self.reply_position = max(self.reply_position, reader.reads_at)
-        except Exception as error:  # whatever it is, the client gets a reply and the node goes on
+        except Exception as error:
+            # After any exception, the client must get a reply and the node must keep running.
             reply = self._raised(session, row, args, error)
-        if row.control:  # the commands of EXEC or of a script have overwritten it
+        # Restore `last_row`, which the commands inside an EXEC or a script have overwritten.
+        if row.control:
             session.last_row = row
         if self.needs_checks and self.tracking.by_session:
             self.tracking.note_read(session, row, args)
@@ -150,7 +155,7 @@ class Runner(NodeState):
         return reply
 
     def _raised(self, session: Session, row: Row, args: list[bytes], error: Exception) -> Answer:
-        """Go on after a handler has raised: it blocks, needs long work, or has failed."""
+        """Handle a handler's exception: postpone the command, block it, or return an error."""
         if isinstance(error, Postponed):
             return self._postpone(session, row, args, error)
         if not isinstance(error, MustWait):
@@ -166,7 +171,9 @@ class Runner(NodeState):
         try:
             reply = self.large_values.postpone(session, row, args, found)
             if isinstance(reply, AtOnce):
-                with self.store.lock:  # under which nothing is postponed
+                # Under the store's lock, the handler does the work itself and does not raise
+                # Postponed.
+                with self.store.lock:
                     reader.begin(self.now_ms)
                     reply = row.run(self._context if row.control else reader, args)
             if isinstance(reply, Batch):

@@ -55,7 +55,7 @@ class AckRequest(NamedTuple):
 
 
 class Modifiers(NamedTuple):
-    """What earlier commands have asked for one request.
+    """The options that preceding commands have set for one request.
 
     acks: its ack level (ACKS); None for the server's default.
     caching: whether the keys that it reads are tracked (CLIENT CACHING); None for the default.
@@ -83,11 +83,11 @@ class OpenSnapshot:
 
     pin: Pin
     keyspace: int
-    now_ms: int  # when it was opened; keys expire in it as of that time
+    now_ms: int  # when the snapshot was opened; it evaluates expiry as of this time
     served: bytes | None  # the slots that this server served then (Store.served)
-    locks: bool  # it holds the write lock
-    until_ms: int = 0  # the earliest deadline of the keys that it has shown, or 0
-    has_lost_slots: bool = False  # this shard has given slots away since
+    locks: bool  # the snapshot holds the write lock
+    until_ms: int = 0  # the earliest expiry time of the keys read from the snapshot, or 0
+    has_lost_slots: bool = False  # this shard has given slots away since the snapshot was opened
 
 
 class Session:
@@ -168,9 +168,10 @@ class Session:
         self.push: Push = push
         self.close: Callable[[], None] = close
         self.created_ms: int = now_ms
-        self.last_ms: int = now_ms  # of its last command
+        self.last_ms: int = now_ms  # the time of the last command
         self.last_row: Row | None = None
-        self.buffers: Callable[[], Buffers] = Buffers  # the listener may replace these three
+        # The listener may replace the next three callbacks.
+        self.buffers: Callable[[], Buffers] = Buffers
         self.on_authenticated: Callable[[], None] | None = None
         self.is_connected: Callable[[], bool] = _always  # may cost a system call
         self.authenticated: bool = False
@@ -181,7 +182,8 @@ class Session:
         self.lib_name: bytes = b""
         self.lib_version: bytes = b""
         self.sync_options: frozenset[bytes] = frozenset()  # what SYNC sends; set by REPLCONF
-        self.is_readonly: bool = False  # READONLY: it accepts a follower's possibly stale data
+        # Set by READONLY: the client accepts a follower's possibly stale data.
+        self.is_readonly: bool = False
         self.no_evict: bool = False
         self.no_touch: bool = False
         self.monitoring: bool = False
@@ -205,7 +207,7 @@ class Session:
         self.is_reply_off: bool = False
         self.next_request: Modifiers = UNMODIFIED
         self.request: Modifiers = UNMODIFIED
-        self.needs_checks: bool = True  # it is not logged in yet
+        self.needs_checks: bool = True  # a new session is not logged in yet
 
     # -- changes that affect `needs_checks` --------------------------------------------------------
 
@@ -256,7 +258,7 @@ class Session:
         self._update_needs_checks()
 
     def begin_request(self, may_write: bool, takes_caching: bool) -> None:
-        """Give a new request its modifiers. An ack level waits for one that may write."""
+        """Move the pending modifiers to a new request. ACKS stays pending until one may write."""
         acks, caching, skips_reply = self.next_request
         self.request = Modifiers(
             acks if may_write else None, caching if takes_caching else None, skips_reply
@@ -296,7 +298,7 @@ class Session:
 
     @property
     def is_silent(self) -> bool:
-        """Whether the reply of its newest request is dropped."""
+        """Whether the reply to the session's newest request is dropped."""
         return self.is_reply_off or self.request.skips_reply
 
     @property
@@ -306,12 +308,12 @@ class Session:
 
     @property
     def in_subscriber_mode(self) -> bool:
-        """Whether it speaks RESP2 and has a subscription, so that most commands are refused."""
+        """Whether the session speaks RESP2 and is subscribed, so that most commands are refused."""
         return self.protocol == 2 and self._is_subscribed
 
     @property
     def kind(self) -> str:
-        """Its TYPE in CLIENT LIST: "normal" or "pubsub"."""
+        """The session's TYPE in CLIENT LIST: "normal" or "pubsub"."""
         return "pubsub" if self._is_subscribed else "normal"
 
     @property
@@ -328,7 +330,7 @@ class Session:
         self.blocked = None
 
     def describe(self, now_ms: int, tracking_flags: str, redirect: int) -> str:
-        """Return its line in CLIENT LIST, as in Redis 7.4. Values that marram lacks are 0."""
+        """Return the session's CLIENT LIST line, as in Redis 7.4. Values marram lacks are 0."""
         unparsed, unsent = self.buffers()
         row = self.last_row
         multi = -1 if self.queue is None else len(self.queue)

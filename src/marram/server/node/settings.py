@@ -197,7 +197,7 @@ class Settings:
     # Computed by the server.
     # The values of all options of `marram serve` but the passwords, as they were at the start.
     started_with: Mapping[str, Any] = field(default_factory=dict, compare=False)
-    password: Password | None = None  # of the user "default"
+    password: Password | None = None  # the password of the user "default"
     normal_output: OutputLimit = NO_LIMIT
     pubsub_output: OutputLimit = PUBSUB_LIMIT
     host: str = ""  # where RESP is served, for INFO and CONFIG
@@ -209,5 +209,5 @@ class Settings:
     max_subscriptions: int = 100_000
     max_watched_keys: int = 100_000
     max_snapshots: int = 16
-    snapshot_age_s: int = 3600  # how long it may keep a snapshot
-    max_queue_bytes: int = 256 * MIB  # of the commands between MULTI and EXEC
+    snapshot_age_s: int = 3600  # how long a session may keep a snapshot
+    max_queue_bytes: int = 256 * MIB  # the total size of the commands between MULTI and EXEC

@@ -83,7 +83,7 @@ class NodeRole(Protocol):
         """Whether a command in a script uses a key of another shard."""
 
     def level_of(self, session: Session) -> AbstractContextManager[None]:
-        """Give what is written in the block the session's ack level. Raises CommandError."""
+        """Return a context that applies the session's ack level to writes. Raises CommandError."""
 
     def behind_bytes(self, sequence: int) -> int:
         """About how many bytes of the log are after a position."""
@@ -95,7 +95,7 @@ class Execution:
     __slots__ = ("messages", "touched", "writes")
 
     def __init__(self) -> None:
-        self.writes: bool = False  # its batch has begun
+        self.writes: bool = False  # True once the batch that collects its writes is open
         self.messages: list[tuple[Channels, bytes, bytes]] = []  # to publish
         self.touched: set[Session] = set()  # the sessions whose watched keys it wrote
 
@@ -122,9 +122,9 @@ class NodeState:
     """The EXEC or script that is running (units/transactions.py)."""
 
     script_caller: Session | None
-    """The session whose script is running. `session` is the script's own meanwhile."""
+    """The session that called the running script. Meanwhile `session` is the script's own."""
 
-    # Node sets these.
+    # The subclass Node (server/assembly.py) sets these.
     clients: Clients
     role: NodeRole
 
@@ -135,7 +135,8 @@ class NodeState:
         self.loop: Loop = loop
         self.rows: Rows = rows
         self._readers = [store.reader(keyspace) for keyspace in range(KEYSPACES)]
-        self.session = own_session("", self._readers[0], User(""))  # until the first command
+        # This session is a placeholder until the first command runs.
+        self.session = own_session("", self._readers[0], User(""))
         self.execution = self.script_caller = None
         self.reply_position = 0
         self.now_ms = store.now_ms()
@@ -223,7 +224,9 @@ class NodeState:
             return WRONG_TYPE
         if isinstance(error, MemoryError):
             return f"OOM {str(error) or 'not enough memory for this command'}"
-        if isinstance(error, LimitReached):  # Redis's clients may look for Redis's words
+        if isinstance(error, LimitReached):
+            # Redis clients may match on Redis's exact text, so only marram's clients get the
+            # details.
             is_own = self.session is not None and self.session.lib_name.startswith(b"marram")
             return f"OOM {error}" if is_own else OUT_OF_MEMORY
         if isinstance(error, StoreFull):
@@ -243,13 +246,14 @@ class NodeState:
             return f"CORRUPTION {error}"
         if isinstance(error, OSError):
             _logger.error("a file could not be read: %s", error)
-            if error.errno == errno.EIO:  # as for a bad sector
+            # EIO suggests a bad sector, so report it as damage.
+            if error.errno == errno.EIO:
                 self.store.damage = f"a read has failed: {error}"
             return f"IOERR {error.strerror or type(error).__name__}"
         if isinstance(error, Error):
             return f"ERR {error}"
         _logger.error("a command raised an unexpected exception", exc_info=error)
-        # Its text asks for a restart (rule one-release-per-process).
+        # Show an ImportError's text, which asks for a restart (rule one-release-per-process).
         return f"ERR {error}" if isinstance(error, ImportError) else "ERR internal error"
 
     def _error(self, refusal: str) -> ErrorReply:

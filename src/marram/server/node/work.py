@@ -58,7 +58,7 @@ class Work:
         self._start(is_first_try=True)
 
     def share(self, job: Callable[[], T], then: Callable[[T | Exception], None]) -> None:
-        """Like do(), but join the newest run if it is of the same job and has not begun."""
+        """Like do(), but if the same job is last in the queue and has not begun, share its run."""
         with self._lock:
             if self._jobs and self._jobs[-1][0] == job:
                 self._jobs[-1][1].append(then)
@@ -86,7 +86,8 @@ class Work:
                 outcome = job()
             except Exception as error:  # passed to the job's callback
                 outcome = error
-            except BaseException as error:  # the env records it; the other jobs get a new thread
+            except BaseException as error:
+                # This ends the thread, which the Env records. The remaining jobs get a new thread.
                 ended = RuntimeError(f"{self._name} has ended: {error!r}")
                 self._on_loop(partial(self._deliver, callbacks, ended))
                 self._on_loop(partial(self._start, is_first_try=True))
@@ -99,5 +100,6 @@ class Work:
             then(outcome)
 
     def _on_loop(self, call: Callable[[], None]) -> None:
-        with suppress(RuntimeError):  # the loop has stopped, so the result is not needed
+        # RuntimeError means that the loop has stopped, so the result is no longer needed.
+        with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(call)

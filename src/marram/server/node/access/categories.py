@@ -1,4 +1,4 @@
-"""What the ACL check needs from a command's row: its categories, and its rights on each key.
+"""What the ACL check needs from the command table: categories, and the rights on each key.
 
 Not here: facts about particular commands; those are all in the rows (commands/spec.py).
 Threading: pure functions.
@@ -73,7 +73,7 @@ def needs(row: Command, args: Args) -> list[tuple[int, int]]:
 
 
 def categories(row: Command) -> list[str]:
-    """The ACL categories of a row, without their @."""
+    """Return the ACL categories of a command, without their @."""
     found = row.categories.split()
     if not found and not row.subcommands and row.group in _GROUP_CATEGORIES:
         found.append(_GROUP_CATEGORIES[row.group])
@@ -86,7 +86,7 @@ def categories(row: Command) -> list[str]:
 
 @cache
 def _rights(access: str) -> int:
-    """READ and WRITE, as one part of a row's access needs them."""
+    """Return the READ and WRITE bits that a key spec's flags, such as "access update", require."""
     words = set(access.split())
     reads, writes = "access" in words, words & {"insert", "update", "delete"}
     return (READ if reads else 0) | (WRITE if writes else 0)

@@ -31,13 +31,17 @@ from typing import Final
 from marram.server.node.access.rights import User
 
 _MARK: Final = "0" * 64
-"""In the row, this precedes the writer's password, for replicas of 0.7.0. No password has it."""
+"""A placeholder digest that matches no password.
+
+In the store's row it precedes the writing server's password, for the sake of replicas of 0.7.0.
+"""
 
 
 def decide(stored: User, own: str, presented: str = "") -> User:
     """Return "default" as a server uses it.
 
-    own: the digest of its password; "" for none. presented: of the one for its primary.
+    own: the digest of the server's password; "" for none.
+    presented: the digest of the password with which the server logs in to its primary.
     """
     listed = tuple(digest for digest in stored.passwords if digest != _MARK)
     if not own:
@@ -53,7 +57,7 @@ def decide(stored: User, own: str, presented: str = "") -> User:
 
 
 def for_storing(default: User, own: str, *, in_row: bool) -> User:
-    """Return "default" as it is written, so that decide() gives it back unless it is `nopass`."""
+    """Return the stored form of "default". decide() reverses this, except for `nopass`."""
     if not own or not default.needs_password:
         return default
     added = [digest for digest in default.passwords if digest != own]

@@ -78,7 +78,7 @@ _NO_FIRST: Final = "Allowing first-arg of a subcommand is not supported"
 
 
 Find = Callable[[bytes], Command | None]
-"""The row of a command by its name."""
+"""Looks a command up by name in the command table."""
 
 
 class RuleError(Error):
@@ -143,7 +143,7 @@ class Selector:
 
     @property
     def is_free(self) -> bool:
-        """Whether it allows everything."""
+        """Whether this selector allows everything."""
         return self.is_open and not self.rules and self.keys is None and self.channels is None
 
     @property
@@ -200,7 +200,7 @@ class Selector:
         return len(args) > 1 and args[1].lower() in allowed
 
     def allows(self, row: Command) -> bool | frozenset[bytes]:
-        """Whether the rules allow a command; a set if only with one of these first arguments."""
+        """Return whether the rules allow a command, or the set of allowed first arguments."""
         if not all(self.allows(other) is True for other in row.stands_for):
             return False
         allowed: bool = self.is_open
@@ -226,10 +226,11 @@ class Selector:
         return any(p.access & access == access and p.glob.matches(key) for p in self.keys)
 
     def has_channel(self, name: bytes, *, is_pattern: bool) -> bool:
-        """Whether it allows a channel, or a pattern of them."""
+        """Whether this selector allows a channel, or a channel pattern."""
         if self.channels is None:
             return True
-        if is_pattern:  # it must equal an allowed pattern; globs are not compared for inclusion
+        if is_pattern:
+            # A pattern must equal an allowed pattern; globs are not compared for inclusion.
             return any(_raw(channel.text) == name for channel in self.channels)
         return any(channel.glob.matches(name) for channel in self.channels)
 
@@ -297,8 +298,8 @@ class User:
     def accepts(self, password: bytes) -> bool:
         """Whether the user may log in with this password.
 
-        A kept password may begin with its file's byte order mark (server/config.py says why). A
-        login does not need that.
+        A stored password may begin with the byte order mark of the file that it came from
+        (server/config.py says why). A client may leave that mark out.
         """
         if not self.is_on:
             return False
@@ -353,8 +354,9 @@ class _SelectorDraft:
         self._is_open = selector.is_open
         self._keys = _by_text(selector.keys)
         self._channels = _by_text(selector.channels)
-        self._rules: dict[str, str] = {}  # by the name that they are about, in order
-        self._parts: dict[str, list[str]] = {}  # for "config", the names such as "config|get"
+        self._rules: dict[str, str] = {}  # in order, keyed by command or category name
+        # The subcommands that have rules, by command: "config" -> ["config|get"].
+        self._parts: dict[str, list[str]] = {}
         for rule in selector.rules:
             self._add_command(rule)
 
@@ -376,7 +378,8 @@ class _SelectorDraft:
             self._add_command(word)
         elif word == "resetdbs" or word.startswith("db="):
             raise RuleError(_NO_DATABASES)
-        elif word != "alldbs":  # Valkey writes that into every line
+        elif word != "alldbs":
+            # "alldbs" is accepted and ignored, because Valkey writes it into every line.
             raise RuleError(SYNTAX)
 
     def build(self) -> Selector:
@@ -388,7 +391,7 @@ class _SelectorDraft:
         return Selector(self._is_open, tuple(self._rules.values()), keys, channels)
 
     def _add_command(self, rule: str) -> None:
-        """Add a rule at the end, in place of those about the same command and its parts."""
+        """Append a rule, and drop the earlier rules for the same command and its subcommands."""
         name = rule[1:]
         for replaced in (name, *self._parts.pop(name, ())):
             self._rules.pop(replaced, None)
@@ -513,7 +516,10 @@ def _key_pattern(rule: str) -> tuple[int, str]:
 
 
 def _add_pattern(patterns: dict[str, Pattern] | None, if_all: str, access: int, text: str) -> None:
-    """Add a pattern, or more access to a known one. if_all: the error if all is allowed already."""
+    """Add a pattern, or extend an existing pattern's access.
+
+    if_all: the error to raise if `patterns` is None, which means that everything is allowed.
+    """
     if patterns is None:
         raise RuleError(if_all)
     if _BLANK.search(text):

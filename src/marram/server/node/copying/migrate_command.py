@@ -174,7 +174,8 @@ class Migration:
                 flat(entry_of(stored), pause) if stored is not None else (b"", 1, 0)
             )
             left_ms = deadline_ms - now_ms() if deadline_ms else 0
-            if deadline_ms and left_ms <= 0:  # expired or missing; to RESTORE, 0 means no expiry
+            if deadline_ms and left_ms <= 0:
+                # The key is expired or missing. RESTORE would read a TTL of 0 as "never expires".
                 command: Sequence[bytes] = (b"DEL", key) if replaces else (b"EXISTS", key)
             else:
                 ahead_ms = self._node.store.clock.ahead_ms

@@ -46,7 +46,7 @@ NO_KEYS: Final = b"nothing"  # send neither
 UNSENT_BYTES: Final = knob("node.copies.unsent_bytes", 256 << 10)
 """No further piece is encoded while more than this waits to be sent to the client."""
 _POLL_S: Final = 0.002  # how often to check whether a slow client has caught up
-_KEYS: Final = knob("node.copies.keys", 32)  # read from the snapshot at a time
+_KEYS: Final = knob("node.copies.keys", 32)  # keys read from the snapshot at a time
 
 
 class Copies:
@@ -105,7 +105,8 @@ class _Transfer:
             self._work.do(lambda: head + b"$%d\r\n" % sum(map(len, file())), self._send_piece)
 
     def _push(self, data: bytes) -> None:
-        self._session.push(Unframed(data), self._pin.position)  # sent once that is committed
+        # The data is sent only once the snapshot's position is committed.
+        self._session.push(Unframed(data), self._pin.position)
 
     def _send_piece(self, piece: bytes | Exception | None) -> None:
         """Send a piece that was encoded. None is the end of the file."""

@@ -1,4 +1,4 @@
-"""The notes about a server that lets in more, or other, clients than its operator may think.
+"""Notes that warn the operator when a server grants more access than it appears to.
 
 Not here: what a Note is (reports/problems.py), and users that differ between servers
 (cli/cluster/notes.py).
@@ -18,7 +18,7 @@ _NAMES_SHOWN: Final = 5
 
 
 def of_access(users: Users) -> Iterator[Note]:
-    """A server's notes about its users. Each text lacks its subject, as in Problems.own()."""
+    """Yield the notes about a server's users. The caller prefixes each with the server's name."""
     default, own = users.default, users.own_digest
     if own and default.is_on and not default.needs_password:
         yield Note(

@@ -13,10 +13,10 @@ which marks the awaited keys as ready. serve() then retries the blocked commands
 * A client that has timed out or disconnected pops nothing, even if the event loop has not reported
   the disconnect yet. Nor does one whose user has lost the permission while it waited.
 
-A step of a queue or a lock also waits for times: the end of a delay, or of a lease. So its key has
-an alarm. When that rings and the first waiter has something to do, its wait ends with a null reply,
-and it asks again, through all checks. That waiter may never ask again. So the next one is woken
-too, but only after _PASS_ON_MS: normally one waiter wakes for one job.
+A STEP of a queue or a lock may also wait for a time: the end of a job's delay, or of a lease. So
+its key has an alarm. If the first waiter can make progress when the alarm fires, that waiter gets a
+null reply, and its client repeats the request through all checks. In case that client never does,
+the next waiter is woken too, but only after _PASS_ON_MS: normally one waiter wakes for one job.
 
 Not here: what each command pops (commands/lists.py, commands/sorted_sets.py, commands/streams.py).
 Threading: the node's thread.
@@ -108,7 +108,8 @@ class BlockedCommands:
         self._by_key: dict[KeyId, dict[bytes, _Queue]] = {}
         self.by_key: Mapping[KeyId, object] = self._by_key
         self._by_session: dict[Session, _Waiter] = {}
-        self._alarms: dict[KeyId, tuple[int, Timer]] = {}  # of the keys that steps wait for
+        # (due time in ms, timer) for each key that a STEP waits for.
+        self._alarms: dict[KeyId, tuple[int, Timer]] = {}
         self._node = node
         self._notices = notices
         self._tracking = tracking
@@ -194,8 +195,8 @@ class BlockedCommands:
     def end_writers(self) -> None:
         """Fail the blocked commands that write, because this node no longer accepts writes.
 
-        A former leader disconnects Redis's clients instead, as Sentinel does. Their workers
-        reconnect after that, but many take an error reply for fatal.
+        A former leader disconnects Redis clients instead, as Sentinel does. Their workers reconnect
+        after a disconnect, but many treat an error reply as fatal.
         """
         for waiter in [each for each in self._by_session.values() if each.command[0].writes]:
             is_own = waiter.session.lib_name == OWN_CLIENT or waiter.command[0].name == "step"
@@ -225,7 +226,8 @@ class BlockedCommands:
             # Only the consumers of a group get an error; other commands keep waiting.
             return any(self._by_key[key_id])
         if kind == EDIT and takes_away:
-            # A pop, a delivery or an XACK brings nothing new, but XGROUP DESTROY fails the group.
+            # A pop, a delivery or an XACK unblocks no command. XGROUP DESTROY does: the group's
+            # blocked consumers get an error.
             return ops is not None and ops[0] == NO_GROUP
         return True
 
@@ -234,14 +236,16 @@ class BlockedCommands:
         user, (row, args) = waiter.session.user, waiter.command
         if not user.is_free and user.denies(row.command, args) is not None:
             self._forget(waiter)
-            self._resume(waiter.session, args, waiter.deferred)  # which refuses it
+            # The user has lost the permission. Running the command again produces the ACL error.
+            self._resume(waiter.session, args, waiter.deferred)
             return True
         node, awaited, reader = self._node, waiter.awaited, waiter.session.reader
         node.session, node.reply_position = waiter.session, 0
         self._notices.command = waiter.command
         reader.begin(node.now_ms)
         is_step, last = awaited.type == ANY_TYPE, node.store.last
-        with node.store.lock:  # so that nothing is postponed (large_values.py)
+        # Under the store's lock, reading a large value never raises Postponed (large_values.py).
+        with node.store.lock:
             stored = None if is_step else reader.stored(key)
         reply: Reply | Wait
         if is_step or (stored is not None and entry_of(stored).type == awaited.type):
@@ -268,7 +272,7 @@ class BlockedCommands:
         return is_step or stored is not None
 
     def _set_alarm(self, key_id: KeyId, wait_ms: int) -> None:
-        """Look at the first step that waits for a key within this time, if one does."""
+        """Make sure that the key's alarm fires within `wait_ms`, if the key has waiters."""
         wait_ms = min(wait_ms, _ALARM_MAX_MS)
         at_ms, before = self._node.now_ms + wait_ms, self._alarms.get(key_id)
         if key_id in self._by_key and (before is None or at_ms < before[0]):
@@ -278,14 +282,15 @@ class BlockedCommands:
             self._alarms[key_id] = at_ms, timer
 
     def _ring(self, key_id: KeyId) -> None:
-        """End the wait of a key's first step, unless it would only wait again. Write nothing."""
+        """Handle a key's alarm: wake its first waiting STEP if that can proceed. Writes nothing."""
         del self._alarms[key_id]
         queue = next(iter(self._by_key[key_id].values()))
         node, waiter = self._node, next(iter(queue))
         node.begin_turn()
         waiter.session.reader.begin(node.now_ms)
         found = None
-        with suppress(Exception), node.store.lock:  # the client gets the error when it asks again
+        # On an error the waiter is woken, and gets the error when it repeats its request.
+        with suppress(Exception), node.store.lock:
             found = waiter.awaited.attempt(waiter.session.reader, [key_id[1]])
         if not isinstance(found, Wait):
             self._end(waiter, NULL_ARRAY)

@@ -32,7 +32,7 @@ T = TypeVar("T")
 class _RecentBatch(NamedTuple):
     epoch: int
     sequence: int
-    mark: str  # of its frame
+    mark: str  # the history mark at the end of the batch's frame
     size_bytes: int
     changes: list[Change]
 
@@ -51,13 +51,14 @@ class RecentChanges:
 
     @property
     def is_on(self) -> bool:
-        """Whether it is following the log."""
+        """Whether this buffer is following the log."""
         return self._tail is not None
 
     def begin(self, position: FeedPosition) -> None:
         """Start following the log after a position. Raises LogGone."""
         self.stop()
-        with suppress(InvalidArgument):  # the store's history was replaced in the meantime
+        # InvalidArgument means that the store's history was replaced in the meantime.
+        with suppress(InvalidArgument):
             self._tail = self._store.history.tail(position.sequence)
         self._start = self.end = position
 
@@ -95,7 +96,8 @@ class RecentChanges:
             return False
         own = self.batch_at(position)
         if is_newly_restored(position.epoch, own.epoch) or position.mark not in ("", own.mark):
-            return False  # it may be another history's; a Feed finds that out
+            # The position may belong to a different history. The reader's own Feed checks that.
+            return False
         return own.epoch <= position.epoch <= self._store.epoch
 
     def batch_at(self, position: FeedPosition) -> FeedPosition | _RecentBatch:
@@ -104,7 +106,10 @@ class RecentChanges:
         return self._start if at == 0 else self._recent[at - 1]
 
     def since(self, position: FeedPosition, scope: Scope, limit: int) -> list[Event]:
-        """Return up to `limit` events after a position that it covers. Raises LogGone at SWAPDB."""
+        """Return up to `limit` events after `position`, for which covers() must be True.
+
+        Raises LogGone at a SWAPDB.
+        """
         events: list[Event] = []
         ahead_ms = self._store.clock.ahead_ms
         first = position.sequence - self._start.sequence - (1 if position.part else 0)

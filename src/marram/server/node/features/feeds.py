@@ -11,10 +11,10 @@ A reader is in one of two states:
     following   it has caught up, and shares the decoded end of the log (feed_tail.py)
 
 A request that waits for changes ends at its timeout, by CLIENT UNBLOCK, or with its session. A
-reply without events says that the reader has caught up, unless an initial copy has yet to begin. So
-the log is read on until then, a piece at a time, in turn with the other readers. That can take
-longer than a client waits. So once its time is up, a request with MARK is answered after each
-piece, with the batch that it has yet to reach.
+reply without events means that the reader has caught up, unless an initial copy has yet to begin.
+So the server keeps reading the log, a piece at a time and in turn with the other readers, until it
+finds events or the end. That can take longer than a client waits. So after its timeout, a request
+with MARK is answered after each piece, with the sequence number that the reader has yet to reach.
 
 An initial copy lives in its session, and would have to start over without it. So it may take any
 time, as long as the session asks for more within the age limit of snapshots. Otherwise the next
@@ -51,11 +51,14 @@ _INLINE_BYTES: Final = knob("node.feeds.inline_bytes", 1 << 20)
 """A feed at most this far behind the end of the log is read on the node's thread."""
 
 _IDLE_IMPORT_MS: Final = 60_000
-"""After its copy, an import of slots loses its feed if it is idle for so long. It may have been
-cancelled, and its session, which also carries gossip, would keep the log for good."""
+"""After its initial copy, the feed of a slot import is dropped if it is idle this long.
+
+The import may have been cancelled. Its session stays open for gossip, so the feed would otherwise
+retain the log for ever.
+"""
 
 _HOLDER: Final = "following feeds"
-_COPY: Final = b"copy-"  # begins the cursor of an initial copy
+_COPY: Final = b"copy-"  # the prefix of an initial copy's cursor
 
 
 T = TypeVar("T")
@@ -70,7 +73,7 @@ class ChangesRequest(NamedTuple):
     may_copy: begin with a copy of all keys if the log does not continue from there.
     limit: the maximum number of events.
     wait_ms: how long to wait for the first event; 0 for no limit, None for not at all.
-    wants_mark: the reply is to have the mark of its cursor.
+    wants_mark: the reply must include the history mark of its cursor.
     is_import: another shard asks, which imports slots. Only such a reader may slow writers down.
     """
 
@@ -93,7 +96,8 @@ class _Reader:
     asked_ms: when the last request came.
     deferred: the pending reply, or None.
     is_reading: a background thread is reading `feed` right now.
-    due: reply even without events, once it has read up to this batch; None while it may wait.
+    due: once the reader has read up to this batch, reply even without events; None while the
+        request may still wait.
     pace: slows the writers down, if the reader is another shard that imports slots (stalls.py).
     """
 
@@ -115,7 +119,8 @@ class _Reader:
         self.position: FeedPosition = request.position or FeedPosition(0, 0)
         self.number: int = number
         self.request: ChangesRequest = request
-        self.cursor: bytes | None = request.after  # None after an error, which ends its feed
+        # An error sets the cursor to None, so that the next request starts a new feed.
+        self.cursor: bytes | None = request.after
         self.asked_ms: int = now_ms
         self.deferred: Deferred | None = None
         self.due: int | None = None
@@ -123,12 +128,12 @@ class _Reader:
         self.pace: ImportPace | None = None
 
     def read_to(self) -> int:
-        """The batch up to which it has read. That also grows during a read in the background."""
+        """Return the last batch that this reader has read, even during a background read."""
         return (self.feed or self.position).sequence
 
     @property
     def is_copying(self) -> bool:
-        """Whether it is sending the initial copy of all keys, for which it holds a snapshot."""
+        """Whether this reader is sending the initial copy of all keys, from a snapshot."""
         return self.feed is not None and not self.feed.position
 
 
@@ -142,10 +147,13 @@ class Feeds:
         self._node = node
         self._upkeep = upkeep
         self._readers: dict[Session, _Reader] = {}
-        self._ahead: dict[Session, Deferred] = {}  # its last request was for a future position
-        self._lapsed: set[Session] = set()  # its copy was dropped, and it does not know yet
-        self._behind: dict[_Reader, None] = {}  # with a pending reply, and reading the log
-        self._following: ByPrefix[_Reader] = ByPrefix()  # with a pending reply, and caught up
+        # The sessions whose last request was for a position that this server has not reached.
+        self._ahead: dict[Session, Deferred] = {}
+        # The sessions whose initial copy has timed out, and that have not had that error yet.
+        self._lapsed: set[Session] = set()
+        # The readers with a pending reply: those that read the log, and those that have caught up.
+        self._behind: dict[_Reader, None] = {}
+        self._following: ByPrefix[_Reader] = ByPrefix()
         self._recent = RecentChanges(node.store)
         self._holds = not node.store.options.replica_log_bytes
         self._numbers = count(1)
@@ -195,7 +203,9 @@ class Feeds:
         if request.is_import and request.position is not None:
             reader.pace = reader.pace or ImportPace(reader.read_to, self._node.env)
             self._upkeep.stalls.await_import(reader.pace)
-        if reader.feed is not None:  # a client of several shards must start over on all of them
+        # Apply `may_copy` for each request: a client that reads several shards forbids a copy in
+        # mid-stream, because it would have to start over on all shards.
+        if reader.feed is not None:
             reader.feed.set_may_copy(request.may_copy)
         may_wait = request.wait_ms is not None and not self.is_stopping
         reader.due = None if may_wait else self._node.store.committed
@@ -216,7 +226,8 @@ class Feeds:
         self._upkeep.stalls.forget_import(reader.pace)
         self._stop_waiting(reader)
         if reader.feed is not None:
-            self._work.do(reader.feed.close, lambda _: None)  # after any read in flight
+            # Close the feed on the worker, so that any running read finishes first.
+            self._work.do(reader.feed.close, lambda _: None)
         if not self._readers:
             self._hold_log()
             self._recent.stop()
@@ -239,15 +250,17 @@ class Feeds:
             self._hurry(reader)
 
     def advanced(self) -> None:
-        """Answer the requests that can be, after a commit or after the history was replaced."""
+        """Answer pending requests if possible. Called after a commit, or a change of history."""
         for reader in list(self._behind):
             self._try_reply(reader)
         if not self._recent.is_on:
             return
-        before = self._recent.end  # every following reader has all its events up to here
+        # Every caught-up reader with a pending reply has had all its events up to this position.
+        before = self._recent.end
         try:
             concerned = self._following.concerned(self._recent.poll())
-        except (Error, OSError):  # each reader then reads the log itself, and gets the error
+        except (Error, OSError):
+            # Each reader now falls back to reading the log itself, and gets the error there.
             self._recent.stop()
             concerned = list(self._following)
         for reader in concerned:
@@ -270,10 +283,11 @@ class Feeds:
     # -- private -----------------------------------------------------------------------------------
 
     def _hold_log(self) -> None:
-        """Keep the log for the following reader that is furthest behind. A Feed keeps its own."""
+        """Retain the log for the slowest reader without a Feed. Each Feed has its own hold."""
         if not self._holds:
             return
-        waiting = set(self._following)  # they have all their events up to the shared end
+        # Readers with a pending reply have had all their events up to `_recent.end`.
+        waiting = set(self._following)
         positions = [
             self._recent.end if reader in waiting else reader.position
             for reader in self._readers.values()
@@ -323,7 +337,8 @@ class Feeds:
 
         def cancel(with_error: bool) -> None:
             if with_error:
-                self.drop(session)  # a read in flight is discarded; the next request repeats it
+                # This discards any read in flight. The client's next request repeats that read.
+                self.drop(session)
                 self._node.settle(deferred, ErrorReply(UNBLOCKED))
             else:
                 over()
@@ -337,7 +352,8 @@ class Feeds:
         """Reply now with the events there are, or with only a cursor if there are none."""
         reader.due = self._node.store.committed
         if reader.feed is None:
-            reader.position = self._recent.end  # it still waits, so no event up to here was for it
+            # The request is still pending, so no event up to `_recent.end` concerned this reader.
+            reader.position = self._recent.end
         self._try_reply(reader)
 
     def _try_reply(self, reader: _Reader) -> None:
@@ -385,7 +401,8 @@ class Feeds:
         if not self._recent.is_on:
             outcome = _outcome(lambda: self._recent.begin(position))
             if isinstance(outcome, Exception):
-                return  # the next read of its own Feed reports the error
+                # The next read of the reader's own Feed reports the error.
+                return
         if self._recent.covers(position):
             del self._behind[reader]
             feed, reader.feed, reader.position = reader.feed, None, position
@@ -397,13 +414,15 @@ class Feeds:
     def _try_reply_following(self, reader: _Reader) -> None:
         """_try_reply() for a reader that is following."""
         live, (scope, limit) = self._recent, (reader.request.scope, reader.request.limit)
-        if not live.covers(reader.position):  # it has fallen too far behind
+        if not live.covers(reader.position):
+            # The reader's position has dropped out of the shared buffer.
             self._fall_behind(reader, reader.position)
             self._try_reply(reader)
             return
         try:
             events = live.since(reader.position, scope, limit)
-        except LogGone:  # its own Feed will report that, or begin an initial copy
+        except LogGone:
+            # The reader's own Feed will report the error, or begin an initial copy.
             self._fall_behind(reader, reader.position)
             self._try_reply(reader)
             return
@@ -433,7 +452,7 @@ class Feeds:
     ) -> None:
         """Resolve the pending reply with a cursor and the events, or with the error.
 
-        due: the batch that it has yet to reach, if it has no events and has not caught up.
+        due: in a progress reply without events, the batch that the reader has yet to reach.
         """
         self._stop_waiting(reader)
         deferred, reader.deferred = reader.deferred, None
@@ -462,7 +481,7 @@ class Feeds:
 
 
 def is_last(events: list[Event], limit: int) -> bool:
-    """Whether a reply to an import of slots had room for more, and so has reached the log's end."""
+    """Whether a reply to a slot import is below its size limits, and so reached the log's end."""
     return len(events) < limit and sum(len(event.value or b"") for event in events) < ANSWER_BYTES
 
 

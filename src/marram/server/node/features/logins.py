@@ -29,7 +29,10 @@ CATCHING_UP: Final = (
     "CLUSTERDOWN this node does not know this login, but has yet to catch up with a leader: ask "
     "another node"
 )
-"""In place of WRONG, at which a client would give up although the leader accepts its login."""
+"""The login error of a node that may not have the newest users yet.
+
+After WRONGPASS a client would give up, although the leader may accept its login.
+"""
 
 _FIRST_DELAY_S: Final = 0.1  # doubles with every failure of a session
 _MAX_DELAY_S: Final = 3.0

@@ -110,7 +110,8 @@ class Notices:
             if change[1] == OWN_KEYSPACE:
                 continue
             place = change[1], change[2]
-            if change[0] != PATCH or place not in seen:  # else it continues an earlier change
+            # A PATCH of a key that this batch has already changed is part of that earlier event.
+            if change[0] != PATCH or place not in seen:
                 found = self._events_of(events, change, is_first=place not in seen)
                 notices += [
                     (event, *place) for letter, event in found if event and letter in self.classes
@@ -155,7 +156,10 @@ class Notices:
     def _events_of(
         self, events: Events, change: Change, *, is_first: bool
     ) -> list[tuple[str, str]]:
-        """The events of one change, as (class, event). is_first: for its key in this batch."""
+        """Return the (class, event) pairs of one change.
+
+        is_first: this is the batch's first change of that key.
+        """
         kind, keyspace, key, value, number, type_ = change
         entry = self._node.store.engine.spaces[keyspace].get(key)
         if kind == DELETE:

@@ -65,7 +65,7 @@ class Observers:
         self._waiting.serve()
 
     def listen(self) -> None:
-        """Register for expired keys if notifications or client-side caches need them, else not."""
+        """Set the store's expiry callback only while notifications or client caches need it."""
         wanted = "x" in self._notices.classes or bool(self._tracking.by_session)
         self._node.store.expiry.on_expire = self.expired if wanted else None
 
@@ -95,7 +95,8 @@ class Observers:
     def _touch(self, changes: list[Change]) -> None:
         """Pass the changes on to WATCH now, and to blocked commands and caches soon."""
         if self.exist:
-            self._touch_watched(changes)  # this can't wait for the loop: EXEC may come next
+            # WATCH must be notified at once, because the very next command may be an EXEC.
+            self._touch_watched(changes)
             self._node.loop.call_soon_threadsafe(partial(self._notify, changes))
 
     def _touch_watched(self, changes: Sequence[Change]) -> None:

@@ -26,13 +26,14 @@ class Snapshots:
         self._clients = clients
         self._store = store
         self._settings = settings
-        self._holders: dict[Session, None] = {}  # sessions that have any
-        self.is_refusing = False  # the server is about to stop, and a snapshot would be lost
+        self._holders: dict[Session, None] = {}  # the sessions with open snapshots
+        # Set when the server is about to stop, because a new snapshot would be lost at once.
+        self.is_refusing = False
 
     def open(self, session: Session, now_ms: int, *, locks: bool = False) -> int:
         """Take a snapshot of the session's keyspace; return its id. Raises CommandError.
 
-        locks: with the write lock, for which the command has waited.
+        locks: also take the write lock. The command has already waited until that was free.
         """
         if self.is_refusing:
             raise CommandError("TRYAGAIN the server is stopping")
@@ -79,7 +80,7 @@ class Snapshots:
                     self.close(session, snapshot_id)
 
     def close_after(self, position: int) -> None:
-        """Release the snapshots of later positions, which another history will use again."""
+        """Release the snapshots newer than `position`, because a new history will replace them."""
         for session in list(self._holders):
             for snapshot_id, snapshot in list(session.snapshots.items()):
                 if snapshot.pin.position > position:
@@ -92,7 +93,8 @@ class Snapshots:
     def note_lost_slots(self) -> None:
         """Record that this shard has given slots away, and so can't check or delete their keys.
 
-        A range names no slot, so a command that has one is not redirected. It conflicts instead.
+        A key range has no slot, so a transaction that uses a range cannot be redirected. It gets a
+        conflict instead.
         """
         for session in self._holders:
             for snapshot in session.snapshots.values():

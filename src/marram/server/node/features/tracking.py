@@ -29,7 +29,8 @@ from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.node.state import NodeState
 
-_READERS_SLACK: Final = 100  # prune a key's readers beyond this plus twice the tracking sessions
+# A key's readers are pruned once they exceed twice the number of tracking sessions by this many.
+_READERS_SLACK: Final = 100
 _CHANNEL: Final = b"__redis__:invalidate"
 
 
@@ -63,11 +64,12 @@ class Tracking:
         self._node = node
         # The sessions in broadcast mode, under each of their prefixes.
         self._by_prefix: dict[bytes, dict[Session, TrackingOptions]] = {}
-        # The ids of the sessions that have read each key. trim() takes the oldest key, for which a
-        # plain dict would search past all deleted ones.
+        # The ids of the sessions that have read each key. This is an OrderedDict because trim()
+        # takes the oldest key, which a plain dict finds only by scanning past all deleted entries.
         self._readers: OrderedDict[bytes, dict[int, None]] = OrderedDict()
-        self._items = 0  # the sum of their numbers
-        self._ids: set[int] = set()  # of the open sessions that have tracking on, or once had
+        self._items = 0  # the total number of session ids in `_readers`
+        # The ids of the open sessions that have tracking on, or once had.
+        self._ids: set[int] = set()
         # The changed keys that broadcast() is to send, their writer, and their position.
         self._changed: dict[bytes, None] = {}
         self._changed_by: Session | None = None
@@ -215,7 +217,8 @@ class Tracking:
             self._invalidate_key(key, writer, position)
         self._changed |= keys
         self._changed_by, self._changed_at = writer, position
-        if self._node.execution is None:  # or else it is sent at the end of that
+        # Inside EXEC or a script, Transactions.end() sends the broadcast.
+        if self._node.execution is None:
             self.broadcast()
 
     def _invalidate_key(self, key: bytes, writer: Session | None, position: int) -> None:
@@ -245,7 +248,8 @@ class Tracking:
         else:
             return
         node = self._node
-        if target in (node.session, node.script_caller):  # the reply to its command comes first
+        if target in (node.session, node.script_caller):
+            # Defer the push, so that the reply to the client's running command comes first.
             node.loop.call_soon_threadsafe(partial(target.push, message, position))
         else:
             target.push(message, position)

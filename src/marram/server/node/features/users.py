@@ -52,8 +52,10 @@ _BEYOND_KEYS: Final = (b"flushall", b"flushdb", b"swapdb")
 """The commands that change all keys, whatever a user's key patterns are."""
 _GROUPED_MS: Final = 60_000
 """Equal denials that are at most this far apart share one entry of ACL LOG."""
-_GROUPED_ENTRIES: Final = 10  # only so many of the newest entries are compared, as in Redis
-_PATCHES_MAX: Final = 8  # each one copies the row in memory, so for more it is written whole
+# A denial is compared with only this many of the newest entries, as in Redis.
+_GROUPED_ENTRIES: Final = 10
+# Each patch copies the row in memory. If more lines than this change, the row is rewritten whole.
+_PATCHES_MAX: Final = 8
 FILE_BYTES_MAX: Final = 16 << 20
 """The longest users file; that is about 100,000 users."""
 
@@ -80,7 +82,7 @@ class AclLogEntry:
 
 
 class _Line(NamedTuple):
-    """Where a user is in the row: the offset and the text of its line, with the line's end."""
+    """A user's line in the stored row: its offset, and its text including the newline."""
 
     at: int
     text: bytes
@@ -120,10 +122,11 @@ class Users:
         self._find = node.rows.lookup
         self._by_name: dict[str, User] = {}
         self._seen = b""  # the stored row, as last read or written
-        self._lines: dict[str, _Line] = {}  # of that row, by user
-        self._blank_bytes = 0  # of that row
+        self._lines: dict[str, _Line] = {}  # each user's line in `_seen`
+        self._blank_bytes = 0  # the bytes of `_seen` that are blanked out
         self._was_behind = False  # the node was catching up at the last look()
-        self._default = User(DEFAULT).set(EVERYTHING, self._find)  # unless the row or file has one
+        # This "default" user applies unless the row or the users file defines one.
+        self._default = User(DEFAULT).set(EVERYTHING, self._find)
         self.member: User = User("(member)").set(EVERYTHING, self._find)
         """The user for requests from other shards. No real user can have this name."""
         self.load()
@@ -161,7 +164,7 @@ class Users:
         return name.decode("utf-8", "surrogateescape") in self._by_name
 
     def may_be_outdated(self, name: bytes) -> bool:
-        """Whether the shard may have created or changed this user, and this node lacks that."""
+        """Whether this node may be missing a change of this user, because it is catching up."""
         is_copied = not self._path and name != DEFAULT.encode()
         return is_copied and (self._was_behind or self._node.role.is_catching_up)
 
@@ -243,7 +246,8 @@ class Users:
         gone = {name: None for name in names if name in self._by_name}
         if gone:
             self._store(gone)
-        elif not self._path:  # it may repeat a removal that is not committed yet
+        elif not self._path:
+            # This may be a retry of a removal that is not committed yet, so wait for the commit.
             self._node.depend_on(self._node.store.last)
         return len(gone)
 
@@ -283,7 +287,7 @@ class Users:
     # -- private -----------------------------------------------------------------------------------
 
     def _restore_own_password(self) -> None:
-        """A start undoes the removal of the server's password, which is how to regain access."""
+        """Let "default" accept the server's password again, so that a restart regains access."""
         self._by_name[DEFAULT] = self.default.set([f"#{self.own_digest}"], self._find)
         if not self.default.is_on:
             _logger.warning(
@@ -293,7 +297,7 @@ class Users:
             )
 
     def _review(self, changed: Mapping[str, User | None]) -> None:
-        """Update `unconfined`. A replica loads after each change, so it must not check them all."""
+        """Update `unconfined` for the changed users only, because a replica reloads very often."""
         self.unconfined.difference_update(changed)
         self.unconfined |= {n for n, user in changed.items() if user and self._is_unconfined(user)}
 
@@ -322,7 +326,8 @@ class Users:
         changed: None for a user that is removed.
         """
         if not self._path:
-            # "default" is in every change: the server's password may be new, and it ends the row.
+            # Rewrite "default" with every change: the server's password may be new, and appending
+            # this line keeps the row from ending in blanks.
             default = changed.get(DEFAULT) or self.default
             self._write({**changed, DEFAULT: for_storing(default, self.own_digest, in_row=True)})
         elif self._node.role.has_peers:
@@ -367,7 +372,9 @@ class Users:
         """Read the row. Only the lines that have changed are parsed."""
         known = {line.text: name for name, line in self._lines.items() if name != DEFAULT}
         self._seen = self._row()
-        self._blank_bytes = len(self._seen)  # if it cannot be read, the next change replaces it
+        # Count the whole row as blank for now, so that the next change replaces it if parsing
+        # fails.
+        self._blank_bytes = len(self._seen)
         users: dict[str, User] = {}
         lines: dict[str, _Line] = {}
         end = 0

@@ -69,7 +69,7 @@ class Watches:
         return session.touched or 0 < session.watched_until_ms <= now_ms
 
     def touch_moved(self, remaining: Slots) -> None:
-        """Touch the keys that moved to another shard. left: the slots that this shard still has."""
+        """Touch the keys that moved to another shard. remaining: this shard's remaining slots."""
         for (_, key), sessions in self.by_key.items():
             if slot_of(key) not in remaining:
                 for session in sessions:

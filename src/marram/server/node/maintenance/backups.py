@@ -39,7 +39,8 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.backup")
 
 RETRY_S: Final = 300
-_LATE_S: Final = 600  # a run is late so long after the next one was due
+# A running backup counts as late this long after the next backup was due.
+_LATE_S: Final = 600
 
 
 class Leadership(Protocol):
@@ -56,7 +57,7 @@ class Leadership(Protocol):
         """Whether this node is in a cluster."""
 
     def note_replaced(self, why: str) -> None:
-        """Refuse writes because another server has taken the store's home over; "" if none has."""
+        """Refuse writes because another server has taken over the bucket; "" to accept them."""
 
 
 def plan_of(settings: Settings, env: Env) -> BackupPlan | None:
@@ -71,7 +72,8 @@ def plan_of(settings: Settings, env: Env) -> BackupPlan | None:
         key_id=key_id_of(env, settings.backup_key_file),
         every_s=settings.backup_every_s or 1,
         keep_s=settings.backup_keep_s,
-        log_bytes=0,  # only the programs' plan outlasts the process that has the store
+        # Retain no log for a later process. Only a shared directory's plan needs that.
+        log_bytes=0,
         is_home=settings.restore_from == settings.backup_to,
     )
 
@@ -82,13 +84,16 @@ class Backups:
     def __init__(self, store: Store, settings: Settings, env: Env) -> None:
         self.every_s: int = settings.backup_every_s if settings.backup_dir else 0
         self.continuous: ContinuousBackup | None = None
-        self.plan: BackupPlan | None = None  # of a continuous backup, also if it could not start
-        self._replication: Leadership | None = None  # if the bucket is the store's home
+        # The plan of the continuous backup, even if that backup could not start.
+        self.plan: BackupPlan | None = None
+        # Set only if the store is also restored from this bucket, so that a takeover stops writes.
+        self._replication: Leadership | None = None
         self._store = store
         self._env = env
         self._settings = settings
-        self._due_ns = env.monotonic_ns()  # at once: writes since the last backup have no copy yet
-        self._began_ns = self._due_ns  # of the last run
+        # The first backup is due at once, because the writes since the last backup have no copy.
+        self._due_ns = env.monotonic_ns()
+        self._began_ns = self._due_ns  # when the last backup began
         self._is_running = False
         self._newest: Backup | None = None
         self._was_on_other_disk = False
@@ -96,7 +101,8 @@ class Backups:
         self._failures = 0
         self._last_error = ""
         self._knows_commit = False
-        self._awaited = store.committed, self._due_ns  # a position for the bucket, and since when
+        # The position that the bucket should reach next, and when the wait for it began.
+        self._awaited = store.committed, self._due_ns
 
     def open(self, replication: Leadership, of_programs: BackupPlan | None = None) -> None:
         """Start the continuous backup, if there is one. It blocks: call it before serving.
@@ -119,13 +125,14 @@ class Backups:
         self.continuous = ContinuousBackup(
             self._store, archive, plan.every_s, plan.keep_s, partial(self._standing, replication)
         )
-        self._store.history.unhold(HOLDER)  # it has a hold of its own
+        # Release the hold on the log from startup. The ContinuousBackup now has its own hold.
+        self._store.history.unhold(HOLDER)
         self._replication = replication if plan.is_home else None
         self.continuous.start(has_moved=of_programs is not None)
         self.tick()
 
     def report(self, error: str = "") -> bytes:
-        """Return the answer for a program that shares the directory."""
+        """Return the backup's state as JSON, for a program that shares the directory."""
         plan, backup = self.plan, self.continuous
         found = {
             "archive": None if plan is None else [plan.url, plan.key_id],
@@ -147,12 +154,14 @@ class Backups:
                 self._replication.note_replaced(self.continuous.replaced)
             return
         is_due = self.every_s and self._env.monotonic_ns() >= self._due_ns
-        is_new_replica = self._store.read_only and not self._store.last  # its data is yet to come
+        # A new replica has no data to back up until its first full sync.
+        is_new_replica = self._store.read_only and not self._store.last
         if is_due and not (self._is_running or is_new_replica) and self._store.failure is None:
             self._began_ns, self._is_running = self._env.monotonic_ns(), True
             try:
                 self._env.start("marram-backup", self._run)
-            except RuntimeError as error:  # no more threads
+            except RuntimeError as error:
+                # No more threads can be started.
                 self._due_ns = self._env.monotonic_ns() + self._failed(error) * 10**9
                 self._is_running = False
 
@@ -164,8 +173,10 @@ class Backups:
         last_error: "" if the last backup succeeded, and none is late.
 
         With --backup-to only:
-        url: where they go. replaced: whether another server has taken that over.
-        uploaded_bytes: of batches. upload_s: how long the last upload took.
+        url: where the backups are uploaded.
+        replaced: whether another server has taken over that URL.
+        uploaded_bytes: the size of the uploaded batches.
+        upload_s: how long the last upload took.
         """
         if self.continuous is not None:
             found = self.continuous.figures()
@@ -185,7 +196,7 @@ class Backups:
         }
 
     def lack(self) -> str:
-        """Say for how long the bucket has lacked committed writes; "" unless that is too long."""
+        """Return a message if the bucket has lacked committed writes for too long, else ""."""
         position, since_ns = self._awaited
         waited_s = (self._env.monotonic_ns() - since_ns) // 10**9
         if self.plan is None or waited_s <= 2 * self.plan.every_s + _LATE_S:
@@ -203,7 +214,8 @@ class Backups:
     def _standing(self, replication: Leadership) -> Standing:
         from marram.storage.bucket.continuous import Standing
 
-        # After a start, `committed` may be too high until other nodes confirm it; later never.
+        # Right after a start, `committed` may be too high until other nodes confirm it. Once reads
+        # have been allowed, it stays reliable.
         self._knows_commit |= not replication.read_refusal
         if replication.is_leading:
             return Standing.LEADS
@@ -221,7 +233,10 @@ class Backups:
         return pause_s
 
     def _check_disk(self) -> None:
-        """Without its mount, a folder would be made again on the store's disk. Raises OSError."""
+        """Raise OSError if the backup folder has moved onto the store's own disk.
+
+        That happens when its disk is unmounted, because the folder would then be created again.
+        """
         folder = self._settings.backup_dir
         if not is_on_disk_of(folder, self._store.directory):
             self._was_on_other_disk = True
@@ -245,7 +260,8 @@ class Backups:
             self._newest = series.run(verifies=not self._count)
             self._count += 1
             self._last_error = ""
-        except Exception as error:  # nothing above this thread would report it
+        except Exception as error:
+            # Catch everything, because no caller of this thread would report the error.
             if self._store.closed is None:
                 pause_s = self._failed(error)
         finally:

@@ -9,8 +9,9 @@ A stall and a CLIENT PAUSE are independent, whichever begins or ends first. Ever
 with its duration.
 
 Writers also wait for another shard that imports slots from this one, or a bulk load would outrun
-that import for ever. Once it has read the log for two seconds, they may add one batch for every two
-that it reads. They never wait for it longer than two seconds at a time, nor while it stands still.
+that import for ever. Once the import has read the log for two seconds, writers may add one batch
+for every two that it reads. They never wait for an import longer than two seconds at a time, nor
+while the import makes no progress.
 
 Not here: holding the commands (clients.py).
 Threading: the node's thread.
@@ -29,9 +30,10 @@ from marram.storage.store.store import Store
 _logger = logging.getLogger("marram.server.node")
 
 LOOK_S: Final = 0.01
-"""How often a stall checks whether it is over, and an import whether it is outrun."""
+"""How often to check whether a stall is over, or whether writers are outrunning an import."""
 _LONG_MS: Final = 1000  # a stall this long is logged
-_PATIENCE_MS: Final = 2000  # with an import of slots
+# The time limits for pacing writers to a slot import; see this module's header.
+_PATIENCE_MS: Final = 2000
 
 
 class Gate(Protocol):
@@ -43,7 +45,7 @@ class Gate(Protocol):
 
 
 class ImportPace:
-    """How far the log may grow beside an import. limit: the last batch that writers may add."""
+    """Paces writers so that a slot import can catch up. limit: the last batch they may add."""
 
     def __init__(self, read_to: Callable[[], int], env: Env) -> None:
         """read_to: returns the batch up to which the import has read the log."""

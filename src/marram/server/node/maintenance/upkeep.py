@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.server.node")
 
-EXPIRY_KEYS: Final = knob("node.upkeep.expiry_keys", 200)  # deleted in one batch
+EXPIRY_KEYS: Final = knob("node.upkeep.expiry_keys", 200)  # keys deleted in one batch
 EXPIRY_SLICE_MS: Final = 2
 LOGS_EVERY_NS: Final = 60 * 10**9
 # A wait polls its condition. The interval doubles each time, from the first value to the second.
@@ -67,8 +67,9 @@ class Upkeep:
         self._syncs = Work(env, loop, "marram-sync")
         self._uploads = Work(env, loop, "marram-upload")
         self._is_expiry_failing = False
-        self._expiring = False  # the next slice is scheduled
-        self._evicting = False  # likewise
+        # Whether the next slice of expiry, or of eviction, is scheduled.
+        self._expiring = False
+        self._evicting = False
         self._logs_looked_at_ns = env.monotonic_ns()
         self._counts = Work(self._env, self._loop, "marram-count")
         self._removals = Work(self._env, self._loop, "marram-logs")
@@ -116,7 +117,8 @@ class Upkeep:
         if started_ns - self._logs_looked_at_ns >= LOGS_EVERY_NS:
             self._logs_looked_at_ns = started_ns
             self._release_logs()
-            if self._store.engine.compactor is not None:  # tables may have expired meanwhile
+            # Wake the compactor, because whole tables may have expired since the last check.
+            if self._store.engine.compactor is not None:
                 self._store.engine.compactor.poke()
         self.backups.tick()
         self.stalls.look()
@@ -128,7 +130,8 @@ class Upkeep:
         if store.failure is None and store.history.has_excess(store.now_ms()):
 
             def released(failure: object) -> None:
-                if isinstance(failure, Exception):  # the store is marked failed
+                # Only log the error: the store has already marked itself as failed.
+                if isinstance(failure, Exception):
                     _logger.error("old logs could not be removed: %s", failure)
 
             self._removals.do(store.generations.release_logs, released)
@@ -145,7 +148,8 @@ class Upkeep:
                     self._expiring = True
                     self._loop.call_later(2 * EXPIRY_SLICE_MS / 1000, self._expire)
                     break
-        except (Error, OSError) as error:  # such as a full disk; the next tick tries again
+        except (Error, OSError) as error:
+            # The disk may be full, for example. The next tick tries again.
             self._store.note_damage(error)
             if not self._is_expiry_failing:
                 _logger.warning("expired keys cannot be deleted now: %s", error)
@@ -165,7 +169,8 @@ class Upkeep:
                     self._evicting = True
                     self._loop.call_later(2 * EXPIRY_SLICE_MS / 1000, self._evict)
                     break
-        except (Error, OSError) as error:  # writes are refused meanwhile, and say why
+        except (Error, OSError) as error:
+            # A debug line is enough: writes are refused meanwhile, with an error that says why.
             self._store.note_damage(error)
             _logger.debug("nothing can be evicted now: %s", error)
 
@@ -190,7 +195,7 @@ class Upkeep:
     def backup(self, name: str, answer: Callable[[Position], Reply]) -> Deferred:
         """Back up the store to a new directory; the reply is answer(the backup's position).
 
-        name: of that directory, inside --backup-dir.
+        name: the name of the new directory, inside --backup-dir.
         Raises CommandError: backups are off, or one is running.
         """
         root = self._settings.backup_dir
@@ -222,9 +227,10 @@ class Upkeep:
         return self._run("verify", lambda: answer(verify_store(self._store)))
 
     def digest(self, at: str = "", time_ms: int = 0) -> Deferred:
-        """Sum the data; the reply is [the digest, the newest batch's mark, the time].
+        """Checksum all data; the reply is [the digest, the newest batch's mark, the time].
 
-        at, time_ms: from another server's reply. The request fails unless this one is at that mark.
+        at, time_ms: the mark and time from another server's reply, to compare with. The request
+            fails unless this server is at that mark.
         """
         from marram.storage.tools.digest import digest_of
 
@@ -270,7 +276,7 @@ class Upkeep:
         return is_busy or self.backups.figures()["running"] or self._store.generations.is_held()
 
     def _run(self, name: str, job: Callable[[], Reply]) -> Deferred:
-        """Reply with the result of a requested job. Raises CommandError if one of its name runs."""
+        """Reply with a background job's result. Raises CommandError if such a job is running."""
         if self._requested[name].is_busy:
             raise CommandError(f"ERR a {name} is already running")
         deferred = Deferred()

@@ -1,7 +1,7 @@
 """How much memory new data may take, under a limit at which the kernel kills the server.
 
-New data must leave a *reserve* free, for clients' buffers, checkpoints and deletions: a tenth of
-the limit, or if that is more a fifth, up to 64 MiB.
+New data must leave a *reserve* free, for clients' buffers, checkpoints and deletions. The reserve
+is a fifth of the limit up to 64 MiB, but at least a tenth of the limit.
 
 The kernel counts memory that malloc() holds free as used. So while memory is scarce, the heap is
 trimmed before it is measured. A trim returns only whole pages, and small deleted keys leave gaps
@@ -29,11 +29,11 @@ from marram.storage.store.store import Store
 
 _RESERVE_BYTES: Final = 64 << 20
 
-# Less than this counts as no room, or each small write would measure again.
+# Less spare memory than this counts as none. Otherwise each small write would measure again.
 _LEAST_BYTES: Final = 64 << 10
 
-# A trim visits every free block of the heap, and clients wait for it. Trims may take one part in so
-# many of the time: while memory runs out, and while its use is steady.
+# A trim visits every free block of the heap, and blocks clients meanwhile. So trims may take at
+# most 1/_URGENT_SHARE of the time while memory is running out, and 1/_STEADY_SHARE otherwise.
 _URGENT_SHARE: Final = 20
 _STEADY_SHARE: Final = 1000
 
@@ -41,10 +41,11 @@ _STEADY_SHARE: Final = 1000
 class MemoryLimit:
     """The memory of one server, as of the last measure().
 
-    read: as ControlGroups.memory(). Only a server that has its own process sets it.
+    read: returns (free bytes, limit) of each control group, as ControlGroups.memory() does. It is
+        set only if the server has a process to itself.
     trim: gives the allocator's free memory back to the kernel.
     spare_bytes: what new data may take; unlimited for a cache that is well below the limit.
-    utmost_bytes: the free memory, with most of the reserve.
+    utmost_bytes: what data may take if it also uses most of the reserve.
     fill_ratio: the share of the limit that is used or reserved; 0 without a limit.
     """
 

@@ -54,14 +54,15 @@ REASONS: Final = {
     "replaced": WRITES,
     "thread_failed": WRITES,
     "backup_fails": "",
-    "damaged": "",  # only the requests that need the damaged block fail
+    # Damage fails only the requests that need the damaged block.
+    "damaged": "",
     # A primary and its replicas:
     "too_few_replicas": WRITES,
     "deposed": WRITES,
     "commit_unknown": ALL,
     "upstream_down": "",
     "bucket_gap": ALL,
-    "writes_missing": "",  # also in a shard
+    "writes_missing": "",  # a shard can have this problem too
     # A shard:
     "removed": ALL,
     "not_joined": ALL,
@@ -88,7 +89,7 @@ public: they are the labels of the metric marram_problem."""
 AMPLE_BYTES: Final = 32 << 20
 """With so much spare disk space, a server is in no danger of refusing a write soon."""
 DAMAGED: Final = "has a damaged file"
-"""How the text of that problem begins, also in a health report."""
+"""The prefix of the text of the problem "damaged", by which health reports are recognized."""
 _CHECK_NS: Final = 10**9
 _LOGGED_CHECKS: Final = 2
 _LASTING_CHECKS: Final = 10
@@ -100,8 +101,10 @@ _MAY_PASS: Final = (
     "not_joined",
 )
 _HANG_S: Final = 3  # a sync that takes longer is a problem
-_WRITE_BYTES: Final = 64 << 10  # a batch for which there should be room
-_REJECTING_NS: Final = 5 * 10**9  # for so long a refused connection or write counts as a problem
+# The disk counts as full if it has no space for a batch of this size.
+_WRITE_BYTES: Final = 64 << 10
+# A refused connection or write is reported as a problem for this long.
+_REJECTING_NS: Final = 5 * 10**9
 _MAKE_ROOM: Final = "Make room on the disk: writes then resume without a restart"
 _REPAIR: Final = (
     "Check its disk, and do not restart it: run `marram compact`, then `marram verify`, and if the "
@@ -128,7 +131,7 @@ class Problem(NamedTuple):
 
     @property
     def refuses(self) -> str:
-        """The requests that fail because of it: ALL, WRITES, or "" for none."""
+        """The requests that this problem makes fail: ALL, WRITES, or "" for none."""
         return REASONS[self.reason]
 
     def __str__(self) -> str:
@@ -190,10 +193,11 @@ class Problems:
         self._count_rejected = count_rejected
         self._no_room: Problem | None = None  # as of the last check
         self._checked_ns = self._rejected_ns = node.env.monotonic_ns() - _REJECTING_NS
-        self._rejected = 0  # connections, as of the last check
-        # By (reason, node):
+        self._rejected = 0  # the number of rejected connections at the last check
+        # The next three are keyed by a problem's (reason, node).
         self._since_ms: dict[tuple[str, bytes], int] = {}
-        self._checks: Counter[tuple[str, bytes]] = Counter()  # how many in a row have found it
+        # How many consecutive checks have found each problem.
+        self._checks: Counter[tuple[str, bytes]] = Counter()
         self._logged: dict[tuple[str, bytes], Problem] = {}
 
     def present(self) -> list[Problem]:
@@ -211,8 +215,8 @@ class Problems:
     def why_not_ready(self, *, for_reads: bool = False, as_leader: bool = False) -> str:
         """The oldest problem that makes requests fail, or is CatchingUp; "" if there is none.
 
-        as_leader: no other server can take the clients, so the limit on their number is ignored.
-        A proxy would otherwise close the connections that work.
+        as_leader: ignore `too_many_clients`. No other server can take a leader's clients, and a
+            proxy that saw the leader as not ready would close the connections that work.
         """
         counted = (ALL,) if for_reads else (ALL, WRITES)
         for each in self.present():
@@ -252,11 +256,12 @@ class Problems:
     # -- this server's own problems ----------------------------------------------------------------
 
     def own(self) -> Iterator[Problem]:
-        """The problems that need no other server. Each text lacks its subject, this server."""
+        """Yield this server's local problems. The caller prefixes each text with its name."""
         node = self._node
         if (problem := self.of_store()) is not None:
             yield problem
-        elif node.disk_refusal is not None:  # the write may have been larger than the probe's
+        elif node.disk_refusal is not None:
+            # The periodic check found enough space, but a larger write may have been refused.
             refused_ns, why = node.disk_refusal
             if node.env.monotonic_ns() - refused_ns < _REJECTING_NS:
                 yield Problem("disk_full", f"has just refused a write: {why}", _MAKE_ROOM)
@@ -275,7 +280,7 @@ class Problems:
         yield from self.of_certificate()
 
     def of_store(self) -> Problem | None:
-        """Why this server's store cannot take writes; None if it can. The text is as in own()."""
+        """Return the problem that keeps this server's store from taking writes, or None."""
         failure = self._node.store.failure
         if failure is None:
             return self._no_room
@@ -283,7 +288,7 @@ class Problems:
         return Problem("store_failed", f"cannot write: the store failed: {failure}", advice)
 
     def of_damage(self) -> Problem | None:
-        """The damage that a read, a copy, a compaction or a verification has met; as of_store()."""
+        """Return a problem if a read, copy, compaction or verification has found corruption."""
         store = self._node.store
         compactor = None if store.closed else store.engine.compactor
         damage = store.damage or (compactor and compactor.damage)
@@ -320,8 +325,9 @@ class Problems:
 
     def _why_full(self) -> str:
         node = self._node
-        # A quota shows only when the log tries to grow. That makes the file larger, so a server is
-        # asked only if it has refused a write, or must be fit to lead without having had any.
+        # A disk quota shows only when the log tries to grow, and why_full() really extends the
+        # file. So probe only if space is low, a write was refused, or this is a cluster node, which
+        # must know whether it could lead before it gets any write.
         is_suspect = self.spare_bytes < AMPLE_BYTES or "MISCONF" in node.errors or node.is_member
         why = node.store.why_full(_WRITE_BYTES) if is_suspect else ""
         if not why and self.spare_bytes < _WRITE_BYTES:

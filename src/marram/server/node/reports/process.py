@@ -28,7 +28,7 @@ class Usage(NamedTuple):
 
 
 def usage(env: Env) -> Usage:
-    """What the process uses now."""
+    """Return this process's current memory use and total CPU time."""
     if sys.platform == "darwin":
         from marram.foundation.env.macos import memory_usage
 

@@ -88,7 +88,8 @@ def redacted(args: Sequence[bytes]) -> Sequence[bytes]:
     if name == b"auth":
         return [args[0], *[REDACTED] * (len(args) - 1)]
     if name == b"hello":
-        # Redact all that follows the first AUTH: that word might be another option's value.
+        # Redact everything after the first AUTH. That word might be another option's value, so the
+        # password could be anywhere behind it.
         for at in range(2, len(args)):
             if args[at].lower() == b"auth":
                 return [*args[: at + 1], *[REDACTED] * (len(args) - at - 1)]

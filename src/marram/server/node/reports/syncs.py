@@ -12,19 +12,25 @@ from typing import Final
 
 from marram.storage.store.commit.positions import LogPositions
 
-_TICK_MAX_NS: Final = 500_000_000  # a longer gap is this process's own pause, not the disk's
-_BYTE_NS: Final = 100  # a large commit group may take as long as it would at 10 MB/s
+# Count at most this much time per tick. A longer gap means that this process was paused.
+_TICK_MAX_NS: Final = 500_000_000
+# The time allowed per byte of a commit group, which corresponds to 10 MB/s.
+_BYTE_NS: Final = 100
 _SLOW_NS: Final = 10**9
 _REMEMBER_NS: Final = 8 * 10**9
 
 
 class SyncWatch:
-    """waited_ns: for how long no batch has become durable, although some should have."""
+    """Detects a slow or hanging disk.
+
+    waited_ns: how long batches have been waiting while `durable` has not advanced.
+    """
 
     def __init__(self, positions: LogPositions) -> None:
         self.waited_ns: int = 0
         self._positions = positions
-        self._durable = -1  # at the last tick, if any batch waited then
+        # `durable` at the last tick; -1 if no batch was waiting for the disk then.
+        self._durable = -1
         self._unmoved_ns = self._ticked_ns = self._slow_until_ns = 0
 
     @property

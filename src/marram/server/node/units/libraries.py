@@ -188,7 +188,8 @@ class Libraries:
                 known.get(text) or self._compiled(*_named(text), is_new=False) for text in texts
             ]
             self._adopt(found, row)
-        self._seen = row  # keep the same object, so that the next comparison is by identity
+        # Keep the store's own bytes object, so that the next comparison succeeds by identity.
+        self._seen = row
         return self._by_name
 
     def _store(self, libraries: list[Library]) -> None:

@@ -6,8 +6,9 @@ A script is atomic: all its writes are one batch in the log, or a part of EXEC's
 what it wrote before an error stays. Its commands run as the caller's user and at the caller's time,
 but in a session of their own, so a change of protocol or database affects only the script.
 
-Scripts from SCRIPT LOAD stay cached until SCRIPT FLUSH. Of those that only EVAL sent, the 500 that
-it sent last stay. The cache does not survive a restart; clients then send their scripts again.
+Scripts from SCRIPT LOAD stay cached until SCRIPT FLUSH. Scripts that were only sent with EVAL are
+kept in an LRU cache of 500. The cache does not survive a restart; clients then send their scripts
+again.
 
 A script that runs longer than settings.busy_script_ms is busy. Other clients then get a BUSY error,
 and can kill it as long as it has not written.
@@ -119,17 +120,19 @@ class Scripts(Host):
         self._node = node
         self._transactions = transactions
         self._scripts: dict[bytes, Script] = {}  # by SHA1
-        self._from_eval: dict[bytes, None] = {}  # those that only EVAL sent, the newest last
+        # The SHA1s of the scripts that were sent only with EVAL, the most recently used last.
+        self._from_eval: dict[bytes, None] = {}
         self._lua: Lua | None = None
         self._session = own_session("lua", node.store.reader(0), node.users.default)
         self._spellings: dict[bytes, Row] = node.rows.spellings
         self._monotonic_ns = node.env.monotonic_ns
         self._is_unrestricted = False  # the caller needs no ACL checks
         self._reads_only = False  # the running script may not write
-        self._has_written = False  # its batch is open, so it can't be killed
-        self._stop_reason = ""  # why it must stop; "" while it may go on
+        self._has_written = False  # the running script has written, so it can't be killed
+        self._stop_reason = ""  # why the running script must stop; "" while it may go on
         self._looks_at_ns = 0
-        self._call_error: str | None = None  # of the running script's last command that failed
+        # The last error that a command of the running script returned.
+        self._call_error: str | None = None
 
     # -- the cache ---------------------------------------------------------------------------------
 
@@ -265,7 +268,8 @@ class Scripts(Host):
     def kill(self, *, function: bool = False) -> None:
         """SCRIPT KILL, or FUNCTION KILL.
 
-        Raises CommandError if nothing is busy, it has written, or the other command is needed.
+        Raises CommandError if no script is busy, if the script has written, or if SCRIPT KILL is
+        used on a function or FUNCTION KILL on a script.
         """
         if not self.is_busy or self.running is None:
             raise CommandError("NOTBUSY No scripts in execution right now.")
@@ -288,7 +292,7 @@ class Scripts(Host):
     # -- private -----------------------------------------------------------------------------------
 
     def _failed(self, caller: Session, text: str, place: str) -> ErrorReply:
-        """Count a script's error reply. One that it passes on from a command is counted already."""
+        """Return and count a script's error. An error from redis.call() is not counted twice."""
         assert caller.last_row is not None
         caller.last_row.failed += 1
         reply = ErrorReply(text + place)
@@ -306,7 +310,10 @@ class Scripts(Host):
         name = hashlib.sha1(text).hexdigest().encode()
         script = self._scripts.get(name)
         if script is None:
-            if b"dbsize" in text.lower():  # a reopened store has no count yet, and no cached script
+            # A running script cannot wait for a slow DBSIZE, so count the keys first. Checking new
+            # scripts is enough: the count is missing after a restart, when the script cache is
+            # empty too.
+            if b"dbsize" in text.lower():
                 caller = self._node.session
                 self._node.large_values.count_beforehand(caller.reader, caller.keyspace)
             code, flags = _without_shebang(text)

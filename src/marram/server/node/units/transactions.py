@@ -39,7 +39,8 @@ class Transactions:
         self._store = node.store
         self._writer = node.store.writer
         self.watches: Watches = node.watches
-        self._spare: Execution | None = None  # HOT: an empty one, for the next script to reuse
+        # HOT: an empty Execution is kept here, so that the next script need not allocate one.
+        self._spare: Execution | None = None
 
     # -- queueing ----------------------------------------------------------------------------------
 
