@@ -126,16 +126,19 @@ class Node(Pipeline):
         )
         self.parameters.on_change = self._settings_changed
         store.expiry.began_ms = lambda: self.now_ms
-        store.writer.may_block = False  # it would block this thread; stalls.py holds commands back
+        # A write must never block the event loop. stalls.py holds commands back instead.
+        store.writer.may_block = False
         self.traffic: Traffic = Traffic()
         self.run_id: str = env.random_bytes(20).hex()
         self.peak_bytes: int = 0
-        self.expired_before: tuple[int, int] = 0, 0  # keys, fields; at the last CONFIG RESETSTAT
+        # The counts of expired keys and of expired hash fields at the last CONFIG RESETSTAT.
+        self.expired_before: tuple[int, int] = 0, 0
         self._started_ns = env.monotonic_ns()
-        self._password: Password | None = settings.password  # the one that `users` knows
+        # The password that `users` was last told about, to detect a change.
+        self._password: Password | None = settings.password
         self._context = make_context(self)
         self.member: MemberReplication | None = self._make_member(cluster, other_shard)
-        """`replication`, if this node is in a cluster."""
+        """The same object as `replication` if this node is in a cluster; otherwise None."""
         self.replication: Replication = self.member or Replication(self, self._count_rejected)
         self.role = self.replication
         self._settings_changed()
@@ -209,7 +212,7 @@ class Node(Pipeline):
         self.upkeep.rates.sample(self.env.monotonic_ns(), totals)
 
     def _check_clocks(self) -> None:
-        """Notice a step of the wall clock, because commands give their times by that clock."""
+        """Detect a jump of the wall clock, because clients give absolute times by that clock."""
         self.store.watch_clocks()
         for reader in self._readers:
             reader.ahead_ms = self._clock.ahead_ms
@@ -234,7 +237,8 @@ class Node(Pipeline):
         self.upkeep.rates.clear()
         self.errors.clear()
         self.users.denials.clear()
-        self.traffic.reset()  # in place, because the listeners keep a reference
+        # Reset `traffic` in place, because the listeners keep a reference to it.
+        self.traffic.reset()
         self.clients.opened = 0
         self.peak_bytes = 0
         self.expired_before = self.store.expiry.count, self.store.expiry.field_count

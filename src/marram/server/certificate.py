@@ -9,9 +9,9 @@ never have been told which authority its replicas trust, or by which name they r
 that is alone in its shard has no failover. There a failure is only a note, unless earlier files
 have passed.
 
-The certificate expires with the first one of the chain that the trial has built, which leaves out
-what the files have besides. Clients may know other roots, and other ways to them. So /readyz fails
-only if the certificate itself has expired, or the intermediate that has signed it.
+The reported expiry is the earliest in the chain that the trial has built; other certificates in the
+files are ignored. Clients may trust other roots, and build other chains. So /readyz fails only if
+the certificate itself has expired, or the intermediate that has signed it.
 
 Not here: loading the files, and the contexts (tls.py).
 Threading: the event loop's thread.
@@ -32,7 +32,8 @@ from marram.server.node.reports.problems import Note, Problem
 from marram.server.replication.address import WILDCARDS, read_addresses
 from marram.server.tls import Tls
 
-_AGAIN_MS: Final = 10_000  # after a failure: the certificate may not have been valid yet
+# A failed trial is repeated at this interval, because the certificate may not have been valid yet.
+_AGAIN_MS: Final = 10_000
 _NO_ISSUER: Final = 20  # OpenSSL's X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY
 _VALIDITY: Final = re.compile(rb"\x17\x0d(\d{12})Z|\x18\x0f(\d{14})Z")
 """Matches a time in DER. The first two in a certificate are the start and end of its validity."""
@@ -51,7 +52,7 @@ class _Trial(NamedTuple):
 
 
 class Certificate:
-    """Tries the certificate again whenever the files or the server's name have changed."""
+    """Tests the server's certificate, and retests it when the files or the host name change."""
 
     def __init__(self, tls: Tls, node: Node) -> None:
         self._tls = tls
@@ -66,7 +67,7 @@ class Certificate:
         return self._current().expires_s
 
     def problems(self) -> Iterator[Problem]:
-        """The present problem or note. Its text lacks its subject, as in Problems.own()."""
+        """Yield the certificate's problem or note. The caller prefixes the server's name."""
         trial, node = self._current(), self._node
         if 0 < trial.refused_s * 1000 < node.env.wall_ms():
             advice = "Replace the file: it is reloaded within a second"
@@ -92,7 +93,8 @@ class Certificate:
         """The host by which peers reach this server; None if it has none, or does not know it."""
         node = self._node
         addresses = read_addresses(node.replication.address)
-        if node.member is not None:  # it knows the host behind a wildcard
+        if node.member is not None:
+            # A cluster node has learned from its peers which host a wildcard address stands for.
             addresses = node.member.membership.address_of(node.member.membership.node_id)
         host = addresses.get("frame", "").rpartition(":")[0]
         return None if host in WILDCARDS or not node.role.has_peers else host.strip("[]") or None
@@ -101,7 +103,9 @@ class Certificate:
 def _try(tls: Tls, name: str | None) -> _Trial:
     """Shake hands with the listener's context, as a link to another server does."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    tls.link.check_hostname = name is not None  # another context would load all roots again
+    # Change the shared context temporarily, because a new context would reload all root
+    # certificates.
+    tls.link.check_hostname = name is not None
     try:
         client = tls.link.wrap_bio(back, there, server_hostname=name)
     except ValueError:
@@ -113,7 +117,9 @@ def _try(tls: Tls, name: str | None) -> _Trial:
     try:
         for end in (client, server) * 3:
             with suppress(ssl.SSLWantReadError):
-                ssl.SSLObject.do_handshake(end)  # the listener's own method would log a refusal
+                # Call the base method, because the listener's override would log a refused
+                # handshake.
+                ssl.SSLObject.do_handshake(end)
     except ssl.SSLCertVerificationError as error:
         why = error.verify_message.rstrip(".")
         has_root = end is server or error.verify_code != _NO_ISSUER
@@ -125,7 +131,7 @@ def _try(tls: Tls, name: str | None) -> _Trial:
 
 
 def _chain_of(client: ssl.SSLObject) -> list[bytes]:
-    """The server's chain in DER, as far as the client has built it, even if it has refused it."""
+    """Return the server's chain in DER as the client built it, even if verification failed."""
     if sys.version_info >= (3, 13):
         return client.get_verified_chain()
     built = client._sslobj.get_verified_chain() or ()  # type: ignore[attr-defined]

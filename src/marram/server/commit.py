@@ -78,9 +78,12 @@ STILL_REPLICATING: Final = (
 )
 
 TURN_NS: Final = 20_000_000
-"""See rule turns-end-in-time. A write takes several turns at the leader and at a follower."""
+"""The time budget of one turn of the event loop (rule turns-end-in-time).
+
+A replicated write takes several turns, both at the leader and at a follower.
+"""
 _STREAK_GROUPS: Final = 8
-"""After so many groups in a row, one client counts as alone, or all clients as only writing."""
+"""How many consecutive groups must have a single client, or only writers, before the loop syncs."""
 _LARGE_GROUP_BYTES: Final = knob("server.commit.large_group_bytes", 4 << 20)
 """Writing a larger group would block the loop for milliseconds, even without a sync."""
 SHORT_NS: Final = 2_000_000
@@ -121,7 +124,7 @@ class Audience(Protocol):
         ...
 
     def advanced(self) -> None:
-        """More may be durable, or committed."""
+        """Called when the durable or committed position may have advanced."""
         ...
 
 
@@ -184,9 +187,10 @@ class Committer:
         self.is_armed: bool = False  # write() is scheduled, or the turn's end will call it
         self._writing = False  # the sync thread has a job
         self._log_waiter = Waiter(0, True)
-        # What write() needs to choose the thread that syncs. Connections set the public ones.
+        # write() uses the next fields to choose the thread that syncs. Connections set the public
+        # ones.
         self.client: object = None  # the client that ran commands last
-        self.is_alone: bool = False  # no other client has run any since the last group
+        self.is_alone: bool = False  # no other client has run a command since the last group
         self._alone_streak = 0  # groups in a row with is_alone
         self.has_answered: bool = False  # since the last group, a reply needed no commit
         self._writers_streak = 0  # groups in a row without has_answered
@@ -200,10 +204,10 @@ class Committer:
             self.is_alone = False
 
     def is_turn_over(self) -> bool:
-        """Whether pipelines must leave their rest for the next turn (rule turns-end-in-time).
+        """Whether pipelines must yield until the next turn (rule turns-end-in-time).
 
-        All connections share the time. It counts from the turn's first call, so that a turn of
-        short pipelines never reads the clock.
+        All connections share one time budget. It starts at the turn's first call of this method, so
+        that a turn of short pipelines never reads the clock.
         """
         now_ns = ask(self.group_commit.monotonic_ns)
         if not self.turn_ends_ns:
@@ -222,9 +226,10 @@ class Committer:
         )
 
     def delay_limit_ns(self) -> int:
-        """How long after its start a turn may still take more requests: as long as a sync takes."""
+        """Return the commit delay: how long a turn may gather requests, at most one sync's time."""
         if self.positions.bound is not None:
-            return 0  # the clients that come later can send while this group waits for replicas
+            # No delay is needed: later requests gather while this group waits for replicas.
+            return 0
         recent_sync_ns: int = self.group_commit.figures.recent_sync_ns
         return min(recent_sync_ns, SHORT_NS)
 
@@ -234,7 +239,7 @@ class Committer:
         if self._writing:
             return  # _written() starts the next group
         positions, group_commit = self.positions, self.group_commit
-        # Another thread may have written it: a checkpoint waits for positions, too.
+        # The batches may already be durable, because a checkpoint's thread also writes the log.
         is_written = positions.last == positions.durable or group_commit.failure is not None
         if not is_written and self.audience.is_there:
             self.audience.send_ahead()
@@ -276,7 +281,8 @@ class Committer:
     def give_up(self, first: int, last: int) -> None:
         """Fail the replies that wait for a position of [first, last]: their outcome is unknown."""
         waiting, self._waiting = self._waiting, []
-        for pending in waiting:  # all of them: a pipeline's replies wait for its newest write
+        # Don't filter by `waits_for_position`: for a pipeline that is only its newest write.
+        for pending in waiting:
             pending.give_up(first, last)
 
     def hold(self, pending: PendingReplies) -> None:
@@ -290,8 +296,8 @@ class Committer:
             pending.fail()
         else:
             self._waiting.append(pending)
-            # Even if there is nothing to write: another thread may have committed the position
-            # since the caller checked, and only write() would notice that.
+            # Schedule write() even if there is nothing to write: another thread may have committed
+            # the position since the caller checked, and only write() would notice that.
             self._arm()
 
     def wait(self, position: int) -> asyncio.Future[None]:
@@ -341,15 +347,17 @@ class Committer:
             try:
                 self._store.wait_durable(position)
             except StoreFailed:
-                pass  # the store remembers its failure, and _release() finds it
-            except Exception:  # the thread must survive; the store remembers this failure, too
+                # The store has recorded its failure, and _release() will report it.
+                pass
+            except Exception:
+                # The sync thread must survive. The store has recorded this failure too.
                 _logger.exception("writing a commit group failed")
             self._loop.call_soon_threadsafe(self._written)
 
     def _written(self) -> None:
         self._writing = False
-        # First, because a checkpoint's thread may write the next group while replies are sent.
-        # wake() would then find nothing to write, and that group's replies would not be released.
+        # Call wake() before sending replies, during which a checkpoint's thread may write the next
+        # group. wake() would then find nothing to write, and that group's replies would be stuck.
         self.wake()
         self._advanced()
 
@@ -357,8 +365,9 @@ class Committer:
         if self.positions.committed < self.positions.durable and (
             self.positions.bound is None or self.positions.committed < self.positions.bound
         ):
-            # Interpreted, another thread may have moved `durable`, and not yet `committed`. It does
-            # not notify the loop, so wait for it: it has the lock for both steps.
+            # In the interpreted build, another thread may have advanced `durable` but not yet
+            # `committed`. That thread does not notify the loop, so wait for it by taking the lock,
+            # which it holds for both steps.
             with self.group_commit.lock:
                 pass
         self._release()
@@ -427,7 +436,8 @@ class _PendingResponse(PendingReplies):
     def _doubt(self, why: str) -> None:
         if not self.future.done():
             self.future.set_exception(OutcomeUnknown(why))
-            self.future.exception()  # or asyncio would log it if the request has ended
+            # Mark the exception as retrieved, or asyncio would log it if the request has ended.
+            self.future.exception()
 
 
 def _do_nothing() -> None:

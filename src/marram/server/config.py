@@ -295,7 +295,8 @@ class ServerConfig:
                 place = url and locate(url)
             except InvalidArgument as error:
                 raise InvalidArgument(f"{name}: {error}") from None
-            if name != "replica_of":  # only as a URL can that be told from an address
+            # replica_of must remain a URL, because a plain path could not be told from HOST:PORT.
+            if name != "replica_of":
                 object.__setattr__(self, name, place)
         for name in ("dir", "backup_dir"):
             if self.backup_to and getattr(self, name):
@@ -415,8 +416,11 @@ their values can mean something else: "1k" is 1000 bytes there, and 1024 here.""
 _SERVICE_LINK: Final = (
     r"\w+_(SERVICE_HOST|SERVICE_PORT\w*|PORT_\d+_(TCP|UDP|SCTP)\w*)=|\w+_PORT=(tcp|udp|sctp)://"
 )
-"""What Kubernetes sets for a Service named marram or marram-*. One named marram-http even sets
-MARRAM_HTTP_PORT, so that only the value tells it from the option."""
+"""Matches the variables that Kubernetes sets for a Service named marram or marram-*.
+
+A Service named marram-http even sets MARRAM_HTTP_PORT, which differs from the option only by its
+value.
+"""
 
 
 def load(
@@ -443,7 +447,8 @@ def load(
     values: dict[str, Any] = dict(defaults or {})
     from_file = _from_file(file or environ.get("MARRAM_CONFIG"))
     for source in (from_file, _from_environment(environ, frozenset(other_variables)), given):
-        for name, file_name in PASSWORD_FILES.items():  # either form overrides earlier sources
+        # A password or a password file in a later source overrides both forms in earlier sources.
+        for name, file_name in PASSWORD_FILES.items():
             if source.get(name) and source.get(file_name):
                 raise InvalidArgument(f"{name} and {file_name} are both given")
             if source.get(name) or source.get(file_name):
@@ -497,7 +502,11 @@ def served_directory(environ: Mapping[str, str]) -> str:
 
 
 def _from_file(path: str | None) -> dict[str, Any]:
-    """A file that this one names is looked for in the working directory, and then beside it."""
+    """Return the options in a TOML file.
+
+    A relative file name among them is looked up in the working directory first, and then beside the
+    TOML file.
+    """
     name = expand_home(path or DEFAULT_FILE)
     try:
         with open(name, "rb") as file:
@@ -551,7 +560,9 @@ def _from_environment(environ: Mapping[str, str], others: frozenset[str]) -> dic
             try:
                 values[found.name] = convert(found, text, variable)
             except InvalidArgument:
-                if text:  # a template leaves a variable empty if it has no value for it
+                # Ignore an empty variable: deployment templates produce those for values that are
+                # not set.
+                if text:
                     raise
     _check_aliases(environ, "environment: ", as_variable)
     return values
@@ -604,13 +615,14 @@ def _suggestion(word: object, known: Iterable[str]) -> str:
 def read_password(path: str, name: str) -> str:
     """Return the file's first line.
 
-    UTF-8's byte order mark stays before it, because servers of 0.3 and clients that read the same
-    file have it in their password. Logins succeed with it and without (node/access/rights.py).
+    A UTF-8 byte order mark is kept as part of the password, because servers of 0.3 and clients that
+    read the same file include it. Logins succeed with or without the mark (node/access/rights.py).
     """
     try:
         with open(path, "rb") as file:
             data = file.readline(_FILE_MAX + 1)
-            if b"\0" in data or data >= b"\xfe":  # UTF-16, where a line does not end at that byte
+            if b"\0" in data or data >= b"\xfe":
+                # The file may be UTF-16, in which the byte 0x0A need not end a line. Read the rest.
                 data += file.read(_FILE_MAX + 1 - len(data))
     except OSError as error:
         raise InvalidArgument(f"cannot read {name} {path}: {error.strerror}") from None

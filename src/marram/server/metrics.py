@@ -153,7 +153,8 @@ class Metrics:
         yield _gauge(
             "writes_refused", "1 on a replica, and while a problem makes writes fail.", is_refused
         )
-        with suppress(OSError):  # the directory is missing, which shows as a full disk
+        # This fails if the directory is missing, which is already reported as a full disk.
+        with suppress(OSError):
             yield _gauge(
                 "disk_free_bytes",
                 "Free space on the store's disk.",

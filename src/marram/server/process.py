@@ -74,7 +74,8 @@ def serve(config: ServerConfig, live: Life | None = None) -> int:
             return _complain(error, EXIT_USAGE)
         except (Error, OSError) as error:
             return _complain(error, EXIT_FAILED)
-        except KeyboardInterrupt:  # while the store was being opened
+        except KeyboardInterrupt:
+            # Ctrl-C arrived while the store was being opened, before the signal handlers were set.
             return EXIT_INTERRUPTED
 
 
@@ -138,7 +139,8 @@ def install_signals(server: Server, options: Reloader | None = None) -> None:
     def stop() -> None:
         nonlocal asked
         if asked:
-            os._exit(EXIT_FAILED)  # the second signal; every acknowledged write is in the log
+            # Exit at once on the second signal. Every acknowledged write is already in the log.
+            os._exit(EXIT_FAILED)
         asked = True
         server.request_stop()
 
@@ -168,7 +170,7 @@ def _complain(error: Exception, code: int) -> int:
 
 
 def _loop_factory(name: str) -> Callable[[], asyncio.AbstractEventLoop]:
-    # Not Windows' default loop, which would race with while_busy.py for the sockets.
+    # Avoid Windows' default proactor loop, which would race with while_busy.py for the sockets.
     if name == "asyncio":
         return asyncio.SelectorEventLoop
     try:
@@ -185,7 +187,8 @@ def _raise_file_limit(config: ServerConfig) -> ServerConfig:
 
     If the system does not allow that many, return a configuration with lower limits, and log them.
     """
-    if (most := system.SOCKETS_MAX) is not None:  # an eighth is for listeners and the like
+    if (most := system.SOCKETS_MAX) is not None:
+        # The system has a fixed limit of sockets. Leave an eighth of it for listeners and links.
         return replace(
             config,
             maxclients=min(config.maxclients, most * 3 // 4),

@@ -36,7 +36,8 @@ class Reloader:
         """Apply the changed options to `parameters`, and log the outcome."""
         try:
             config = self._read()
-            replace(config, host=self._started.host).check_exposure()  # the sockets stay
+            # Check against the original host, because a reload does not rebind the sockets.
+            replace(config, host=self._started.host).check_exposure()
             changed = [
                 name for name in _differences(self._last, config) if parameters.can_set(name)
             ]

@@ -37,7 +37,7 @@ HANDSHAKE_S: Final = 10.0
 """How long a client may take for the TLS handshake."""
 
 GOODBYE_S: Final = 1.0
-"""How long to wait for a client's answer to close_notify. One that is not reading never answers."""
+"""How long to wait for a client to answer close_notify. An idle client never answers."""
 
 _TLS_RECORD: Final = b"\x16\x03"  # how every ClientHello begins
 _PLAIN_BYTES: Final = 4096  # how much of a plain request is looked at
@@ -68,7 +68,7 @@ class Files(NamedTuple):
 class _Handshake(ssl.SSLObject):
     """An SSLObject that logs why a client was refused, and answers one that does not use TLS.
 
-    buffers: the bytes from the client and for it, until its first ones have been looked at.
+    buffers: the (incoming, outgoing) BIOs; None once the client's first bytes have been checked.
     """
 
     buffers: tuple[ssl.MemoryBIO, ssl.MemoryBIO] | None = None
@@ -95,8 +95,8 @@ class _Handshake(ssl.SSLObject):
         if not data.startswith(_TLS_RECORD):
             event(_logger, logging.WARNING, "TLS refused", reason="the client does not use TLS")
             outgoing.write(_plain_refusal(data[:_PLAIN_BYTES]))
-            # The event loop sends nothing after a failure, so the failure has to wait: it comes
-            # with the client's next bytes, or after HANDSHAKE_S.
+            # Don't fail the handshake yet, because the event loop would then not send the refusal.
+            # It fails with the client's next bytes, or after HANDSHAKE_S.
             raise ssl.SSLWantReadError
 
 
@@ -106,7 +106,8 @@ def _plain_refusal(request: bytes) -> bytes:
     if _HTTP_REQUEST.match(request):
         head = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
         return head % (len(text) + 1) + text + b"\n"
-    if _RESP_REQUEST.match(request):  # a client may wait for the replies to a whole pipeline
+    if _RESP_REQUEST.match(request):
+        # Send one error per request, because a client may wait for all replies to a pipeline.
         return b"-ERR %b\r\n" % text * max(1, len(RequestParser(authenticated=True).feed(request)))
     return encode_error(f"ERR {_NEEDS_TLS}")
 
@@ -184,7 +185,10 @@ class Tls:
         return ((key, cert),), client_ca or None
 
     def _look(self) -> tuple[bytes, ...] | str:
-        """Return the files' contents, or why one is unusable. A renewal may keep time and size."""
+        """Return the files' contents, or an error message, for detecting changes.
+
+        Contents are compared because a renewed file may keep its modification time and size.
+        """
         try:
             return self._files.read()
         except (OSError, InvalidArgument) as error:
@@ -208,7 +212,8 @@ def _read(path: str) -> bytes:
         return b""
     with open(path, "rb") as file:
         data = file.read().replace(BOM_UTF8, b"")  # OpenSSL skips these marks, but gRPC does not
-    if not _PEM.search(data):  # OpenSSL would say no more than "PEM lib"
+    # Check this here, because OpenSSL's own error would only say "PEM lib".
+    if not _PEM.search(data):
         raise InvalidArgument(
             f"TLS: {path} is not PEM: it needs a line that starts with -----BEGIN, and must be "
             "saved as ASCII or UTF-8, not as UTF-16"

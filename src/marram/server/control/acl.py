@@ -72,17 +72,14 @@ def _described(selector: Selector) -> dict[bytes, Reply]:
 
 
 def _users(context: Context, args: Args) -> Reply:
-    """ACL USERS."""
     return [_raw(user.name) for user in context.node.users]
 
 
 def _list(context: Context, args: Args) -> Reply:
-    """ACL LIST."""
     return [_raw(str(user)) for user in context.node.users]
 
 
 def _whoami(context: Context, args: Args) -> Reply:
-    """ACL WHOAMI."""
     return _raw(context.session.user.name)
 
 
@@ -170,7 +167,6 @@ def _load(context: Context, args: Args) -> Reply:
 
 
 def _save(context: Context, args: Args) -> Reply:
-    """ACL SAVE."""
     context.node.users.save()
     return OK
 

@@ -9,10 +9,11 @@ If the log no longer continues from the position, the reply is LOGGONE. With SNA
 begins with a copy of all keys instead, as it does for the position "". With MOVES, it also reports
 when slots move to or from this shard (foundation/coding/event.py).
 
-With MARK, a reply has a third item for the MARK of the next request: the checksum of the history so
-far. A server with another history then replies LOGGONE (rule feed-names-its-history). The first
-request has MARK "". A reply without that item leaves the mark as it is. A fourth item says that the
-reply has no events although the feed has not caught up: it is the batch that it has yet to reach.
+With MARK, a reply has a third item: the checksum of the history so far, which the client passes as
+the MARK of its next request. A server with a different history then replies LOGGONE (rule
+feed-names-its-history). The first request has MARK "". After a reply without that item, the client
+keeps its mark. A reply without events from a feed that has not caught up has a fourth item: the
+sequence number that the feed has yet to reach.
 
 Not here: reading the log, and waiting for changes (server/node/features/feeds.py).
 Threading: control handlers, which run on the node's thread.
@@ -92,7 +93,8 @@ def _changes(context: Context, args: Args) -> Answer:
     prefix, slots, count, wait_ms, may_copy, moves, mark = _options(args)
     after = args[1]
     if after == NOW:
-        # The log begins after a full copy, which may not be known as committed yet.
+        # After a full sync, the log may begin at a position that is not known to be committed yet.
+        # The cursor must not lie before that position.
         newest = max(context.newest_position(), context.node.store.history.oldest)
         context.depend_on(newest)
         return [b"%d-%d" % tuple(context.position(newest)), []]
@@ -119,7 +121,8 @@ def _ranges(args: Args) -> list[KeyRange]:
     try:
         prefix = _options(args).prefix
     except CommandError:
-        return []  # the handler reports it, and reads nothing
+        # The handler will report the syntax error, and read nothing.
+        return []
     return [(prefix, after_prefix(prefix))]
 
 

@@ -2,7 +2,8 @@
 
 The replies have the formats of Redis Cluster and Redis Sentinel, so that the clients of both find
 and follow the leader. A server that is not in a cluster refuses them, as a standalone Redis does.
-With `--cluster-mode disabled`, so does a node for those by which a client detects Redis Cluster.
+With `--cluster-mode disabled`, a node also refuses the commands by which clients detect Redis
+Cluster.
 
 Not here: the state that they report and change (server/shard/membership.py).
 Threading: control handlers, which run on the node's thread.
@@ -25,7 +26,8 @@ from marram.server.control.context import Context
 from marram.server.node.deferred import Answer
 from marram.server.node.key_slots import OWN_CLIENT
 
-if TYPE_CHECKING:  # a server outside a cluster has these commands too, and does not import shard/
+# These imports are for types only, so that a server outside a cluster does not load shard/.
+if TYPE_CHECKING:
     from marram.server.shard.descriptions import GroupMember, ShardMembers
     from marram.server.shard.figures import Figures
     from marram.server.shard.member_replication import MemberReplication
@@ -34,7 +36,7 @@ if TYPE_CHECKING:  # a server outside a cluster has these commands too, and does
 _SLICE: Final = knob("commands.cluster.slice", 1000)
 _DISABLED: Final = "ERR This instance has cluster support disabled"
 MASTER_NAME: Final = b"mymaster"
-"""The name that Sentinel clients ask for by default. Any other is answered, but has no events."""
+"""The default master name of Sentinel clients. Queries accept any name; events use this one."""
 
 
 def _member(context: Context) -> MemberReplication:
@@ -53,7 +55,7 @@ def _figures(context: Context) -> Figures:
 
 
 def _shown_shards(context: Context) -> list[ShardMembers]:
-    """All shards. Raises CommandError unless this client is to see a Redis Cluster."""
+    """Return all shards. Raises CommandError if Redis Cluster is hidden from this client."""
     if not context.node.role.shows_cluster(context.session):
         raise CommandError(_DISABLED)
     return _figures(context).shards()
@@ -123,8 +125,9 @@ def _led_shards(context: Context) -> list[ShardMembers]:
 
 
 def _slots(context: Context, args: Args) -> Reply:
-    """CLUSTER SLOTS. Redis's clients may read from any node in it, so those must serve data."""
-    lists_all = context.session.lib_name == OWN_CLIENT  # it only looks for the next leader
+    """CLUSTER SLOTS. Redis clients may read from any listed node, so list only usable nodes."""
+    # marram's own client gets all nodes, because it uses them only to find the next leader.
+    lists_all = context.session.lib_name == OWN_CLIENT
     found: list[tuple[int, int, list[Reply]]] = []
     for shard in _led_shards(context):
         nodes: list[Reply] = [
@@ -309,7 +312,8 @@ def _feed(context: Context, args: Args) -> Reply:
     if not cluster.leads:
         return None
     standing = _figures(context).standing()
-    context.depend_on(standing.position.sequence)  # the reply may reveal uncommitted batches
+    # The reply may reveal uncommitted batches, so it must wait for their commit.
+    context.depend_on(standing.position.sequence)
     others: list[Reply] = [
         [_hex(shard.group), *([each.host.encode(), each.port, _id(each)] for each in shard.members)]
         for shard in _figures(context).shards()[1:]

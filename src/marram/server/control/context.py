@@ -21,7 +21,7 @@ from marram.storage.store.keyspace_reader import KeyspaceReader
 
 
 class Context:
-    """There is one for each node; `session` changes from command to command."""
+    """Gives control handlers the node and the current session. Each node has one Context."""
 
     def __init__(self, node: Node) -> None:
         self.node: Node = node
@@ -60,7 +60,7 @@ class Context:
         self.node.select(self.session, keyspace)
 
     def check_keyspace(self, keyspace: int) -> None:
-        """Raise CommandError if there is no such keyspace: several shards have only 0."""
+        """Raise CommandError for an unknown keyspace. A cluster of several shards has only 0."""
         member = self.node.member
         if not 0 <= keyspace < DATABASES:
             raise CommandError("ERR DB index is out of range")

@@ -128,7 +128,8 @@ def _moved_keys(args: Args) -> list[int]:
     if args[3]:
         return [3]
     at = 6
-    while at < len(args) and args[at].upper() != b"KEYS":  # a password may be "keys", too
+    # Skip the operands of AUTH and AUTH2, because a password may be the word "keys".
+    while at < len(args) and args[at].upper() != b"KEYS":
         at += {b"AUTH": 2, b"AUTH2": 3}.get(args[at].upper(), 1)
     return list(range(at + 1, len(args)))
 

@@ -212,7 +212,6 @@ def _memory_purge(context: Context, args: Args) -> Reply:
 
 
 def _monitor(context: Context, args: Args) -> Reply:
-    """MONITOR."""
     if context.in_transaction:
         raise CommandError("ERR MONITOR isn't allowed for DENY BLOCKING client")
     context.node.monitors.add(context.session)
@@ -306,7 +305,8 @@ _SAMPLES: Final[dict[bytes, Reply]] = {
     b"true": True,
     b"false": False,
 }
-_ONLY_IN_RESP3: Final = {  # types that no other command replies with, so the encoder lacks them
+# These RESP3 types are encoded by hand, because no other command needs them in the encoder.
+_ONLY_IN_RESP3: Final = {
     b"bignum": b"(%b\r\n",
     b"attrib": b"|1\r\n$14\r\nkey-popularity\r\n*2\r\n$7\r\nkey:123\r\n:90\r\n$39\r\n%b\r\n",
 }

@@ -32,7 +32,7 @@ from marram.version import __version__
 
 Fields = dict[str, Any]
 
-_SHORT_BUCKETS: Final = 11  # those of a histogram that are below 1024 us
+_SHORT_BUCKETS: Final = 11  # the number of histogram buckets below 1024 us
 
 
 def text(node: Node, wanted: Sequence[bytes]) -> bytes:
@@ -383,9 +383,9 @@ def _command_stats(node: Node) -> Fields:
 
 
 def _typical_us(row: Row) -> float:
-    """Estimate how long a call took that was not timed: the median of the short timed ones.
+    """Estimate the duration of an untimed call, as the median of the short timed calls.
 
-    Their mean would let one HSET of 100,000 fields stand for thousands of small ones.
+    A mean would let one HSET of 100,000 fields stand for thousands of small ones.
     """
     counts = row.histogram_us[:_SHORT_BUCKETS]
     for bucket, so_far in enumerate(accumulate(counts)):

@@ -44,7 +44,8 @@ def find(context: Context, name: bytes) -> Command | None:
 def entry(row: Command) -> list[Reply]:
     """COMMAND INFO's entry of a row."""
     first, last, step = row.keys
-    if row.channels is not None and row.channels.is_sharded:  # clients route by them as by keys
+    if row.channels is not None and row.channels.is_sharded:
+        # Report sharded channels as keys, because cluster clients route by them in the same way.
         first, last, step = 1, row.channels.last, 1
     return [
         row.name.encode(),
@@ -168,7 +169,8 @@ def _derived_key_specs(row: Command) -> list[KeySpec]:
         if counted:
             return [*fixed, KeySpec(access[-1], counted[0], is_counted=True)]
         tokens = [arg.token for arg in row.args if arg.type == "key" and arg.token]
-        if tokens:  # such as STORE, which is searched for after the required arguments
+        if tokens:
+            # These keys follow a keyword, such as STORE, that comes after the required arguments.
             return [*fixed, *[KeySpec(access[-1], -row.arity, token) for token in tokens]]
         return [KeySpec(access[0])]
     if first == 0:
@@ -177,7 +179,8 @@ def _derived_key_specs(row: Command) -> list[KeySpec]:
     for at, part in enumerate(access):
         index = first + at * step
         stop = last if at == len(access) - 1 else index
-        # A specification counts its last key from its first key; the row counts from the name.
+        # A KeySpec's `last` is relative to its first key, but the row's is relative to the command
+        # name.
         specs.append(KeySpec(part, index, last=stop if stop < 0 else stop - index, step=step))
     return specs
 

@@ -1,15 +1,16 @@
-"""GETAHEAD: a GET that spares the processes of a shared directory their next messages.
+"""GETAHEAD: a GET that also prefetches values for the processes that share a directory.
 
 The owner copies the value to shared memory (foundation/env/shared_values.py), where every process
-finds it. If the whole store fits there, it also copies the keys on either side, up to the first
-that has a copy. So reading n keys in any order takes about n / 150 messages, for all processes.
+finds it. If the whole store fits there, the owner also copies the neighbouring keys on both sides,
+until it meets a key that has a copy. So reading n keys in any order takes about n / 150 requests,
+for all processes together.
 
-A write ends the copy of its key. The next GETAHEAD copies all such keys again, so one message
-serves the readers of many writes. Reads of a copy are not seen here, so a key that nobody reads any
-more is renewed, too, but at most once for each write.
+A write invalidates the copy of its key. The next GETAHEAD copies all invalidated keys again, so one
+request serves the readers of many writes. The owner does not see reads of a copy, so it also renews
+keys that are no longer read, but at most once for each write.
 
-Only committed strings without a deadline are copied, and none if the store evicts keys by their
-use, which it would no longer see.
+Only committed strings without an expiry time are copied. Nothing is copied if the store evicts keys
+by their use, because it would not see those reads.
 
 Threading: a control handler, which runs on the node's thread.
 """
@@ -29,8 +30,9 @@ from marram.server.control.context import Context
 from marram.storage.engines.contract import Space
 from marram.storage.store.store import Store
 
-_AHEAD_KEYS: Final = knob("commands.read_ahead.ahead_keys", 128)  # on each side
-# Most runs of keys without a copy are short.
+# How many neighbouring keys are copied on each side of the requested key.
+_AHEAD_KEYS: Final = knob("commands.read_ahead.ahead_keys", 128)
+# Neighbours are fetched this many at a time, because copying usually stops after a few keys.
 _STEP_KEYS: Final = knob("commands.read_ahead.step_keys", 32)
 _AHEAD_BYTES: Final = knob("commands.read_ahead.ahead_bytes", 128 << 10)
 
@@ -68,7 +70,10 @@ def _copy_around(store: Store, keyspace: int, key: bytes) -> None:
 
 
 def _copy(store: Store, keyspace: int, keys: Iterable[bytes]) -> bool:
-    """Copy values, up to the first that needs or allows no copy; return whether all were copied."""
+    """Copy values to shared memory, and return whether all were copied.
+
+    Stops at the first key that has a copy already, or that may not be copied.
+    """
     versions, left_bytes = store.writer.version_writer, _AHEAD_BYTES
     get, has_uncommitted = store.engine.spaces[keyspace].get, store.has_uncommitted
     for key in keys:

@@ -42,7 +42,6 @@ def _replicaof(context: Context, args: Args) -> Answer:
 
 
 def _role(context: Context, args: Args) -> Reply:
-    """ROLE."""
     return figures.role(context.node.replication)
 
 
@@ -74,7 +73,9 @@ def _waitaof(context: Context, args: Args) -> Answer:
 
     def with_local(count: int) -> Answer:
         if context.node.store.options.durability == "sync":
-            # Replicas only get what is synced here, so a replica that has the write proves that.
+            # A replica's ack implies the local sync: a primary sends only synced batches. A shard's
+            # leader sends earlier, but the write's own reply waits for that sync, and precedes this
+            # reply.
             return [int(count > 0 or upkeep.all_synced), count]
         if not num_local:
             return [0, count]

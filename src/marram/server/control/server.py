@@ -57,7 +57,6 @@ def _lolwut(context: Context, args: Args) -> Reply:
 
 
 def _randomkey(context: Context, args: Args) -> Reply:
-    """RANDOMKEY."""
     return context.reader.random_key(context.random_number())
 
 
@@ -89,12 +88,10 @@ def _config_rewrite(context: Context, args: Args) -> Reply:
 
 
 def _save(context: Context, args: Args) -> Answer:
-    """SAVE."""
     return context.node.upkeep.checkpoint(OK)
 
 
 def _checkpoint(context: Context, args: Args) -> Answer:
-    """CHECKPOINT."""
     return context.node.upkeep.checkpoint(OK)
 
 
@@ -129,7 +126,6 @@ def _report(report: Report) -> Reply:
 
 
 def _compact(context: Context, args: Args) -> Answer:
-    """COMPACT."""
     return context.node.upkeep.compact(None, Simple)
 
 
@@ -165,15 +161,15 @@ def _bgsave(context: Context, args: Args) -> Reply:
 
 
 def _bgrewriteaof(context: Context, args: Args) -> Reply:
-    """BGREWRITEAOF. A checkpoint does what it is for: it makes the log short again."""
+    """BGREWRITEAOF: make a checkpoint, which shortens the log as an AOF rewrite would."""
     if context.node.upkeep.start_checkpoint():
         return Simple("Background append only file rewriting started")
-    context.node.upkeep.checkpoint(None)  # after the one that is running
+    # Queue another checkpoint, to follow the running one.
+    context.node.upkeep.checkpoint(None)
     return Simple("Background append only file rewriting scheduled")
 
 
 def _lastsave(context: Context, args: Args) -> Reply:
-    """LASTSAVE."""
     return context.node.upkeep.last_save_s
 
 

@@ -70,9 +70,11 @@ CONFLICT: Final = "CONFLICT something that was read has been written or has expi
 
 # How many keys one SNAPSHOT COUNT or KEYS examines, in 1 to 2 ms.
 _COUNTED_KEYS: Final = knob("commands.snapshots.counted_keys", 8192)
-_PASSED_BYTES: Final = 1024  # reading so much of an expired value takes as long as passing a key
-# A little more than the memory engine deletes on a fast processor, and twice as much as on a slow
-# one. Deleting all keys, or with lsm, takes no time.
+# Skipping this many bytes of an expired value counts as much work as skipping one more key.
+_PASSED_BYTES: Final = 1024
+# The assumed speed of a range deletion. It is a little above what the memory engine reaches on a
+# fast processor, and twice what it reaches on a slow one. Deleting all keys, or any range with lsm,
+# takes constant time.
 _DELETED_KEYS_PER_MS: Final = 3800 if compiled.state() == "compiled" else 1500
 
 Range = tuple[bytes, bytes | None]
@@ -91,8 +93,10 @@ def _lock(context: Context, args: Args) -> Reply:
 
     GET saves the lock's holder a round trip, for which all other writers would wait, too.
     """
-    keys = args[lock_options(args)[1] :]  # the wait is over by now
-    values = list(map(context.reader.string, keys))  # first, because it may raise
+    # Ignore the TIMEOUT option: the wait for the lock is over before this handler runs.
+    keys = args[lock_options(args)[1] :]
+    # Read the values before taking the lock, because reading may raise.
+    values = list(map(context.reader.string, keys))
     reply = _opened(context, locks=True)
     return [*reply, values] if keys else reply
 
@@ -106,10 +110,11 @@ def _opened(context: Context, *, locks: bool) -> list[Reply]:
 
 
 def _or_new(read: Callable[[Context, Args], Reply], context: Context, args: Args) -> Reply:
-    """Run SNAPSHOT SCAN, COUNT or KEYS. With NEW as the id: [id, position, the usual reply].
+    """Run SNAPSHOT SCAN, COUNT or KEYS. If the id is NEW, open a snapshot for the read first.
 
-    The id is 0 if the read has reached the end, and the snapshot is closed again. The usual reply
-    is null if the read has to be repeated with the id, to get its error or to wait for a thread.
+    With NEW, the reply is [id, position, the usual reply]. The id is 0 if the read has reached the
+    end of its range, and the snapshot is already closed. The usual reply is null if the read failed
+    or needs background work; the client then repeats it with the id.
     """
     if args[2] != b"NEW":
         return read(context, args)
@@ -132,7 +137,7 @@ def _lock_keys(args: Args) -> list[int]:
 
 
 def _close(context: Context, args: Args) -> Reply:
-    """SNAPSHOT CLOSE id. It may have ended already, by a COMMITAT that was refused, or by age."""
+    """SNAPSHOT CLOSE id. An unknown id is no error: COMMITAT or its age may have closed it."""
     context.node.snapshots.close(context.session, integer(args[2]))
     return OK
 
@@ -188,7 +193,8 @@ def _slice(snapshot: OpenSnapshot, args: Args, lock: Lock, ahead_ms: int, pause:
                 if not is_string(stored) or (served is not None and not served[slot_of(key)]):
                     continue
                 value = _shown(snapshot, stored)
-                if keys_only:  # only now, because _shown() records the deadline
+                # Call _shown() even with NOVALUES, because it records the key's deadline.
+                if keys_only:
                     value = b""
                 rows += (key, value)
                 if has_deadlines:
@@ -278,7 +284,7 @@ def _changed(context: Context, args: Args) -> Reply:
 
 
 class _Read(NamedTuple):
-    """What was read: indexes of the keys in the arguments, and ranges."""
+    """A transaction's read set: the indexes of its keys in the arguments, and its ranges."""
 
     keys: list[int]
     ranges: list[Range]
@@ -300,7 +306,8 @@ def commitat(context: Context, args: Args) -> Reply:
     deadline that the key has in the snapshot. Raises CommandError (CONFLICT).
     """
     snapshot = _find(context, args[1])
-    context.check_keyspace(snapshot.keyspace)  # the session may have selected another since
+    # Check the snapshot's keyspace, because the session may have selected another since.
+    context.check_keyspace(snapshot.keyspace)
     read, writes = _commit_parts(args)
     changes = [_change(snapshot, write, context.reader) for write in writes]
     if context.node.is_member and context.node.replication.has_replicas:
@@ -316,7 +323,7 @@ def commitat(context: Context, args: Args) -> Reply:
 
 
 def _check_deletions(context: Context, ranges: list[Args]) -> None:
-    """Refuse ranges whose deletion would stop the leader's heartbeats, and so be undone."""
+    """Refuse range deletions so slow that the leader would be deposed, and the batch undone."""
     limit = _DELETED_KEYS_PER_MS * context.node.settings.replication.election_timeout_ms
     bounds = [(start, stop or b"\xff" * 8) for start, stop in ranges if start or stop]
     count = sum(context.reader.count_in_memory(start, stop) or 0 for start, stop in bounds)
@@ -479,8 +486,8 @@ ROWS: Final[tuple[Command, ...]] = (
                 access="RW access update",
                 categories="dangerous",
             ),
-            # It reads what this shard had when the snapshot was opened, so it is not redirected
-            # if a key's slot has moved since.
+            # SNAPSHOT GET reads what this shard had when the snapshot was opened, so it is not
+            # redirected if a key's slot has moved since.
             _row(
                 "snapshot|get",
                 _get,

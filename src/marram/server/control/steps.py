@@ -1,10 +1,11 @@
 """STEP: run one step of a queue or a lock, and park the client while the step has to wait.
 
 The command does what a client could do with a snapshot and COMMITAT. So a user needs the rights for
-those, too, and the root's whole range of keys. Replicas receive only the step's batch.
+those commands too, and for all keys under the *root*, which is the key prefix of the queue or lock.
+Replicas receive only the step's batch.
 
-A claim that was undone takes nothing. The undo comes on another connection, so it can overtake the
-claim, or the close of the connection on which that waits.
+A client that gives up on claiming a job undoes the claim on another connection, so the undo may
+arrive first. Undone claims are therefore remembered, and take no job when they run.
 
 Not here: the steps (commands/steps.py), and the waiting (node/features/blocked.py).
 Threading: the node's thread.
@@ -40,8 +41,10 @@ _WAIT: Final = Number(0, 3_600_000)
 def _step(context: Context, args: Args) -> Answer:
     """STEP root name now-ms wait-ms [argument ...]: the step's reply, an array of strings.
 
-    now-ms: the client's clock. wait-ms: how long to wait if the step finds nothing to do; the reply
-    is null then. It is 0 if the client has to run the step in a transaction.
+    now-ms: the client's clock.
+    wait-ms: how long to wait if the step finds nothing to do; after that the reply is null.
+
+    The reply is the integer 0 if the client must run the step in a transaction instead.
     """
     step, root, values = _parse(args)
     ahead_ms, wait_ms = _number(args[3], _CLOCK) - context.now_ms, _number(args[4], _WAIT)
@@ -111,7 +114,7 @@ def _text(word: bytes, kind: Text) -> bytes:
 
 
 def _keys(args: Args) -> list[int]:
-    """The root, and the arguments that are keys."""
+    """Return the indexes of STEP's keys: the root, and those arguments that are keys."""
     kinds = _STEPS[args[2]][0].kinds if args[2] in _STEPS else ()
     places = zip(range(_FIRST_ARGUMENT, len(args)), kinds, strict=False)
     return [1, *(at for at, kind in places if isinstance(kind, Text) and kind.is_key)]

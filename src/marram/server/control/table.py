@@ -53,7 +53,7 @@ from marram.server.control import (
     transactions,
 )
 
-# connection.ROWS and server.ROWS bring those of the modules they are split into.
+# connection.ROWS and server.ROWS include the rows of further modules, such as clients.py.
 _FAMILIES: Final[tuple[tuple[Command, ...], ...]] = (
     strings.ROWS,
     acl.ROWS,

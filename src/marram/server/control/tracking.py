@@ -154,7 +154,6 @@ def _tracking_info(context: Context, args: Args) -> Reply:
 
 
 def _getredir(context: Context, args: Args) -> Reply:
-    """CLIENT GETREDIR."""
     options = context.node.tracking.of(context.session)
     return -1 if options is None else options.redirect
 

@@ -20,13 +20,11 @@ _KEYSPACES: Final = {b"%d" % number: number for number in range(DATABASES)}
 
 
 def _multi(context: Context, args: Args) -> Reply:
-    """MULTI."""
     context.node.transactions.begin(context.session)
     return OK
 
 
 def _exec(context: Context, args: Args) -> Reply:
-    """EXEC."""
     for queued, _ in context.session.queue or ():
         if queued.name == "dbsize":
             _count_beforehand(context)
@@ -45,7 +43,6 @@ def _count_beforehand(context: Context) -> None:
 
 
 def _discard(context: Context, args: Args) -> Reply:
-    """DISCARD."""
     context.node.transactions.discard(context.session)
     return OK
 
@@ -57,7 +54,6 @@ def _watch(context: Context, args: Args) -> Reply:
 
 
 def _unwatch(context: Context, args: Args) -> Reply:
-    """UNWATCH."""
     context.node.transactions.unwatch(context.session)
     return OK
 

@@ -54,7 +54,7 @@ class ReplicaLink(Link):
         self._link: ReplicaConnection | None = None
 
     def begin(self, transport: Paced, value: bytes, peer: str) -> None:
-        """Take over a client's connection. value: of its request, which no other bytes followed."""
+        """Take over a client's connection. value: the payload of its REPLICATE request."""
         transport.pass_to(self)
         self.connection_made(transport)
         try:
@@ -81,9 +81,10 @@ class AcceptedMemberLink(MemberLink):
     """The socket of a Peer that has connected to this node."""
 
     def begin(self, transport: Paced, peer: Peer, value: bytes) -> None:
-        """Take over a connection that `peer` has opened. value: as for ReplicaLink."""
+        """Take over a connection that `peer` has opened. value: the payload of its MEET request."""
         transport.pass_to(self)
-        Link.connection_made(self, transport)  # the other node begins the handshake
+        # Skip MemberLink.connection_made(), which sends a Hello: here the other node has sent it.
+        Link.connection_made(self, transport)
         try:
             peer.accepted(self, value)
         except ProtocolError as error:

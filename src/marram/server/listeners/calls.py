@@ -83,9 +83,11 @@ class Call:
         """client: identifies the request's connection. acks: applies to each of its writes."""
         self.position: int = 0
         self.has_waited: bool = False  # a command was deferred, so other clients ran in between
-        self.is_spoiled_by_wait: bool = False  # a command that is deferred makes the next EXEC fail
+        # If this is set, any deferred command makes the session's next EXEC fail.
+        self.is_spoiled_by_wait: bool = False
         self.commits: list[asyncio.Future[None]] = []  # what wait_committed() has yet to await
-        self._acked = 0  # the position of its last write with an ack level, until that waits
+        # The position of the last write with an ack level, until _begin_wait() waits for it.
+        self._acked = 0
         self._node = node
         self._committer = committer
         self._session = session
@@ -134,7 +136,8 @@ class Call:
                 session.modify_next(session.next_request._replace(acks=self._acks))
             before = self._committer.positions.last
             if at_once:
-                with node.store.lock:  # under which nothing is postponed
+                # Under the store's lock, commands do long work themselves and are not postponed.
+                with node.store.lock:
                     reply = node.execute(session, args)
             else:
                 reply = node.execute(session, args)
@@ -157,13 +160,14 @@ class Call:
         return replies
 
     def _depend_on(self, position: int, before: int) -> None:
-        """Record a reply's position. before: the store's last one before the command."""
+        """Record the position that a reply depends on. before: `last` before the command ran."""
         self.position = max(self.position, position)
         if self._session.request.acks is not None and position > before:
             self._acked = position
 
     def _begin_wait(self) -> None:
-        if 0 < self._acked < self.position:  # a missed level is reported for its position only
+        # A missed ack level is reported only to waits for that exact position, so add such a wait.
+        if 0 < self._acked < self.position:
             self.commits.append(self._committer.wait(self._acked))
         self._acked = 0
         self.commits.append(self._committer.wait(self.position))
@@ -211,7 +215,8 @@ class Calls:
         session.is_connected = partial(call.check_client, is_connected or session.is_connected)
         node.logins.accept(session, current)
         session.lib_name = OWN_CLIENT
-        session.set_protocol(3)  # replies keep their types
+        # Use RESP3, so that replies keep their types, such as maps and doubles.
+        session.set_protocol(3)
         session.is_readonly = ack_headers.is_local
         return call
 
@@ -254,7 +259,7 @@ class Calls:
 
     @contextmanager
     def _session(self, peer_address: str, local_address: str) -> Iterator[Session]:
-        """A session that runs no command, by which ACL LOG describes a refused client."""
+        """Open a temporary session, only so that ACL LOG can describe a refused client."""
         session = self._node.open_session(peer_address, local_address, _no_push, lambda: None)
         try:
             yield session
@@ -291,7 +296,7 @@ class Calls:
             raise Refused(504, "behind", message)
 
     def route_range(self, slot: int | None) -> list[str] | None:
-        """Find where a range's keys are. slot: that of all of them, if they share a {tag}.
+        """Find which shards have a range's keys. slot: their slot, if they all share a {tag}.
 
         Returns None if all are here; else the address of each other shard's leader, or "" for an
         unknown one. Raises Refused if another shard has all of them.
@@ -321,7 +326,8 @@ class Calls:
         fields: dict[str, Any] = {}
         headers: dict[str, str] = {}
         primary = self._leader_for(reply)
-        known = reply.code == "ERR" or reply.code in _STATUS  # `code` replaces the first word
+        # Drop a known Redis error code from the message, because `code` replaces it.
+        known = reply.code == "ERR" or reply.code in _STATUS
         message = reply.text.partition(" ")[2] if known else reply.text
         if reply.code in ("READONLY", "MOVED") and primary:
             status, fields, headers = 421, {"primary": primary}, {PRIMARY: primary}
@@ -347,7 +353,8 @@ class Calls:
         member = self._node.member
         if reply.code == "MOVED" and member is not None:
             shard, slot = member.membership.shard, int(reply.text.split(" ")[1])
-            # For a command without keys, a follower names slot 0, but its own shard's leader.
+            # Check that MOVED really names the slot's owner. For a command without keys, a follower
+            # sends slot 0 with the address of its own shard's leader.
             if reply.text == redirect(slot, shard.address_of(slot, "resp")):
                 return shard.address_of(slot, self._protocol)
         return self._node.replication.primary.get(self._protocol)
@@ -363,7 +370,8 @@ def _login_in(header: str | None) -> tuple[bytes, bytes] | None:
     if header is None:
         return None
     scheme, _, text = header.partition(" ")
-    raw = text.strip().encode("latin-1")  # how the header's bytes became str
+    # Headers are decoded as Latin-1, so this restores the original bytes.
+    raw = text.strip().encode("latin-1")
     if scheme.lower() == "bearer":
         return b"default", raw
     if scheme.lower() != "basic":

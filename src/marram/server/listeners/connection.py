@@ -98,23 +98,24 @@ _logger = logging.getLogger("marram.server")
 DEFERRED: Final = 1  # a reply will come later, and the next request must not overtake it
 WRITES: Final = 2  # the socket does not accept more output
 HELD: Final = 4  # too many replies wait for commits
-TURN: Final = 8  # it has had its share of this turn of the loop
-CLOSING: Final = 16  # it will close once its replies are out
-LAST: Final = 32  # it will close after the reply to the next request, if one comes soon
-DRAINING: Final = 64  # it discards the rest of a refused request before it closes
-FAREWELL: Final = 128  # it has announced its close to a handle (farewell.py)
+TURN: Final = 8  # the connection has used up its share of this turn of the loop
+CLOSING: Final = 16  # the connection will close once its replies are sent
+LAST: Final = 32  # the connection will close after the next request, if one comes soon
+DRAINING: Final = 64  # the rest of a refused request is discarded before closing
+FAREWELL: Final = 128  # the close has been announced to marram's own client (farewell.py)
 
 # The limit of replies in the transport's buffer.
 WRITE_HIGH_BYTES: Final = knob("listeners.connection.write_high_bytes", 256 << 10)
 # The limit of replies that wait for commits.
 HELD_HIGH_BYTES: Final = knob("listeners.connection.held_high_bytes", 1 << 20)
-# While commits wait for replicas, a client's requests run at most two such stretches ahead of them.
+# A client's requests are counted in *stretches* of this many bytes. While commits wait for
+# replicas, a client may run at most two stretches ahead of the committed position.
 STRETCH_BYTES: Final = knob("listeners.connection.stretch_bytes", 2 << 20)
 # The limit of replies in _out, beyond which they are flushed early.
 OUT_HIGH_BYTES: Final = knob("listeners.connection.out_high_bytes", 256 << 10)
-# Requests that run in one go.
+# The most requests that one connection runs before other clients get a turn.
 TURN_REQUESTS: Final = knob("listeners.connection.turn_requests", 1024)
-# How much of the requests is read while stalled.
+# How many bytes of requests a stalled connection buffers before it pauses reading.
 READ_AHEAD_BYTES: Final = knob("listeners.connection.read_ahead_bytes", 64 << 10)
 LOG_FAILED: Final = (
     "the log failed before this was known to be durable: it may or may not have happened"
@@ -122,16 +123,23 @@ LOG_FAILED: Final = (
 _UNREAD_OUTPUT: Final = "its unread output exceeded the limit"
 _UNREAD_REPLIES: Final = "it did not read its last replies"
 _STILL_SENDING: Final = "it went on sending after a protocol error"
-CLOSE_GRACE_S: Final = 10  # for the client to read its last replies, or to finish sending
+# How long a closing connection waits for the client to read its last replies, or finish sending.
+CLOSE_GRACE_S: Final = 10
 DRAIN_IDLE_S: Final = 2  # a client that is silent for this long has sent all of its request
-LAST_REQUEST_S: Final = 0.02  # for a request that was in flight when the server began to stop
+# How long a stopping server waits for a request that may already be in flight.
+LAST_REQUEST_S: Final = 0.02
 DEADLOCK_CHECK_S: Final = 0.05  # a client that reads no byte for this long counts as not reading
-_CUT_OFF_S: Final = 2.0  # the same before a client is cut off, which a short pause must not cause
-SURE_WAIT_S: Final = 0.002  # the longest that sure replies wait to share a send with later ones
+# Replaces DEADLOCK_CHECK_S when the check would disconnect the client, which a short pause in its
+# reading must not cause.
+_CUT_OFF_S: Final = 2.0
+# How long replies that need no commit may wait, so that they share a send with later replies.
+SURE_WAIT_S: Final = 0.002
 # How much of _unread is parsed and run in one go.
 _READ_BYTES: Final = knob("listeners.connection.read_bytes", 256 << 10)
-_RESUMED: Final = -1  # in _unsent_before: requests have run since it was measured
-_NOT_KNOWN: Final = 1 << 62  # later than every batch
+# A value of `_unsent_before` which means that requests have run since the last measurement.
+_RESUMED: Final = -1
+# A value of `_out_since` that is higher than any position.
+_NOT_KNOWN: Final = 1 << 62
 _TICKS_A_SECOND: Final = 10
 _ABSTRACT: Final = "every protocol has its own"
 # A piece of output this long is not copied to join it with others.
@@ -156,16 +164,17 @@ class ConnectionRegistry:
         self.unauthenticated: dict[Connection, None] = {}
         """Connections that began without a login, oldest first. Some may have logged in since."""
         self.accepted = 0
-        self.last_pid = 0  # of the last client on a Unix socket
-        self.pid_changes = 0  # how often that was another process than before
+        self.last_pid = 0  # the process id of the last client on a Unix socket
+        self.pid_changes = 0  # how often `last_pid` has changed
         self.timed_out = 0
-        self.cut_off = 0  # by output limits
+        self.cut_off = 0  # the number of clients disconnected by output limits
         self.protocol_errors = 0
         self.closing = False  # the server is stopping, and accepts no new connections
-        self._round: list[Connection] = []  # those that have not had their tick this second
+        self._round: list[Connection] = []  # the connections not yet ticked in this second
         self._share = 0
         self._ticks = 0
-        self._holding_sure: list[Connection] = []  # if there are any, _send_sure() is scheduled
+        # The connections whose send_sure() is due. While there are any, _send_sure() is scheduled.
+        self._holding_sure: list[Connection] = []
 
     def evict_unauthenticated(self) -> bool:
         """Close the oldest connection that has not logged in; return False if all have."""
@@ -189,21 +198,24 @@ class ConnectionRegistry:
             connection.send_sure()
 
     def tick(self) -> None:
-        """Check a tenth of the connections for timeouts and slow readers. Called every 100 ms."""
+        """Check a tenth of the connections for timeouts and slow readers.
+
+        This is called every 100 ms, so each connection is checked once a second.
+        """
         if self._ticks % _TICKS_A_SECOND == 0:
             self._round = list(self.connections)
             self._share = -(-len(self._round) // _TICKS_A_SECOND)
         self._ticks += 1
         due, self._round = self._round[: self._share], self._round[self._share :]
         for connection in due:
-            connection.tick()  # so each connection is ticked once a second
+            connection.tick()
 
 
 class _Held:
     """Encoded output that waits for its position to be committed, and its heartbeat confirmed.
 
-    replies: how many requests it answers.
-    earliest: the first position whose timeout fails it.
+    replies: how many requests `data` answers.
+    earliest: the lowest position whose ack timeout turns these replies into errors.
     may_have_push: whether a push may be among the replies.
     """
 
@@ -274,29 +286,34 @@ class Connection(PendingReplies):
         self._traffic = registry.node.traffic
         self.stalled: int = 0
         self._reading = True
-        self._reads_past_limit = False  # beyond READ_AHEAD_BYTES, to avoid a deadlock
+        # True while reading beyond READ_AHEAD_BYTES, to avoid a deadlock with the client.
+        self._reads_past_limit = False
         self._deadlock_timer: asyncio.TimerHandle | None = None  # runs while reading is paused
         self._unsent_before = _RESUMED  # bytes in the transport's buffer when the timer was set
         self._eof = False
-        self._is_finishing = False  # it closes after the deferred reply
+        self._is_finishing = False  # close after the deferred reply
         self._todo: list[Any] = []  # requests that are parsed and not run, while stalled
-        self._unread = bytearray()  # the bytes that arrived after them
+        self._unread = bytearray()  # the unparsed bytes that arrived after `_todo`
         # Encoded replies, in pieces, that are not yet sent or held. They share one write.
         self._out: list[bytes] = []
         self._out_bytes = 0
-        self._out_replies = 0  # how many; pushes do not count
-        self._out_position = 0  # the position that they wait for
+        self._out_replies = 0  # the number of replies in `_out`, not counting pushes
+        self._out_position = 0  # the position that `_out` must wait for
         self._out_since = 0  # the store's newest batch when the last run of requests began
-        # The first so many pieces and replies of _out are sure, and do not fail with the commit.
+        # How many leading pieces and replies of `_out` need no commit, and so survive a failed
+        # commit.
         self._sure_pieces = self._sure_replies = 0
         self._flushing = False  # a _flush_pushes() is scheduled
-        self._may_have_push = False  # in _out
-        # waits_for_position and waits_for_heartbeat are those of the first entry that is not sure.
+        self._may_have_push = False  # `_out` may contain a push
+        # `waits_for_position` and `waits_for_heartbeat` describe the first entry of `_held` that
+        # actually has to wait.
         self._held: list[_Held] = []
         self._held_bytes = 0
-        self._stretch_bytes = 0  # of requests, in the present stretch
-        self._stretch_position = 0  # the store's newest batch when that began
-        self._resumes_at = 0  # the same for the stretch before it
+        # The bytes of requests in the current stretch (see STRETCH_BYTES), and the store's newest
+        # position when the current stretch and the previous stretch began.
+        self._stretch_bytes = 0
+        self._stretch_position = 0
+        self._resumes_at = 0
         self._age_s = 0
         self._idle_s = 0
         self._slow_s = 0
@@ -375,7 +392,7 @@ class Connection(PendingReplies):
             self.handle_input(data)
 
     def eof_received(self) -> bool:
-        """The client sends no more; its requests still run, and get their replies without TLS."""
+        """Handle the client's half-close. Its requests still run; only TLS loses their replies."""
         self._eof = True
         if not self.stalled & CLOSING:
             self._end_wait()
@@ -396,7 +413,7 @@ class Connection(PendingReplies):
         """Send the held replies up to `committed`. The committer calls this."""
         held = self._held
         first = held[0] if len(held) == 1 else None
-        # HOT: a single entry, as for a client that does not pipeline
+        # HOT: a client that does not pipeline has only one held entry.
         if first is not None and self._may_send(first, committed):
             held.clear()
             self._held_bytes -= len(first.data)
@@ -417,7 +434,7 @@ class Connection(PendingReplies):
             self._close_if_done()
 
     def send_sure(self) -> None:
-        """Send the sure replies, if they still wait for the next ones: that commit is slow."""
+        """Send the replies that need no commit, if they are still held for a slow commit's sake."""
         if len(self._held) > 1 and self._held[0].position == self._held[0].heartbeat == 0:
             data = self._held.pop(0).data
             self._held_bytes -= len(data)
@@ -478,7 +495,7 @@ class Connection(PendingReplies):
         self.transport = transport
 
     def close_transport(self) -> None:
-        """Close in order: all replies are written, except that of a command which still runs."""
+        """Close gracefully. All replies have been written, unless a command is still deferred."""
         if self._eof or self.stalled & DEFERRED or not expects_farewell(self.session):
             self.transport.close()
         elif not self.stalled & FAREWELL:
@@ -503,14 +520,16 @@ class Connection(PendingReplies):
             self._registry.loop.call_later(LAST_REQUEST_S, self._end_last_request)
 
     def _end_last_request(self) -> None:
-        if not self._is_finishing:  # else it closes after the deferred reply
+        # If `_is_finishing` is set, the connection closes after the deferred reply instead.
+        if not self._is_finishing:
             self.close_when_sent()
 
     def close_when_sent(self) -> None:
         """Run no more requests; close once the replies are out."""
         self._stop_requests()
         cork(self.transport)
-        if not self._flushing:  # the command that is running may still produce the last reply
+        # Flush in a later callback, because the running command may still produce a last reply.
+        if not self._flushing:
             self._flushing = True
             self._registry.loop.call_soon(self._flush_pushes)
 
@@ -601,7 +620,9 @@ class Connection(PendingReplies):
                 self._hold(0, 0, b"".join(out[:sure]), self._sure_replies)
                 del out[:sure]
                 replies -= self._sure_replies
-            if size >= GATHER_BYTES and out:  # if the commit fails, errors replace all of these
+            if size >= GATHER_BYTES and out:
+                # Hold large pieces separately, to avoid copying them. The last entry carries the
+                # count of replies, so a failed commit still yields one error per request.
                 out[:] = gathered(out, GATHER_BYTES)
                 for piece in out[:-1]:
                     self._hold(position, heartbeat, piece, 0)
@@ -659,7 +680,7 @@ class Connection(PendingReplies):
                 self.stalled |= HELD
 
     def _is_ahead(self) -> bool:
-        """Whether replies are held, and the stretch before the last one is not committed yet."""
+        """Whether replies are held, and the client is over a stretch ahead of the commits."""
         return len(self._held) > 0 and self._positions.committed < self._resumes_at
 
     def _queue_push(self, data: bytes, position: int) -> None:
@@ -690,7 +711,8 @@ class Connection(PendingReplies):
         self._unsent_before = _RESUMED
         self._reads_past_limit = False
         todo, self._todo = self._todo, []
-        # TURN ends in a loop callback of its own, so parsing here cannot nest in another command.
+        # Parse more input only after TURN. That resumes in its own loop callback, so the new
+        # commands cannot run nested inside another client's command.
         if reason == TURN and not todo and self._unread:
             piece = bytes(self._unread[:_READ_BYTES])
             del self._unread[:_READ_BYTES]
@@ -710,13 +732,14 @@ class Connection(PendingReplies):
         self._node.clients.unblock(self.session, with_error=False)
 
     def _handle_last_request(self, data: bytes) -> None:
-        """See finish()."""
+        """Run the one request that is still answered after finish(), and then close."""
         self.stalled = 0
         self.handle_input(data)
         if self.stalled & DEFERRED:
             self._end_with_reply()
         elif self._unparsed_bytes():
-            self.stalled |= LAST  # the rest of the request is to come
+            # The request is incomplete, so wait for the rest of it.
+            self.stalled |= LAST
         else:
             self._stop_requests()
             self._close_if_done()
@@ -800,7 +823,7 @@ class Connection(PendingReplies):
             self._end_wait()
 
     def _end_wait(self) -> None:
-        """The client sends no more, so it has usually left: nothing may go on waiting for it."""
+        """End the waiting command of a client that has stopped sending, and has probably left."""
         if self._node.clients.give_up(self.session):
             self.close_when_sent()
 
@@ -833,7 +856,8 @@ class Connection(PendingReplies):
 
     def _stop_draining(self) -> None:
         self.stalled &= ~DRAINING
-        self._eof = True  # the client counts as gone, and gets nothing but the replies so far
+        # Treat the client as gone, so that it gets its pending replies but no farewell push.
+        self._eof = True
         self._close_if_done()
 
     def _idle_limit_s(self) -> int:

@@ -1,4 +1,4 @@
-"""Closing the connection of a handle, so that none of its writes is left in doubt.
+"""Closes a connection to marram's own client (a *handle*) without leaving a write in doubt.
 
 A request may be on its way when the server closes a connection: at a stop, after a handover, or
 after an idle time. A client that sees only the close cannot know whether its write has run. So the
@@ -25,7 +25,7 @@ _LINGER_S: Final = 0.1
 
 
 def expects_farewell(session: Session) -> bool:
-    """Whether the client is a handle. The shell is one too, unless it prints every push."""
+    """Whether this is marram's own client, and not a shell that prints every push it receives."""
     prints_pushes = session.subscriptions or session.monitoring
     return session.lib_name == OWN_CLIENT and session.protocol == 3 and not prints_pushes
 
@@ -36,7 +36,8 @@ def close_with_farewell(transport: Transport, loop: asyncio.AbstractEventLoop) -
     if not transport.can_write_eof():
         transport.close()
         return
-    # A closed socket answers requests with a reset, which the client may notice before the push.
+    # Only half-close for now. A fully closed socket answers a request with a TCP reset, which the
+    # client may see before the push.
     with suppress(OSError):  # the client has reset the connection
         transport.write_eof()
     loop.call_later(_LINGER_S, transport.close)

@@ -41,7 +41,8 @@ async def read_changes(
     options = [b"PREFIX", prefix, b"COUNT", b"%d" % _COUNT]
     if snapshot:
         options.append(b"SNAPSHOT")
-    block: list[bytes] = []  # the first CHANGES does not block, and a stopping server runs it too
+    # The first CHANGES has no BLOCK option, and runs even if the server is stopping.
+    block: list[bytes] = []
     while not (block and calls.is_stopping):
         (reply,) = await call.execute([b"CHANGES", cursor, *options, *block])
         await calls.wait_committed(call, reply)

@@ -67,7 +67,7 @@ class FrameConnection(Connection):
         super().__init__(registry)
         self._parser = FrameParser(min(max_frame_bytes, _BEFORE_LOGIN_BYTES))
         self._max_frame_bytes = max_frame_bytes
-        self._is_logged_in = False  # the parser's limit has been raised
+        self._is_logged_in = False  # True once the parser's pre-login size limit has been lifted
         self._has_requests = False
         self._stats = stats
 
@@ -86,7 +86,7 @@ class FrameConnection(Connection):
         since = self._positions.last
         self._node.begin_turn()
         for index, request in enumerate(requests):
-            # Unlike resp.py, this reads the clock for each request: one costs far more here anyway.
+            # Unlike resp.py, read the clock for every request: a request is far slower here anyway.
             if index == TURN_REQUESTS or (index and self._is_turn_over()):
                 self._end_turn(requests[index:])
                 break
@@ -94,7 +94,9 @@ class FrameConnection(Connection):
             if answer is not None:
                 data, position = answer
                 if position and not self._out_position:
-                    self.flush()  # earlier replies need no commit, so its failure must not hit them
+                    # Flush the earlier replies, which need no commit and must not fail with this
+                    # one.
+                    self.flush()
                 self._add(data, position, 1)
                 self._out_since = since
                 if self._out_bytes > OUT_HIGH_BYTES:
@@ -120,7 +122,9 @@ class FrameConnection(Connection):
         if isinstance(transport, Paced):
             self.leave()
             take_over(self._node, transport, requests[0], self.session.address)
-        else:  # a script is running (while_busy.py), and a replica must not see half of it
+        else:
+            # A script is running (while_busy.py). Retry in a later turn, because a replica must not
+            # see half of the script's writes.
             self._end_turn(requests)
         return True
 
@@ -135,7 +139,8 @@ class FrameConnection(Connection):
         if op in _LINKS:
             return NOT_FIRST if self._is_trusted else _NO_PROOF, 0
         if op is Op.STATS:
-            args = [b"PING"]  # so that Stats needs a login where the others do
+            # Run a PING, so that Stats requires a login like the other ops.
+            args = [b"PING"]
         elif op is Op.GET:
             args = [b"GET", key]
         elif op is Op.PUT:

@@ -55,7 +55,9 @@ from marram.server.tls import Tls
 from marram.storage.store.store import Store
 
 SERVICE: Final = messages.DESCRIPTOR.services_by_name["KV"].full_name
-_ANONYMOUS_REFLECTIONS: Final = 2  # grpcio may hold a message of the largest size for each
+# The limit of concurrent reflection streams without a login. For each, grpcio may buffer a message
+# of the maximum size.
+_ANONYMOUS_REFLECTIONS: Final = 2
 _ANONYMOUS_BYTES: Final = 16 << 10
 _IDLE_S: Final = 2.0
 _PING_S: Final = 30
@@ -75,7 +77,10 @@ _STATUS: Final = {
     "corruption": StatusCode.DATA_LOSS,
     "io_error": StatusCode.INTERNAL,
 }
-"""By Refused.code. Any other code is UNAVAILABLE: nothing changed, and the client may retry."""
+"""The gRPC status for each Refused.code.
+
+Any other code is UNAVAILABLE: nothing was changed, and the client may retry.
+"""
 
 Context = Any
 """grpc.aio.ServicerContext."""
@@ -96,12 +101,14 @@ class KeyValues(KVServicer):
         async with self._call(context, at_least=request.at_least) as call:
             key = self._key(request.key)
             found = await call.execute([b"GET", key], [b"PEXPIRETIME", key])
-            while call.has_waited:  # a write may have come between the two commands
+            # If a command was deferred, a write may have come between the two, so read both again.
+            while call.has_waited:
                 call.has_waited = False
                 found = await call.execute([b"GET", key], [b"PEXPIRETIME", key])
             value, deadline_ms = found
             await self._calls.wait_committed(call, value)
-            self._calls.raise_for(deadline_ms)  # the user may be allowed GET, and not this
+            # The user's ACL may allow GET but deny PEXPIRETIME.
+            self._calls.raise_for(deadline_ms)
         return messages.GetReply(
             found=value is not None,
             value=value or b"",
@@ -281,7 +288,7 @@ def _event(event: Event) -> messages.Event:
 def _as_refusal() -> Iterator[None]:
     try:
         yield
-    except ValueError as error:  # InvalidArgument is one
+    except ValueError as error:  # includes InvalidArgument
         raise bad_request(str(error)) from None
 
 
@@ -290,9 +297,10 @@ def _credentials(tls: Tls) -> Any:
     given = tls.pairs()
 
     def renewed() -> Any:
-        """Return None unless the files have changed. gRPC makes one such call at a time.
+        """Return a new configuration only if the files have changed; otherwise None.
 
-        It frees what an answer replaces, and crashes if another connection is just taking that.
+        gRPC calls this for one connection at a time. It frees the old configuration when it gets a
+        new one, and crashes if another connection is using the old one at that moment.
         """
         nonlocal given
         before, given = given, tls.pairs()
@@ -336,7 +344,11 @@ class _Door(aio.ServerInterceptor):  # type: ignore[misc]
         )
 
     async def _answer_anonymous(self, handler: Any, requests: Any, context: Context) -> None:
-        """Serve reflection to a few clients at a time. Health is that of the whole server."""
+        """Serve reflection or health to a client without a login.
+
+        Only a few clients may use reflection at a time. A health request is not read, so the reply
+        is always for the whole server.
+        """
         if handler.stream_stream is not None:
             async with self._reflecting:
                 short = self._short_requests(handler.request_deserializer, context)
@@ -350,17 +362,22 @@ class _Door(aio.ServerInterceptor):  # type: ignore[misc]
     async def _short_requests(
         self, parse: Callable[[bytes], object], context: Context
     ) -> AsyncIterator[object]:
-        """Read the messages of a client without a login. Reflection would echo a long one."""
+        """Yield an anonymous client's messages, but refuse long ones, which reflection echoes."""
         while (request := await self._read_or_give_way(context)) is not aio.EOF:
             if len(request) > _ANONYMOUS_BYTES:
-                del request  # or the error's traceback keeps it until the next garbage collection
+                # Free the message now, or the error's traceback keeps it until a garbage
+                # collection.
+                del request
                 why = f"without a login, a message has at most {_ANONYMOUS_BYTES} bytes"
                 await context.abort(StatusCode.RESOURCE_EXHAUSTED, why)
             else:
                 yield parse(request)
 
     async def _read_or_give_way(self, context: Context) -> Any:
-        """Read a message. Tools keep their stream open, so an idle one ends if no place is free."""
+        """Read a message, but abort an idle stream while all anonymous streams are in use.
+
+        Tools keep their reflection stream open, and would otherwise lock other clients out.
+        """
         reading = asyncio.ensure_future(context.read())
         try:
             while not (await asyncio.wait([reading], timeout=_IDLE_S))[0]:
@@ -389,10 +406,11 @@ class GrpcListener:
         self._health_update: asyncio.Task[None] | None = None
         probe_s = config.tcp_keepalive_s
         options: Sequence[tuple[str, int]] = (
-            ("grpc.so_reuseport", 0),  # else two servers could share a port unnoticed
+            # With SO_REUSEPORT, two servers could share a port unnoticed.
+            ("grpc.so_reuseport", 0),
             ("grpc.max_receive_message_length", config.http_max_body_bytes),
             ("grpc.max_send_message_length", -1),
-            ("grpc.max_concurrent_streams", config.http_max_connections),  # of one connection
+            ("grpc.max_concurrent_streams", config.http_max_connections),  # per connection
             # By default gRPC disconnects a client whose keepalives are less than 5 minutes apart.
             ("grpc.http2.min_ping_interval_without_data_ms", 500),
             ("grpc.keepalive_permit_without_calls", 1),

@@ -39,14 +39,14 @@ _logger = logging.getLogger("marram.server")
 
 CLOSE_GRACE_S: Final = 5.0
 _SILENT_TIMEOUTS: Final = 3
-_SHUTDOWN_GRACE_S: Final = 1.0  # for a link to end when the server does
+_SHUTDOWN_GRACE_S: Final = 1.0  # how long links may take to close when the server stops
 _TRIES: Final = 100
 
 
 class Link(Receiver):
     """A LinkTransport over a Paced transport: the base of all kinds of link."""
 
-    _transport: Transport  # from connection_made() on
+    _transport: Transport  # set by connection_made()
 
     def __init__(self, hooks: EventLoopHooks) -> None:
         self._hooks = hooks
@@ -101,7 +101,7 @@ class Link(Receiver):
 
 
 class UpstreamLink(Link):
-    """The socket to the upstream. link: UpstreamConnection.link, when connecting began."""
+    """The socket to the upstream. link: the number of this attempt (UpstreamConnection.link)."""
 
     def __init__(self, hooks: EventLoopHooks, upstream_connection: UpstreamEnd, link: int) -> None:
         super().__init__(hooks)
@@ -167,9 +167,9 @@ class EventLoopHooks:
         tls: Tls | None = None,
         election_timeout_ms: int = 0,
     ) -> None:
-        """tls: None for links without it."""
+        """tls: the server's TLS contexts; None for plain-text links."""
         self.silence_s: float = _SILENT_TIMEOUTS * max(1.0, election_timeout_ms / 1000)
-        """For rule silent-link-ends. With less, a few lost packets would end a connection."""
+        """The timeout of rule silent-link-ends. Its minimum tolerates a few lost packets."""
         self._tls = tls
         self._names = Names(loop)
         self.gate: ReplyGate = committer
@@ -216,7 +216,7 @@ class EventLoopHooks:
                     with suppress(OSError):
                         return await connect(address)
                 await connect(last)
-            except OSError as error:  # TimeoutError is one
+            except OSError as error:  # includes TimeoutError
                 failed(error)
 
         task = self.loop.create_task(dial())

@@ -20,13 +20,15 @@ from marram.server.logs import event
 
 _logger = logging.getLogger("marram.server")
 
-_BRIEF_S: Final = 1  # nearly all locks end sooner, and cost no system call
-_PROBE_S: Final = 6  # the kernel ends an idle connection after twice that
+# A lock is watched only once it is this old, so that ordinary short locks cost no system call.
+_BRIEF_S: Final = 1
+# The TCP keepalive interval. The kernel drops an unresponsive connection after twice this time.
+_PROBE_S: Final = 6
 _VANISHED_S: Final = 10
 
 
 class LockHolderWatch:
-    """See the module's header."""
+    """Disconnects the write lock's holder if its host stops answering TCP probes."""
 
     def __init__(self, registry: ConnectionRegistry) -> None:
         self._registry = registry
@@ -34,7 +36,7 @@ class LockHolderWatch:
         self._is_logged = False
 
     def tick(self) -> None:
-        """Call it every 100 ms."""
+        """Start or stop watching the lock's holder, and check it. Called every 100 ms."""
         node = self._registry.node
         held_s = node.clients.lock_held_s()
         holder = node.clients.lock_holder if held_s > _BRIEF_S else None

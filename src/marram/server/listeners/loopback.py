@@ -30,17 +30,21 @@ from marram.server.sockets.transport import Transport
 
 GRACE_S: Final = 2.0
 STRANGERS_MAX: Final = 32
-"""One more closes the oldest. If that was a client after all, it connects again."""
+"""The limit of connections that have not sent the secret yet.
+
+A further connection closes the oldest of them. If that was a real client, it reconnects.
+"""
 
 _PAUSE_S: Final = 0.01
 
 
 class Loopback:
-    """A listener's secrets, and its connections that are not clients yet, or no longer."""
+    """A listener's secrets, and its unauthenticated and half-closed connections."""
 
     def __init__(self, secrets: Secrets) -> None:
         self.secrets = secrets
-        self.strangers: dict[LoopbackConnection, bytes] = {}  # what each has sent; oldest first
+        # The bytes that each unauthenticated connection has sent so far, oldest connection first.
+        self.strangers: dict[LoopbackConnection, bytes] = {}
         self.half_closed: set[LoopbackConnection] = set()
 
     async def close(self) -> None:
@@ -54,7 +58,11 @@ class Loopback:
 
 
 class LoopbackConnection(LocalConnection):
-    """One connection. is_inherited: it came from the owner's starter, and needs no secret."""
+    """A connection on the loopback port.
+
+    is_inherited: the socket was inherited from the process that started this owner, so the client
+        need not send the secret.
+    """
 
     __slots__ = ("_is_inherited", "_loopback")
 
@@ -99,7 +107,7 @@ class LoopbackConnection(LocalConnection):
             super().data_received(data)
 
     def eof_received(self) -> bool:
-        """Close at once unless it is a client."""
+        """Close at once if the connection is unauthenticated, or already half closed."""
         if self in self._loopback.strangers or self in self._loopback.half_closed:
             return False
         return super().eof_received()

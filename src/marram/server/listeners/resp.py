@@ -25,10 +25,10 @@ turns then, and replies are sent as soon as they may be.
   for more. Larger turns cost less per request, here and in a client program that has many
   connections. With few clients, or with pauses between their requests, a turn never waits.
 * Commit delay: if several clients write and none reads, a turn goes on until it has served nearly
-  as many as were active before. So they share one sync, instead of forming two groups that take
-  turns. It waits for them at most as long as a sync takes, and ever more rarely if that is in vain.
-  With 50 clients of SET, that saves 30 % of the syncs and 18 % of the processor time for a write;
-  with 8 clients, 21 % and 9 %.
+  as many clients as were active before. So they share one sync, instead of forming two groups that
+  alternate. The turn waits at most as long as a sync takes, and backs off if the clients don't
+  come. With 50 clients of SET, that saves 30 % of the syncs and 18 % of the processor time for a
+  write; with 8 clients, 21 % and 9 %.
 
 Not here: RESP's grammar (protocol/resp.py), commands (the node), and held replies, limits and
 timeouts (connection.py).
@@ -92,7 +92,7 @@ _SET_OWN_NAME: Final = [b"CLIENT", b"SETINFO", b"LIB-NAME", OWN_CLIENT]
 _READ: Final = 1  # EPOLLIN
 _WRITE: Final = 4  # EPOLLOUT
 _BROKEN: Final = 8 | 16  # EPOLLERR, EPOLLHUP
-_RECEIVE_BYTES: Final = 256 << 10  # in one system call
+_RECEIVE_BYTES: Final = 256 << 10  # the most bytes read in one system call
 # A *round* is a stretch of time in which each client is ready at most once; it ends when one is
 # ready a second time. A turn that finds fewer than _FEW ready clients waits for _GATHER_NS if the
 # last round had at least _CROWD clients, on average less than _CLOSE_NS apart.
@@ -100,15 +100,21 @@ _FEW: Final = 8
 _CROWD: Final = 12
 _CLOSE_NS: Final = 30_000
 _GATHER_NS: Final = 40_000
-_SHARERS_MAX: Final = 256  # a commit delay expects no more clients: the loop has other work, too
-_BACKOFF_MAX: Final = 255  # so many commit delays are skipped after many that were in vain
-_UNTIMED: Final = 15  # a mask: so many constant-time commands in a row skip the clock
-_OWN_READS: Final = 8  # after a read that fills a batch's slot, so many bypass the batch
+# A commit delay waits for at most this many clients, because the loop has other work too.
+_SHARERS_MAX: Final = 256
+# After repeated unsuccessful commit delays, up to this many delays are skipped.
+_BACKOFF_MAX: Final = 255
+# A bit mask: in a run of constant-time commands, the clock is read after every 16th command.
+_UNTIMED: Final = 15
+# After a read that fills its buffer in the SocketBatch, this many reads of that socket are made
+# directly, with a larger buffer.
+_OWN_READS: Final = 8
 # Limits of one send. Otherwise a send to a fast reader on loopback can block the loop for 10 ms.
 _PIECES: Final = knob("listeners.resp.pieces", 64)
 _LONG_SEND_BYTES: Final = knob("listeners.resp.long_send_bytes", 1280 << 10)
 _HIGH_BYTES: Final = knob("listeners.resp.high_bytes", 64 << 10)
-_RETRY_S: Final = 1.0  # before accepting again, after running out of descriptors or memory
+# How long to pause accepting, after running out of descriptors or memory.
+_RETRY_S: Final = 1.0
 _NO_ROOM: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 # Copies that are C variables when compiled (resp.pxd), so that using them needs no lookup by name.
@@ -127,7 +133,7 @@ class RespConnection(Connection):
         super().__init__(registry)
         self._parser = RequestParser(limits)
         self._is_new = True  # no bytes have arrived
-        self._authenticated = False  # what the parser was last set to
+        self._authenticated = False  # the login state that the parser's limits were last set for
         self._epoll_transport: EpollTransport | None = None  # `transport`, if it is of this type
         self._has_ended: Callable[[], object] | None = None
 
@@ -140,7 +146,8 @@ class RespConnection(Connection):
 
     def use_transport(self, transport: Transport) -> None:
         """See Connection."""
-        self._committer.socket_batch.send_all()  # what the new transport sends must come after it
+        # Send the batched bytes first, so that the new transport's output cannot overtake them.
+        self._committer.socket_batch.send_all()
         self._epoll_transport = transport if type(transport) is EpollTransport else None
         self._has_ended = None
         super().use_transport(transport)
@@ -175,7 +182,8 @@ class RespConnection(Connection):
         node.begin_turn()
         count = len(requests)
         at = 0
-        expected = 0 if count > 1 else count  # the keys of requests before this are prefetched
+        # The keys of the requests before index `expected` have been prefetched.
+        expected = 0 if count > 1 else count
         while at < count and at < _TURN_REQUESTS and not self.stalled:
             if at == expected:
                 expected = session.reader.expect(requests, at)
@@ -220,9 +228,10 @@ class RespConnection(Connection):
             self._committer.wake()
 
     def _closes_instead(self, error: ErrorReply) -> bool:
-        """Close in place of an error, if rule close-instead-of-redirect says so; return whether."""
+        """Close and return True if rule close-instead-of-redirect replaces this error."""
         member = self._node.member
-        # A handle sends its name right behind its login, so a refused login has no name yet.
+        # marram's own client pipelines its library name after its login. If the login is refused,
+        # the name is still in `_todo`.
         is_handle = self._todo[:1] == [_SET_OWN_NAME]
         if member is None or is_handle or not member.sentinel.withholds(self.session, error):
             return False
@@ -235,9 +244,10 @@ class RespConnection(Connection):
         return bool(self._has_ended())
 
     def _end_sure_replies(self) -> None:
-        """Set apart the replies so far: they need no commit, and must not fail with one."""
+        """Set the replies so far apart: they need no commit, so a failed commit must spare them."""
         if self._committer.next_heartbeat or self._out_bytes >= _GATHER_BYTES:
-            self.flush()  # they have a wait of their own, or are worth a send
+            # Flush them now: they wait for a heartbeat, or are large enough for their own send.
+            self.flush()
         else:
             self._sure_pieces, self._sure_replies = len(self._out), self._out_replies
 
@@ -265,7 +275,9 @@ class RespConnection(Connection):
             self._out_bytes = self._out_replies = self._out_position = self._sure_pieces = 0
             self._traffic.sent_bytes += size
             transport.write_all(out, size)
-            if out:  # else a batch has emptied it, and its memory is kept for the next replies
+            # SocketBatch may have emptied `out` already. Skipping clear() then keeps the list's
+            # memory for the next replies.
+            if out:
                 out.clear()
 
     def _check_parser(self) -> None:
@@ -296,7 +308,8 @@ class RespConnection(Connection):
         if type(reply) is ErrorReply and self._closes_instead(reply):
             return
         if reply is not NO_REPLY:
-            pieces: list[bytes] = []  # not joined: one may be long
+            # The pieces are not joined, because that could copy a large value.
+            pieces: list[bytes] = []
             encode_into(pieces, reply, self.session.protocol)
             for at, piece in enumerate(pieces):
                 self._add(piece, position, int(at == 0))
@@ -325,7 +338,7 @@ class RespConnection(Connection):
         if session.subscriptions or session.monitoring or self.stalled & (DEFERRED | WRITES):
             return 0
         limit_s = Connection._idle_limit_s(self)
-        # A feed's initial copy would start over on another connection.
+        # Don't time out a change feed during its initial copy, which would have to start over.
         return 0 if limit_s and self._node.feeds.is_copying(session) else limit_s
 
 
@@ -356,11 +369,12 @@ class EpollTransport(Polled):
         self.listener: EpollListener = listener
         self._sock = sock
         self._connection: RespConnection | None = connection  # None after end()
-        self._watched = 0  # the events for which it is in the epoll set
+        self._watched = 0  # the events for which this socket is registered with epoll
         self._is_reading = True
         self._batch: SocketBatch = self.listener.batch
-        self._batch_number = -1  # of the last batch that had a send of this socket
-        self.last_round: int = 0  # the listener's last round in which it was ready
+        # The number of the last SocketBatch run in which this socket had a send.
+        self._batch_number = -1
+        self.last_round: int = 0  # the listener's last round in which this socket was ready
         self._is_closing = False
         self._is_lost = False  # nothing more is sent, and connection_lost() is scheduled
         self._is_full = False  # pause_writing() was called
@@ -376,7 +390,8 @@ class EpollTransport(Polled):
         # HOT: every turn of a client.
         took, batch = 0, self._batch
         if self._batch_number == batch.number:
-            batch.send_all()  # its earlier bytes come first
+            # This socket already has bytes in the batch, and they must be sent first.
+            batch.send_all()
         if self._is_lost:
             return
         if not self._unsent_bytes:
@@ -395,7 +410,7 @@ class EpollTransport(Polled):
             self.keep_unsent(memoryview(data)[took:] if took else data)
 
     def keep_unsent(self, data: bytes | memoryview) -> None:
-        """Send these bytes when the socket has room. If it is broken, that attempt will tell."""
+        """Buffer bytes until the socket is writable. A broken socket is noticed at that send."""
         if not self._is_lost:
             self._unsent.append(data)
             self._unsent_bytes += len(data)
@@ -439,7 +454,7 @@ class EpollTransport(Polled):
         self.watch()
 
     def is_closing(self) -> bool:
-        """Whether it was closed, or is lost."""
+        """Whether the transport was closed, or the connection is lost."""
         return self._is_closing
 
     def can_write_eof(self) -> bool:
@@ -453,7 +468,7 @@ class EpollTransport(Polled):
             self._sock.shutdown(socket.SHUT_WR)
 
     def close(self) -> None:
-        """Close it once everything is sent."""
+        """Close the socket once everything is sent."""
         self._batch.send_all()
         self._is_closing = True
         if self._unsent_bytes:
@@ -464,7 +479,7 @@ class EpollTransport(Polled):
             self._lose(None)
 
     def abort(self) -> None:
-        """Close it now."""
+        """Close the socket now, and drop the unsent bytes."""
         self._unsent.clear()
         self._unsent_bytes = 0
         self._lose(None)
@@ -483,12 +498,15 @@ class EpollTransport(Polled):
     # -- called by the listener --------------------------------------------------------------------
 
     def expect_input(self) -> bool:
-        """Assume that it is ready to be read, if it is watched for nothing else; return whether."""
+        """Mark the socket as readable without asking epoll.
+
+        Returns whether that is valid, which it is if the socket is registered only for reading.
+        """
         self.events = _READ
         return self._watched == _READ
 
     def take_read_ahead(self) -> bytes | None:
-        """Return the bytes that have left the socket and were not handled yet, if there are any."""
+        """Return the unhandled bytes that SocketBatch has read ahead, or None."""
         data, self.read_ahead = self.read_ahead, None
         return data
 
@@ -500,7 +518,8 @@ class EpollTransport(Polled):
             self._send_more()
             self._check_unsent()
             if self._is_full and not self._is_lost and self._unsent_bytes <= self._high >> 2:
-                # Only here, not in write(): resuming runs requests, which must not nest in others.
+                # Resume here and not in write(), because resuming runs requests, and these must not
+                # run nested inside another command.
                 self._is_full = False
                 connection.resume_writing()
         if self._is_closing:
@@ -524,7 +543,8 @@ class EpollTransport(Polled):
             self.watch()
             if not connection.eof_received():
                 self.close()
-        elif connection.stalled:  # what data_received() does, without a call
+        elif connection.stalled:
+            # HOT: these two branches inline Connection.data_received().
             connection.buffer_input(data)
         else:
             connection.handle_input(data)
@@ -540,7 +560,8 @@ class EpollTransport(Polled):
 
     def end(self, error: Exception | None) -> None:
         """Close the socket, and call connection_lost(). It runs as a callback of its own."""
-        connection, self._connection = self._connection, None  # leave no cycle for the collector
+        # Break the reference cycle with the connection, so that no garbage collection is needed.
+        connection, self._connection = self._connection, None
         if connection is None:
             return
         self._is_reading = False
@@ -634,7 +655,7 @@ class EpollListener:
         """sock: a listening socket. backlog: the most clients that are accepted in one go."""
         self.sockets: tuple[socket.socket] = (sock,)
         self.loop: asyncio.AbstractEventLoop = loop
-        self.to_answer: list[RespConnection] = []  # those with replies for the turn's end
+        self.to_answer: list[RespConnection] = []  # connections to answer at the end of the turn
         self.batch: SocketBatch = committer.socket_batch
         self._factory = factory
         self._backlog = backlog
@@ -643,12 +664,12 @@ class EpollListener:
         self._is_open = True
         # A round ends when one of its clients sends again; see _FEW.
         self._round = 0
-        self._round_ns = 0  # when it began
+        self._round_ns = 0  # when the current round began
         self._round_clients = 0
         self._active = 0  # how many clients the last round had
-        self._is_crowd = False  # they were many, and the round was quick
+        self._is_crowd = False  # the last round had many clients in quick succession
         self._skips = 0  # commit delays that are still to be skipped
-        self._backoff = 0  # what that is set to after a delay that was in vain
+        self._backoff = 0  # the value for `_skips` after the next unsuccessful commit delay
         self._epoll = select.epoll()
         loop.add_reader(self._epoll.fileno(), self.turn)
         loop.add_reader(sock.fileno(), self._accept)
@@ -679,7 +700,10 @@ class EpollListener:
                 self._answer(to_answer)
 
     def _serve_only_client(self) -> bool:
-        """Return False unless there is one client. The loop has then just seen that it is ready."""
+        """If there is only one client, serve it without polling, and return True.
+
+        The event loop has just reported the epoll set as ready, so that client must be ready.
+        """
         if len(self._by_fd) == 1:
             for transport in self._by_fd.values():
                 if transport.expect_input():
@@ -695,15 +719,17 @@ class EpollListener:
             transports = ready(self._epoll, self._by_fd)
         self._count(transports)
         self._serve(transports)
-        expected = min(self._active - self._active // 8, _SHARERS_MAX)  # the last few may be slow
+        # Expect only seven eighths of the active clients, because the last few may be slow.
+        expected = min(self._active - self._active // 8, _SHARERS_MAX)
         missing = expected - len(transports)
         if missing > 0 and self._committer.may_delay():
             self._delay_commit(missing)
 
     def _delay_commit(self, missing: int) -> None:
-        """Serve so many more clients before the sync, as far as they come in time."""
+        """Serve up to `missing` more clients before the sync, waiting briefly for them."""
         committer = self._committer
-        # Clients that wait for replicas cannot come, and the replicas' acks must not wait.
+        # Don't wait while commits are waiting for replicas: those clients cannot send yet, and the
+        # replicas' acks would be delayed.
         may_wait = not self._skips and committer.positions.committed == committer.positions.durable
         left_ns = limit_ns = committer.delay_limit_ns() if may_wait else 0
         while missing > 0 and committer.may_delay():
@@ -727,7 +753,7 @@ class EpollListener:
             self._backoff //= 2
 
     def _count(self, transports: list[EpollTransport]) -> None:
-        """Count these clients in the round; begin a new one if it has had one of them."""
+        """Count ready clients in the current round. A client that repeats begins a new round."""
         for transport in transports:
             if transport.last_round == self._round:
                 self._is_crowd = self._round_clients >= _CROWD and self._is_quick()

@@ -20,7 +20,8 @@ from marram.errors import Error
 _WORD: Final = 1 << 32
 _MAX_INTEGER_BYTES: Final = 32
 _MAX_ALIGNMENT: Final = 8
-_EXACT: Final = 1 << 63  # Lua's numbers are floats; lupa takes integers up to here
+# lupa accepts integers only below this magnitude. Larger numbers are passed as floats.
+_EXACT: Final = 1 << 63
 
 
 class ArgumentError(Error):

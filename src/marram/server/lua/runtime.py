@@ -72,7 +72,7 @@ class Host:
 
 
 class Function(NamedTuple):
-    """A function of a library. flags: those it was registered with. body: for run_function()."""
+    """A registered function of a library. body: the Lua function, for run_function()."""
 
     name: bytes
     description: bytes | None
@@ -101,11 +101,11 @@ class Lua(Interpreter):
         except ImportError:
             raise ScriptError(MISSING) from None
         self.is_spent: bool = False
-        self._protocol = 2  # of the replies that the script gets
+        self._protocol = 2  # the RESP version of the replies that the script gets
         self._room = max_bytes * 3 // 4  # a quarter stays free
         self._quiet = max_bytes // 4  # using more than this after a script sets is_spent
         self._host = host
-        self._registered: list[Function] = []  # by the library that is being loaded
+        self._registered: list[Function] = []  # the functions of the library being loaded
         self._compile, self._start, self._load = self.begin(
             _SOURCES["sandbox"],
             b"=sandbox",
@@ -259,7 +259,7 @@ def _source(name: str) -> bytes:
         return file.read()
 
 
-# Read now, because a server may outlive the files of its release.
+# Read the Lua sources at import, because an upgrade may remove them while the server runs.
 _SOURCES: Final = {name: _source(name) for name in ("sandbox", "cjson", "cmsgpack")}
 
 
@@ -283,7 +283,7 @@ def _log(level: int, text: bytes) -> tuple[bool]:
     return (True,)
 
 
-# By now the script has made its writes, so its reply must not be refused for a long line.
+# A script's reply is parsed after its writes, so it must not be refused for an overlong line.
 _REPLY_LIMITS: Final = ReplyLimits(max_line_bytes=1 << 30)
 
 

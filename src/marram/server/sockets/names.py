@@ -14,7 +14,8 @@ import socket
 from contextlib import suppress
 from typing import Final
 
-_FRESH_WAIT_S: Final = 0.25  # for a lookup, if there are addresses from an earlier one
+# How long to wait for a new lookup before falling back to the cached addresses.
+_FRESH_WAIT_S: Final = 0.25
 
 
 class Names:
@@ -47,8 +48,10 @@ class Names:
         """Record a name's addresses. Returns why it has none, or ""."""
         try:
             found = await self._loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-        except (OSError, UnicodeError, RuntimeError) as error:  # the last: no thread could start
+        except (OSError, UnicodeError, RuntimeError) as error:
+            # RuntimeError means that no thread could be started for the lookup.
             return str(error)
-        numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV  # this keeps an IPv6 scope
+        # Format the addresses with getnameinfo(), which keeps an IPv6 scope id.
+        numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
         self._known[host] = [socket.getnameinfo(each[4], numeric)[0] for each in found]
         return ""

@@ -1,7 +1,8 @@
 """Paced: sends a long write a piece at a time, so that the event loop serves others in between.
 
 asyncio's transports copy, and with TLS encrypt, all of a write at once: 40 ms for 45 MB. Paced
-stands between such a transport and its protocol, and is to each what the other one would be.
+stands between such a transport and its protocol. It acts as the protocol towards the transport, and
+as the transport towards the protocol.
 
     protocol  <->  Paced  <->  asyncio's transport
 
@@ -27,7 +28,8 @@ from marram.server.sockets.transport import Receiver
 LONG_WRITE_BYTES: Final = knob("sockets.paced.long_write_bytes", 4 << 20)
 """Above this, a write is sent in pieces."""
 
-_PIECE_BYTES: Final = knob("sockets.paced.piece_bytes", 512 << 10)  # in one turn of the loop
+# How much of a long write is sent in one turn of the loop.
+_PIECE_BYTES: Final = knob("sockets.paced.piece_bytes", 512 << 10)
 
 
 def paced(factory: Callable[[], Receiver]) -> Callable[[], Paced]:
@@ -36,25 +38,27 @@ def paced(factory: Callable[[], Receiver]) -> Callable[[], Paced]:
 
 
 class Paced(asyncio.Protocol):
-    """The protocol of asyncio's transport, and the transport of `protocol`."""
+    """An adapter between asyncio's transport and `protocol` that splits up long writes."""
 
-    _transport: asyncio.Transport  # from connection_made() on
+    _transport: asyncio.Transport  # set by connection_made()
 
     def __init__(self, protocol: Receiver) -> None:
         self._protocol: Receiver | None = protocol  # None once the connection is lost
         self._backlog: deque[memoryview] = deque()  # a long write, and what follows it
         self._backlog_bytes = 0
-        self._end: Callable[[], None] | None = None  # what to do after the backlog
+        # The close() or write_eof() that is to be called once the backlog has been sent.
+        self._end: Callable[[], None] | None = None
         self._is_closing = False
         self._is_full = False  # the transport has asked for a pause
-        self._is_paused = False  # the protocol was asked for one
+        self._is_paused = False  # pause_writing() was called on the protocol
         self._is_sending = False  # _send_piece() is scheduled
 
     # -- as a protocol -----------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """See asyncio.Protocol."""
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's is no subclass of it
+        # This needs a cast, because uvloop's transports do not subclass asyncio.Transport.
+        self._transport = cast(asyncio.Transport, transport)
         self._introduce()
 
     def _introduce(self) -> None:
@@ -86,7 +90,8 @@ class Paced(asyncio.Protocol):
         self._is_closing = True
         self._backlog.clear()
         self._backlog_bytes = 0
-        protocol, self._protocol = self._protocol, None  # it refers back to this
+        # Break the reference cycle: the protocol refers back to this object.
+        protocol, self._protocol = self._protocol, None
         if protocol is not None:
             protocol.connection_lost(exc)
 

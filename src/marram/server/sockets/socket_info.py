@@ -18,7 +18,8 @@ from typing import Final
 
 from marram.server.sockets.transport import SocketInfo
 
-_HALF_CLOSED: Final = getattr(select, "POLLRDHUP", 0)  # macOS reports POLLHUP for that, too
+# macOS has no POLLRDHUP, but reports a half-close as POLLHUP.
+_HALF_CLOSED: Final = getattr(select, "POLLRDHUP", 0)
 
 
 def is_connected(transport: SocketInfo) -> bool:
@@ -37,7 +38,7 @@ def is_connected(transport: SocketInfo) -> bool:
 
 
 def end_check(transport: SocketInfo) -> Callable[[], object]:
-    """Return a function whose result is true once is_connected() is not, and that costs less."""
+    """Return a cheap function whose result is true once the peer has closed the connection."""
     sock = transport.get_extra_info("socket")
     if sock is None or not _HALF_CLOSED:
         return lambda: not is_connected(transport)
@@ -47,7 +48,7 @@ def end_check(transport: SocketInfo) -> Callable[[], object]:
 
 
 def _shows_no_end(sock: socket.socket) -> bool:
-    """is_connected() without poll(). It misses an end behind requests that are still unread."""
+    """is_connected() for systems without poll(). It misses an EOF behind unread requests."""
     try:
         if not select.select([sock], [], [], 0)[0]:
             return True

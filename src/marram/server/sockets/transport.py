@@ -21,7 +21,7 @@ class SocketInfo(Protocol):
         ...
 
     def is_closing(self) -> bool:
-        """Whether it was closed, or is lost."""
+        """Whether the transport was closed, or the connection is lost."""
         ...
 
 

@@ -44,7 +44,7 @@ class Request(requests.Request):
     """
 
     caller: User
-    """The user who has logged in. A request for a public route has none."""
+    """The logged-in user. This attribute is not set for a public route."""
     ack_headers: AckHeaders
 
     def __init__(self, scope: Scope, receive: Receive, query_names: list[str]) -> None:
@@ -64,7 +64,9 @@ class Request(requests.Request):
         return f"{peer[0]}:{peer[1]}", f"{local[0]}:{local[1]}"
 
     def preconditions(self) -> list[bool]:
-        """For each one, whether the key has to exist. Raises Refused if one can never hold.
+        """Return a list with True for `If-Match: *`, and False for `If-None-Match: *`.
+
+        Each value says whether the key must exist. Raises Refused if If-Match names an ETag.
 
         Keys have no ETags, so a tag never matches: If-Match fails, and If-None-Match holds.
         """
@@ -130,7 +132,7 @@ class Api:
         return {POSITION_HEADER: str(self.store.position_at(position))}
 
     async def read_body(self, request: Request, reader: Callable[[Document], Sliced[T]]) -> T:
-        """Return what a reader (bodies.py) makes of a body declared as JSON. Raises Refused."""
+        """Parse the request's JSON body with `reader`, from bodies.py. Raises Refused."""
         return await Document(await self.read_json_bytes(request)).read(reader)
 
     async def read_json_bytes(self, request: Request) -> deque[bytes]:
@@ -161,7 +163,8 @@ async def _read_all(request: Request, max_bytes: int) -> deque[bytes]:
     if not length.isdecimal() or len(length) > 18 or int(length) > max_bytes:
         raise _too_large(max_bytes)
     chunks: deque[bytes] = deque()
-    last, size_bytes = bytearray(), 0  # a client may send single bytes, which need joining
+    # Join small chunks in `last`, because a client may send the body a byte at a time.
+    last, size_bytes = bytearray(), 0
     async for chunk in request.stream():
         size_bytes += len(chunk)
         if size_bytes > max_bytes:

@@ -103,7 +103,8 @@ class _Endpoint:
         except Refused as error:
             response = error_response(error)
             if error.status == 401 and request.header("x-requested-with"):
-                # The console asks for the password itself. For Basic, the browser would ask, too.
+                # The web console has its own login form. A Basic challenge would make the browser
+                # open its password dialog too.
                 response.headers["WWW-Authenticate"] = 'Bearer realm="marram"'
         except ClientDisconnect:
             response = Response(status_code=400)  # no client is there to read it
@@ -133,7 +134,8 @@ async def _handle(api: Api, access: Access, route: Route, request: Request) -> R
             message = "If-Match and If-None-Match are for one key; put checks in the body instead"
             raise Refused(412, "check_failed", message)
     if not route.query_names:
-        read_query(request)  # refuses any parameter; other routes' handlers call it themselves
+        # Refuse any query parameter. Routes that declare parameters call read_query() themselves.
+        read_query(request)
     request.ack_headers = read_ack_headers(request.header_values, writes=route.writes)
     if not route.relays:
         await api.calls.wait_for_position(request.ack_headers)

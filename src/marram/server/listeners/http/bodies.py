@@ -32,7 +32,8 @@ from marram.server.logs import shown
 ENCODINGS: Final = ("base64", "utf-8")
 
 _NOT_BASE64: Final = "is not base64 (padded, with + and /, on one line)"
-_ARGUMENTS_MAX: Final = 1 << 20  # of one command, in the form {"base64": ...}
+# The most arguments of the form {"base64": ...} that one command may have.
+_ARGUMENTS_MAX: Final = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +170,7 @@ def _parse(
     *,
     may_be_blank: bool = False,
 ) -> Sliced[dict[str, object]]:
-    """Return the members of the object that a body is. known: the names that they may have."""
+    """Parse a body that must be a JSON object. known: the allowed names of its members."""
     try:
         if (yield from body.is_blank()):
             if may_be_blank:
@@ -207,7 +208,8 @@ def _only(fields: dict[str, object], known: tuple[str, ...], what: str) -> None:
 def _operation(value: object, limits: Limits, where: str) -> Sliced[Operation]:
     fields = _object(value, where)
     kind = fields.get("op")
-    if kind not in ("put", "delete", "check"):  # an unhashable kind is fine here
+    # Test against a tuple and not a set, because `kind` may be an unhashable JSON value.
+    if kind not in ("put", "delete", "check"):
         raise bad_request(f"{where}: 'op' must be put, delete or check")
     members = {"put": ("value", "encoding", "ttl"), "check": ("value", "encoding", "exists")}
     _only(fields, ("op", "key", "key_base64", *members.get(kind, ())), where)
@@ -312,7 +314,8 @@ def _in_pieces(
         if convert is decode_base64 and nth < len(text.pieces) and piece[-1] == "=":
             raise bad_request(f"{what} {_NOT_BASE64}")  # padding belongs at the end
         yield
-    # join() would not give way. bytes(n) maps no page yet, and BytesIO does not copy it.
+    # Join the pieces one at a time, because one large join() would block the event loop. The buffer
+    # is cheap: bytes(n) touches no page yet, and BytesIO does not copy it.
     joined = BytesIO(bytes(sum(map(len, pieces))))
     pieces.reverse()
     while pieces:

@@ -123,13 +123,16 @@ async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Reply]:
         if await in_turns(json_of(reply, calls.refusal_of)) != check.reply:
             raise await _check_failed(calls, call, at, reply)
     for at, args in enumerate(reads):
-        if not calls.keys_of(args) or args[0].lower() == b"sort_ro":  # BY and GET read other keys
+        # Repeat the checks that WATCH cannot guard: those without keys, and SORT_RO, whose BY and
+        # GET read other keys.
+        if not calls.keys_of(args) or args[0].lower() == b"sort_ro":
             call.is_spoiled_by_wait = True
             (reply,) = await call.execute(args, at_once=True)
             if reply != found[at]:
                 raise await _check_failed(calls, call, at, reply)
     (begun,) = await call.execute([b"MULTI"])
-    calls.raise_for(begun)  # or the commands would run outside a transaction
+    # Stop if MULTI was refused, or the commands would run outside a transaction.
+    calls.raise_for(begun)
     *queued, replies = await call.execute(*body.commands, [b"EXEC"])
     for reply in queued:
         calls.raise_for(reply)
@@ -141,7 +144,8 @@ async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Reply]:
 
 
 async def _check_failed(calls: Calls, call: Call, at: int, reply: Reply) -> Refused:
-    await calls.wait_committed(call, reply)  # the error reveals something about the data
+    # Even a failed check reveals data, so wait until that data is committed.
+    await calls.wait_committed(call, reply)
     message = f"checks[{at}] does not hold; nothing was changed"
     return Refused(409, "check_failed", message, fields={"op": at})
 

@@ -23,7 +23,10 @@ _PIECE_BYTES: Final = knob("http.json_pieces.piece_bytes", 3 << 16)
 
 
 class LongString:
-    """A long value as a JSON string. Iterating encodes it, without quotes; len() counts that."""
+    """A long value as a JSON string, without the quotes.
+
+    Iterating yields the encoded pieces, and len() is their total size.
+    """
 
     __slots__ = ("_data", "_encode", "_size_bytes")
     __hash__ = None  # type: ignore[assignment]
@@ -42,7 +45,7 @@ class LongString:
         return self._size_bytes
 
     def __eq__(self, other: object) -> bool:
-        """Compare the whole string with one of a request, for a check."""
+        """Compare with a string from a request, for the "checks" of POST /v1/command."""
         data = self._data if self._encode is _text_pieces else b64encode(self._data)
         return bool(other == data.decode())
 
@@ -55,7 +58,8 @@ def as_text(data: bytes) -> Sliced[str | LongString]:
     if len(data) <= _PIECE_BYTES:
         return data.decode()
     size_bytes = 0
-    for piece in _text_pieces(data):  # the status and the length of a response come first
+    # Validate and measure the text first, because a response begins with its status and length.
+    for piece in _text_pieces(data):
         size_bytes += len(piece)
         yield
     return LongString(_text_pieces, data, size_bytes)
@@ -75,7 +79,8 @@ def pieces_of(value: Any) -> Iterator[Piece]:
         return
     try:
         text = json.dumps(value)
-    except TypeError:  # it has a LongString, so its members are written one by one
+    except TypeError:
+        # The value contains a LongString, so its members are written one by one below.
         if not isinstance(value, dict | list):
             raise
     else:

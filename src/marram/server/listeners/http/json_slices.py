@@ -37,9 +37,10 @@ PIECE: Final = knob("http.json_slices.piece", 16 * 1024)
 """The most characters that one slice scans or decodes."""
 
 _TURN_NS: Final = 1_000_000
-# A longer text is read without the garbage collector.
+# The garbage collector is disabled while a text longer than this is parsed.
 _UNCOLLECTED_BYTES: Final = knob("http.json_slices.uncollected_bytes", 256 * 1024)
-_DEPTH_MAX: Final = 32  # of values larger than a window; each level scans that window again
+# The nesting limit for values larger than a window, because each level rescans the window.
+_DEPTH_MAX: Final = 32
 _ESCAPE_MAX: Final = len(r"\u0000")
 _BLANKS: Final = re.compile(r"[ \t\n\r]*")
 _TWICE: Final = "an object has a member twice"
@@ -50,7 +51,7 @@ class TooMany(Exception):
 
 
 class LongText:  # noqa: PLW1641 - __eq__() makes it unhashable, as it should be
-    """A string of more than PIECE characters. Each of its pieces but the last has that many."""
+    """A string longer than PIECE characters, split into pieces of that length."""
 
     __slots__ = ("pieces",)
 
@@ -79,27 +80,30 @@ async def in_turns(slices: Sliced[T]) -> T:
 
 
 class Document:
-    """A JSON text in UTF-8, and a position in it. Its errors have the words of the json module."""
+    """An incremental parser of one UTF-8 JSON text. Its error messages match the json module's."""
 
     def __init__(self, chunks: deque[bytes]) -> None:
-        """chunks: the text. Each is taken out when it is decoded."""
+        """chunks: the text. Each chunk is removed from the deque when it is decoded."""
         self._chunks = chunks
         self.size_bytes: int = sum(map(len, self._chunks))
         self._decode = utf_8.IncrementalDecoder().decode
-        self._text = ""  # the decoded part, without most of what has been read
-        self._at = 0  # in _text, as _window_at is
+        self._text = ""  # the decoded text; _fill() drops the part that has been parsed
+        self._at = 0  # the parser's index into `_text`
         self._window, self._window_at = "", -1
-        self._dropped = self._lines = self._columns = 0  # where _text begins
+        # The offset, line and column in the whole document at which `_text` begins.
+        self._dropped = self._lines = self._columns = 0
         self._max_members = 0
-        self._owned: list[Any] = []  # the result; or the arrays and objects that are being read
-        self._large: set[int] = set()  # the id() of each that is larger than a window
+        # What _free() must free: the result, or the arrays and objects that are still being parsed.
+        self._owned: list[Any] = []
+        self._large: set[int] = set()  # the id() of each container that is larger than a window
 
     async def read(self, reader: Callable[[Document], Sliced[T]]) -> T:
         """Return reader(self), run in turns, and free what parse() has made.
 
-        The reader must take what it keeps of the arrays and objects out of their parents.
+        Freeing empties the parsed arrays and objects. To keep one of them, the reader must remove
+        it from its parent.
         """
-        # The collector would walk all that has been parsed so far, in one go.
+        # A garbage collection would traverse everything parsed so far, and block the event loop.
         pauses_collector = self.size_bytes > _UNCOLLECTED_BYTES and gc.isenabled()
         if pauses_collector:
             gc.disable()
@@ -206,7 +210,7 @@ class Document:
             yield
 
     def _error(self, message: str, offset: int = 0) -> ValueError:
-        """Return an error at the current position, or so many characters after it."""
+        """Return an error located `offset` characters after the current position."""
         at = self._at + max(0, offset)
         line, column = self._line_and_column(at)
         where = f"line {line + 1} column {column + 1} (char {self._dropped + at})"
@@ -219,7 +223,8 @@ class Document:
         except JSONDecodeError:
             return ()
         is_last = not self._chunks and self._window_at + PIECE >= len(self._text)
-        if not is_last and end + len("e+") >= PIECE:  # a number may go on after the window
+        # A value that ends near the window's edge may be a number that continues beyond it.
+        if not is_last and end + len("e+") >= PIECE:
             return ()
         self._at = self._window_at + end
         return (value,)

@@ -61,12 +61,14 @@ IS_FEED: Final = "marram.is_feed"
 
 MAX_HEADERS: Final = 100
 MAX_HEADER_BYTES: Final = 32 << 10
-_SYNTAX_BYTES: Final = 1024  # of a request's head: its method, its version, colons and line ends
+# The allowance for the rest of a request's head: its method, version, colons and line ends.
+_SYNTAX_BYTES: Final = 1024
 _PARSED_URL_BYTES: Final = 65_535  # httptools cannot parse longer URLs
 _PACE_BYTES: Final = 16 << 10  # this much progress restarts a request's timeout
-_UNREAD_FEED_S: Final = 3600  # as long as the node keeps an unread initial copy
+# How long a change feed may go unread. The node keeps an unread initial copy equally long.
+_UNREAD_FEED_S: Final = 3600
 _STOP_POLL_S: Final = 0.05
-_PROBES_MAX: Final = 32  # connections above the limit
+_PROBES_MAX: Final = 32  # extra connections above the limit, for health checks only
 _PROBE_PATHS: Final = (b"/livez", b"/readyz", b"/v1/health")
 _TOO_MANY: Final = (503, "too_many_connections", "too many HTTP connections; retry later")
 _TOO_LATE: Final = (408, "timeout", "the request did not arrive in time")
@@ -144,7 +146,8 @@ class _Connection(HttpToolsProtocol):
         """Accept a client, or refuse it if there are too many."""
         super().connection_made(transport)
         sock = self._sock = transport.get_extra_info("socket")
-        set_options(sock, probe_s=self.probe_s, give_up_s=2 * self.probe_s)  # a watch is never idle
+        # give_up_s is needed because a change feed is never idle, so keepalive probes are not sent.
+        set_options(sock, probe_s=self.probe_s, give_up_s=2 * self.probe_s)
         self.parser = _Parser(self)
         self._refusal = (400, "bad_request", "this is not an HTTP request")
         self._eof = asyncio.Event()  # the client has left, or has only closed its sending side
@@ -158,7 +161,7 @@ class _Connection(HttpToolsProtocol):
         self._unanswered: list[RequestResponseCycle] = []  # requests that are not answered yet
         self._headers_seen = 0
         self._header_bytes = 0
-        self._head_bytes = 0  # received since the last complete head or piece of a body
+        self._head_bytes = 0  # bytes received since the last complete head or piece of a body
         self._is_surplus = len(self.connections) > self.max_connections
         if self._is_surplus:
             self.request_timeout_s = 1
@@ -199,7 +202,8 @@ class _Connection(HttpToolsProtocol):
             cycle.disconnected = not cycle.response_complete
             cycle.message_event.set()
         super().connection_lost(exc)
-        self._unset_keepalive_if_required()  # uvicorn may leave the timer, which keeps us in memory
+        # uvicorn may leave its keep-alive timer running, which keeps this object alive.
+        self._unset_keepalive_if_required()
 
     def resume_writing(self) -> None:
         """The client has read some of a response, so it is not stuck; more will be written."""
@@ -218,7 +222,8 @@ class _Connection(HttpToolsProtocol):
     def on_url(self, url: bytes) -> None:
         """A piece of the request's target."""
         super().on_url(url)
-        self._head_bytes -= len(url)  # it has a limit of its own
+        # The URL does not count towards the header limit, because it has its own limit.
+        self._head_bytes -= len(url)
         if len(self.url) > self.max_url_bytes:
             self._refuse(414, "url_too_long", f"a URL has at most {self.max_url_bytes} bytes")
 
@@ -241,14 +246,17 @@ class _Connection(HttpToolsProtocol):
         if self.parser.should_upgrade():
             if self.parser.get_method() == b"CONNECT":
                 self._refuse(400, "bad_request", "this is not a proxy")
-            return  # _Parser feeds the request again, without the offer
+            # _Parser feeds this request again, without the Upgrade header.
+            return
         url = self.url
         if self._is_surplus and url.partition(b"?")[0] not in _PROBE_PATHS:
             self._refuse(*_TOO_MANY)
         if len(url) > _PARSED_URL_BYTES:
             self.url = b"/"
         super().on_headers_complete()
-        if self.url is not url:  # the request's task has not started yet, so it sees this
+        if self.url is not url:
+            # The URL was too long for httptools, so put it into the scope here. The request's task
+            # has not started yet, and will see the change.
             path, _, query = url.partition(b"?")
             self.scope |= {"raw_path": path, "query_string": query}
         if self._is_surplus:
@@ -331,7 +339,8 @@ class _Connection(HttpToolsProtocol):
         if self._is_ending or is_stuck:
             waits = True
         elif self.cycle is not None and self.cycle.response_complete:
-            waits = self.timeout_keep_alive_task is None  # else uvicorn's own timer runs
+            # While uvicorn's own keep-alive timer is running, leave the timeout to that timer.
+            waits = self.timeout_keep_alive_task is None
         else:
             waits = self.cycle is None or self.cycle.more_body
         self._waited_s = self._waited_s + 1 if waits else 0
@@ -361,18 +370,20 @@ class _Connection(HttpToolsProtocol):
 
     def _refuse(self, status: int, code: str, message: str) -> None:
         self._refusal = (status, code, message)
-        raise ValueError(message)  # through the parser, back to data_received()
+        # The exception aborts the parser, and uvicorn then calls send_400_response().
+        raise ValueError(message)
 
 
 class _Parser(HttpRequestParser):
     """httptools's parser, but it ignores offers to upgrade the protocol.
 
-    httptools itself takes the bytes after such an offer for the new protocol's, not for the body.
+    httptools itself treats the bytes after an Upgrade request as the new protocol, not as the body.
     """
 
     def __init__(self, connection: _Connection) -> None:
         super().__init__(connection)
-        self.set_dangerous_leniencies(lenient_data_after_close=True)  # as uvicorn's
+        # uvicorn configures its own parser in the same way.
+        self.set_dangerous_leniencies(lenient_data_after_close=True)
         self._connection = connection
 
     def feed_data(self, data: Any) -> None:

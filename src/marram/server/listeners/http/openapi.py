@@ -56,7 +56,8 @@ _WRITE_HEADERS: Final = [
     ),
     header_parameter(
         ACK_LEVEL,
-        # No `default`: generated clients always send that, and without ACKS it is refused.
+        # Declare no `default`: generated clients would always send it, and this header is refused
+        # without X-Marram-Acks.
         "Whether those replicas must have applied the write, or have it on disk, the default.",
         enum=["received", "disk"],
     ),
@@ -118,7 +119,7 @@ def _operation(route: Route) -> dict[str, Any]:
 
 
 def _response(meaning: str, schema: Schema | str, *, has_position: bool = False) -> dict[str, Any]:
-    """Describe a response. schema: of its JSON body, or else its media type."""
+    """Describe a response. schema: the schema of a JSON body, or another body's media type."""
     content: dict[str, Any]
     if isinstance(schema, str):
         content = {schema: {"schema": {"type": "string"}}}

@@ -57,7 +57,7 @@ _BACKWARD: Final = b"b"
 class Range:
     """A page of GET /v1/kv: at most `limit` keys of [start, stop). stop: None for no bound.
 
-    slot: that of all keys of all pages, if they share a {tag}.
+    slot: the hash slot of the whole range, if all its keys share a {tag}; otherwise None.
     """
 
     start: bytes
@@ -69,7 +69,7 @@ class Range:
 
     @property
     def empty(self) -> bool:
-        """Whether no key can be in it."""
+        """Whether the range cannot contain any key."""
         return self.stop is not None and self.stop <= self.start
 
     def after(self, last: bytes) -> Range:

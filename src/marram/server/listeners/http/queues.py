@@ -123,7 +123,7 @@ async def _get_queues(api: Api, request: Request) -> Response:
     responses={200: ("Gauges.", "text/plain")},
 )
 async def _get_gauges(api: Api, request: Request) -> Response:
-    # Prometheus asks every node, and follows no redirect.
+    # Let followers answer too, because Prometheus scrapes every node and follows no redirect.
     request.ack_headers = request.ack_headers._replace(is_local=True)
     async with _snapshot(api, request) as snapshot:
         queues = await snapshot.figures(await snapshot.names(None))
@@ -156,7 +156,7 @@ async def _snapshot(api: Api, request: Request) -> AsyncIterator[_Snapshot]:
 
 
 class _Snapshot(Ranges):
-    """A snapshot in a request's session, with which it ends. Its methods raise Refused."""
+    """A snapshot that lasts as long as the request's session. Its methods raise Refused."""
 
     def __init__(self, calls: Calls, call: Call, now_ms: int) -> None:
         self.now_ms = now_ms
@@ -172,7 +172,7 @@ class _Snapshot(Ranges):
         self._id = b"%d" % (await self._ask(b"SNAPSHOT", b"OPEN"))[0]
 
     async def names(self, limit: int | None) -> list[str]:
-        """Return the names of the first queues."""
+        """Return the names of the first `limit` queues; of all queues for None."""
         names: list[str] = []
         start = QUEUES
         while len(names) != limit and (found := await self._scan(start, end_of(QUEUES), 1)):
@@ -182,12 +182,12 @@ class _Snapshot(Ranges):
         return names
 
     async def figures(self, names: list[str]) -> list[Figures]:
-        """Return the figures of those of these queues that have jobs or schedules."""
+        """Return the statistics of the named queues, skipping those without jobs or schedules."""
         found = [await self.read(partial(queue_figures.figures, name=n)) for n in sorted(names)]
         return [each for each in found if each.schedules or any(each.jobs.values())]
 
     async def read(self, look: Callable[[Ranges], T]) -> T:
-        """Return what a function makes of the snapshot."""
+        """Return look(self), fetching the ranges that it reads from the snapshot on demand."""
         self._rows, self._counts = {}, {}
         try:
             return await run_fetching(lambda: look(self))

@@ -59,7 +59,8 @@ _SLICE_REPLIES: Final = 8  # elements of an array that are converted in one slic
 class JsonResponse(Response):
     """A response with `body` as JSON. A LongString in it is encoded while it is sent.
 
-    A long one is sent part by part. A StreamingResponse would read further requests meanwhile.
+    A long body is sent in parts. StreamingResponse is not used, because it would read further
+    requests from the connection meanwhile.
     """
 
     def __init__(

@@ -111,10 +111,10 @@ class Routes:
         responses: 401 and the general error response are added to these.
         writes: it may change data. Cross-site requests are refused, X-Marram-Acks is accepted,
             and the document lists X-Marram-Position for status 200.
-        relays: another server runs the request, and so it is that one that waits for a position.
+        relays: the request is forwarded to another server, which waits for X-Marram-Min-Position.
         is_public: it needs no login, as for health checks.
-        permission: for a route that runs no command, the command that reveals the same. A user
-            needs the right to run that one.
+        permission: for a route that runs no command, a command that reveals the same data. The
+            user's ACL must allow that command.
         lists_ack_headers: the document lists the headers of ack_headers.py. It never does for a
             public route.
         """
@@ -170,7 +170,7 @@ PRECONDITIONS: Final = (
     header_parameter("If-Match", "*: write only if the key exists."),
     header_parameter("If-None-Match", "*: write only if the key does not exist."),
 )
-"""A write that does not declare these is refused if one of them is *."""
+"""The conditional headers. A writing route that does not declare them refuses the value *."""
 
 OK: Final = NamedSchema("Ok", closed_object({"ok": {"const": True}}, "ok"))
 

@@ -38,7 +38,7 @@ routes: Final = Routes()
 _COMMAND_LINE: Final = "POST /v1/command"
 _CONNECT_S: Final = 3.0
 _ANSWER_S: Final = 30.0
-_RELAYED_HEADERS: Final = (b"authorization", b"x-marram-")  # how their names begin
+_RELAYED_HEADERS: Final = (b"authorization", b"x-marram-")  # prefixes of header names
 _RETURNED_HEADERS: Final = (POSITION_HEADER.lower(), "x-marram-primary")
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] (\d{3}) ")
 
@@ -186,7 +186,8 @@ async def _relay(
             raise Refused(500, "outcome_unknown", message) from None
         finally:
             writer.transport.abort()
-        if response.status_code == 401:  # passed on, it would say that the login failed here
+        # Don't pass a 401 on: the client would conclude that its login to this server has failed.
+        if response.status_code == 401:
             message = f"{name} does not accept this login; each shard has its own users"
             raise Refused(403, "forbidden", message)
         return response

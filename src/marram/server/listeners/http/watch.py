@@ -40,7 +40,9 @@ routes: Final = Routes()
 
 _HEADERS: Final = {**SAFE_HEADERS, "X-Accel-Buffering": "no"}  # nginx would buffer the events
 _RETRY_MS: Final = 1000
-_NO_POSITION: Final = "0-1"  # no batch has epoch 0. An empty id would not override `after`
+# An event id from which no log continues, because no batch has epoch 0. An empty id would not work,
+# because the client's `after` parameter would then apply again.
+_NO_POSITION: Final = "0-1"
 
 
 @routes.add(
@@ -75,9 +77,11 @@ async def _get_watch(api: Api, request: Request) -> Response:
         except ValueError as error:
             raise bad_request(str(error)) from None
     stream = _stream(api, request, query, after)
-    first = await anext(stream)  # before the headers are sent, an error can still get its status
+    # Fetch the first piece before sending headers, so that an error can still set the status code.
+    first = await anext(stream)
     if request.method == "HEAD":
-        await stream.aclose()  # nothing would be sent, so a disconnect would never be noticed
+        # Close the feed now. A HEAD response sends no body, so a disconnect would never be noticed.
+        await stream.aclose()
     request.scope[IS_FEED] = True
     return _Events(first, stream)
 
@@ -111,7 +115,8 @@ async def _stream(
         try:
             async for changes in feed:
                 pieces = await in_turns(_text_of(changes, query.encoding, after))
-                if changes.events or changes.position:  # a copy may have yet to begin
+                # An empty reply without a position only means that the copy has not begun yet.
+                if changes.events or changes.position:
                     after = changes.position
                 if not has_begun:
                     pieces.insert(0, b"retry: %d\n\n" % _RETRY_MS)
@@ -125,7 +130,10 @@ async def _stream(
 
 
 def _text_of(changes: Changes, encoding: str, after: str) -> Sliced[list[Piece]]:
-    """after: the position before these changes; "" if there is none, as during a copy."""
+    """Format changes as server-sent events.
+
+    after: the position before these changes; "" if there is none, as during a copy.
+    """
     pieces: list[Piece] = []
     for event in changes.events:
         id_line = f"id: {event.position or _NO_POSITION}\n" if event.position or after else ""
