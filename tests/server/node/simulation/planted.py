@@ -60,8 +60,8 @@ BUGS = {
         "ack-only-durable",
         "a follower calls all that it has applied durable",
         _UPSTREAM,
-        "synced(self._store.positions.durable,",
-        "synced(self._store.last,",
+        "synced(store.positions.durable,",
+        "synced(store.last,",
     ),
     "keeps a diverged log": Bug(
         "log-matching",
@@ -228,8 +228,8 @@ BUGS = {
         "confirm-reads-by-heartbeat",
         "a read is answered together with the earlier one on its connection",
         "server/listeners/connection.py",
-        "if position > committed or heartbeat > confirmed:",
-        "if position > committed:",
+        "if not self._may_send(entry, committed):\n                break",
+        "if entry.position > committed:\n                break",
     ),
     "joining drops the vote": Bug(
         "persist-vote-before-reply",
