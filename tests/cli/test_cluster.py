@@ -88,7 +88,7 @@ def recovers(cli: Cli, folder: Path) -> None:
     for name in ("node1", "node2", "node3"):
         done = cli("cluster", "recover", "--dir", folder / name, "--json")
         if done.code:
-            assert "is no survivor: this node was removed" in done.error
+            assert "cannot be used for a recovery: this node was removed" in done.error
             continue
         position = json.loads(done.out)["position"]
         found[position["epoch"], position["sequence"], name] = folder / name

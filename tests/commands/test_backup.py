@@ -38,7 +38,7 @@ def test_a_backup_is_a_consistent_snapshot_of_the_store(world: World, client: Cl
 
 @pytest.mark.parametrize("name", ["", ".", "..", ".hidden", "a/b", "../up", "x" * 65, "nul\0", "é"])
 def test_a_backups_name_cannot_be_a_path(client: Client, name: str) -> None:
-    assert "a backup's name has" in client.error("BACKUP", name)
+    assert "a backup's name must have" in client.error("BACKUP", name)
 
 
 def test_a_backup_never_overwrites(client: Client) -> None:

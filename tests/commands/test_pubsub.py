@@ -129,8 +129,13 @@ def test_subscriptions_are_bounded(world: World) -> None:
     client = limited.client()
     client("SUBSCRIBE", "a")
     client("PSUBSCRIBE", "p")
-    assert client.error("SUBSCRIBE", "b") == "ERR a connection may have 2 subscriptions"
-    assert client.error("SSUBSCRIBE", "s") == "ERR a connection may have 2 subscriptions"
+    assert (
+        client.error("SUBSCRIBE", "b") == "ERR a connection must not have more than 2 subscriptions"
+    )
+    assert (
+        client.error("SSUBSCRIBE", "s")
+        == "ERR a connection must not have more than 2 subscriptions"
+    )
     client("SUBSCRIBE", "a")
     assert client.session.subscriptions == 2
     client("PUNSUBSCRIBE")

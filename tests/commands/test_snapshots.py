@@ -286,7 +286,9 @@ def test_snapshots_are_bounded_in_number_and_belong_to_their_session() -> None:
     client, other = world.client(), world.client()
     first = opened(client)
     opened(client)
-    assert client.error("SNAPSHOT", "OPEN") == "ERR a connection may have 2 snapshots"
+    assert (
+        client.error("SNAPSHOT", "OPEN") == "ERR a connection must not have more than 2 snapshots"
+    )
     assert other.error("SNAPSHOT", "GET", first, "k") == "ERR no such snapshot"
     client.close()
     assert world.store.engine.pinned == -1

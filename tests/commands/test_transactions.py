@@ -89,7 +89,7 @@ def test_the_queue_is_bounded_in_bytes() -> None:
     client("MULTI")
     assert client("SET", "k", "x" * 300) is QUEUED
     assert client.error("SET", "k", "x" * 500) == (
-        "ERR the queue of a transaction may have 1000 bytes"
+        "ERR the queue of a transaction must not exceed 1000 bytes"
     )
     assert client.error("EXEC").startswith("EXECABORT ")
     client("MULTI")
@@ -349,7 +349,7 @@ def test_with_nobody_watching_the_registry_is_empty(world: World) -> None:
 def test_watched_keys_are_bounded() -> None:
     client = World(settings=Settings(max_watched_keys=3)).client()
     assert client("WATCH", "a", "b", "c") is OK
-    assert client.error("WATCH", "d") == "ERR a connection may watch 3 keys"
+    assert client.error("WATCH", "d") == "ERR a connection must not watch more than 3 keys"
 
 
 KEYS = ["a", "b"]

@@ -198,7 +198,7 @@ def test_loopback_needs_none(host: str) -> None:
 def test_some_listener_and_a_host_are_needed() -> None:
     with pytest.raises(InvalidArgument, match="every listener is off"):
         ServerConfig(resp_port=OFF, http_port=OFF, frame_port=OFF, grpc_port=OFF)
-    with pytest.raises(InvalidArgument, match="host is empty"):
+    with pytest.raises(InvalidArgument, match="host must not be empty"):
         ServerConfig(host="")
 
 

@@ -75,7 +75,7 @@ def test_every_op_answers_as_documented(running: Running) -> None:
         assert stats["server"]["connected_clients"] == 2
         refused = frames.ask(Op.REPLICATE)
         assert refused.status is Status.ERROR
-        assert "has to be the first request" in refused.message
+        assert "must be the first request" in refused.message
         assert frames.ask(Op.PING) == OK
 
 

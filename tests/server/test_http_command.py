@@ -92,7 +92,7 @@ def test_replies_keep_their_types(web: Web) -> None:
         (
             {"commands": [["PING"]], "checks": [{"command": ["DEL", "text"], "reply": 1}]},
             400,
-            "only reads",
+            "must be a read-only command",
         ),
         ({"commands": [["PING"]], "checks": [{"command": ["GET", "text"]}]}, 400, "'reply'"),
         (
@@ -109,7 +109,7 @@ def test_replies_keep_their_types(web: Web) -> None:
                 "checks": [{"command": ["GET", "text"], "reply": "x"}],
             },
             400,
-            "one transaction",
+            "must not end the transaction",
         ),
     ],
 )

@@ -500,7 +500,10 @@ def test_garbage_on_the_frame_port_harms_nobody(servers: Servers) -> None:
         noise = bytes(range(256)) * 40
         assert message_of(ask_raw(primary, noise)).startswith("ERR Protocol error")
         bad = encode_request(Op.REPLICATE, b"", b"marram, but not quite")
-        assert message_of(ask_raw(primary, bad)) == "ERR this is no replica of marram"
+        assert (
+            message_of(ask_raw(primary, bad))
+            == "ERR the sender of this greeting is not a marram server"
+        )
         future = encode_hello(Hello(7, 9, bytes(16), b"r" * 16))
         refused = message_of(ask_raw(primary, encode_request(Op.REPLICATE, b"", future)))
         assert refused.startswith("UNKNOWNVERSION 1 versions 7 to 9")
@@ -535,7 +538,7 @@ def test_replicate_has_to_be_the_first_and_only_request(servers: Servers) -> Non
                     frames.client.send(piece)
                 replies = [frames.reply() for _ in range(2)]
                 assert replies[refused].status is Status.ERROR
-                assert "has to be the first" in replies[refused].message
+                assert "must be the first" in replies[refused].message
                 assert replies[1 - refused].status is Status.OK
                 assert frames.ask(Op.GET, b"kept").payload == b"v", "it goes on"
         assert not primary.call(lambda s: s.node.replication.replica_connections)

@@ -76,7 +76,7 @@ def test_sockets_of_others_are_left_alone_and_unknown_names_refused() -> None:
     with socket.create_server(("127.0.0.1", 0)) as opened:
         environ = handed_over(opened, "resp") | {"LISTEN_PID": "1"}
         assert listeners(posix_env(), environ, opened.fileno()) == {}
-        with pytest.raises(InvalidArgument, match="FileDescriptorName= has to be one of resp"):
+        with pytest.raises(InvalidArgument, match="FileDescriptorName= must be one of resp"):
             listeners(posix_env(), handed_over(opened, "marram.socket"), opened.fileno())
 
 

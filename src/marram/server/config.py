@@ -260,14 +260,16 @@ class ServerConfig:
             if is_url(getattr(self, name)):
                 raise InvalidArgument(f"{name} can't be a URL")
         if not self.dir:
-            raise InvalidArgument("dir is empty")
+            raise InvalidArgument("dir must not be empty")
         if not self.host:
-            raise InvalidArgument("host is empty; write 0.0.0.0 or :: for every address")
+            raise InvalidArgument("host must not be empty; write 0.0.0.0 or :: for every address")
         if self.replica_of not in ("", "none") and "://" not in self.replica_of:
             try:
                 split_address(self.replica_of)
             except InvalidArgument as error:
-                raise InvalidArgument(f"replica_of: {error}, nor none") from None
+                raise InvalidArgument(
+                    f"replica_of: {error}; it must be HOST:PORT, a URL or none"
+                ) from None
         self._check_cluster()
         if bool(self.tls_cert) != bool(self.tls_key):
             raise InvalidArgument("tls_cert and tls_key must be given together")
@@ -275,7 +277,7 @@ class ServerConfig:
             raise InvalidArgument("tls_client_ca and tls_ca need tls_cert and tls_key")
         self._check_backups()
         if self.resp_port == self.http_port == self.frame_port == self.grpc_port == OFF:
-            raise InvalidArgument("every listener is off")
+            raise InvalidArgument("every listener is off, but at least one must have a port")
 
     def _check_backups(self) -> None:
         urls = {"backup_to": self.backup_to, "restore_from": self.restore_from}
@@ -304,7 +306,7 @@ class ServerConfig:
 
     def _check_cluster(self) -> None:
         if self.read_lease_ms * 2 > self.election_timeout_ms:
-            raise InvalidArgument("read_lease_ms is more than half of election_timeout_ms")
+            raise InvalidArgument("read_lease_ms must be at most half of election_timeout_ms")
         if self.group and self.cluster in ("", "new"):
             raise InvalidArgument("--shard new needs --cluster HOST:PORT, a node of another shard")
         if self.group and self.cluster_mode == "disabled":
@@ -318,7 +320,7 @@ class ServerConfig:
             try:
                 split_address(self.cluster)
             except InvalidArgument as error:
-                raise InvalidArgument(f"cluster: {error}, nor new") from None
+                raise InvalidArgument(f"cluster: {error}; it must be HOST:PORT or new") from None
         if self.durability != "sync":
             raise InvalidArgument(
                 "cluster needs durability sync: a node votes by what is on its disk"

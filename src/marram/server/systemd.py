@@ -40,7 +40,7 @@ def listeners(
         name = names[number] if number < len(names) else ""
         if name not in NAMES or name in found:
             raise InvalidArgument(
-                f"a socket from systemd is named {name!r}: FileDescriptorName= has to be one of "
+                f"a socket from systemd is named {name!r}: FileDescriptorName= must be one of "
                 f"{', '.join(NAMES)}, each once"
             )
         found[name] = socket.socket(fileno=first + number)

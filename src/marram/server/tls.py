@@ -204,7 +204,7 @@ def _context(files: Files, protocol: int) -> ssl.SSLContext:
 
 def _no_password() -> str:
     """Refuse an encrypted key. Without this callback, OpenSSL would prompt on the terminal."""
-    raise InvalidArgument("TLS: the key is encrypted; give one that is not")
+    raise InvalidArgument("TLS: the key is encrypted, but it must be stored without a passphrase")
 
 
 def _read(path: str) -> bytes:

@@ -277,7 +277,7 @@ ENDED = {
         "another role",
         "another epoch",
         "no connection",
-        "a second greeting",
+        "a replica must send Hello only once",
         "in state login",
         "in state streaming",
         "while the link is tail",

@@ -115,7 +115,7 @@ def test_a_later_hello_may_be_longer() -> None:
 
 @pytest.mark.parametrize("value", [b"", b"GET / HTTP/1.1\r\n\r\n", encode_hello(HELLO)[:-1]])
 def test_a_malformed_hello_is_refused(value: bytes) -> None:
-    with pytest.raises(ProtocolError, match="no replica"):
+    with pytest.raises(ProtocolError, match="not a marram server"):
         decode_hello(value)
 
 
@@ -365,4 +365,4 @@ def test_a_route_has_64_servers_at_most() -> None:
     decoder = Decoder()
     assert decoder.feed(bytes(data)) == []
     assert decoder.error is not None
-    assert "a route of 65 servers" in decoder.error
+    assert "a route must have at most 64 servers, not 65" in decoder.error

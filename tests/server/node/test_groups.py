@@ -340,7 +340,7 @@ def test_a_node_of_a_cluster_refuses_a_role_from_an_operator(net: Net) -> None:
     net.advance(3000)
     for words in (("NO", "ONE"), ("other", 7381)):
         assert "elect their leader" in client.error("REPLICAOF", *words)
-    assert "it is at a:7379" in client.error("CLUSTER", "HANDOVER")
+    assert "which is at a:7379" in client.error("CLUSTER", "HANDOVER")
 
 
 @pytest.mark.parametrize("text", [b"[]", b'{"epoch": 3}', b'{"epoch": 3, "node": "?", "vote": ""}'])
@@ -356,7 +356,10 @@ def test_a_node_whose_vote_is_damaged_does_not_start(net: Net, text: bytes) -> N
 
 @pytest.mark.parametrize(
     ("given", "why"),
-    [({"options": {"durability": "none"}}, "needs durability sync"), ({"of": "b"}, "leader only")],
+    [
+        ({"options": {"durability": "none"}}, "needs durability sync"),
+        ({"of": "b"}, "must not have --replica-of"),
+    ],
 )
 def test_a_node_does_not_restart_with_options_that_could_lose_committed_writes(
     net: Net, given: dict[str, Any], why: str

@@ -217,7 +217,7 @@ def test_recover_refuses_a_removed_node(net: Net) -> None:
     remove(net, "a")
     for name in "ab":
         net.stop(name)
-    with pytest.raises(InvalidArgument, match=f"no survivor: {REMOVED}"):
+    with pytest.raises(InvalidArgument, match=f"cannot be used for a recovery: {REMOVED}"):
         recover(net.worlds["a"].machine, "/data", is_sure=False)
     recover(net.worlds["b"].machine, "/data", is_sure=True)
     net.world("b", cluster="a", machine=net.worlds["b"].machine)

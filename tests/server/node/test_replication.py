@@ -459,7 +459,7 @@ def test_a_record_that_cannot_be_read_stops_the_start(net: Net) -> None:
     file = world.env.open("/data/role", write=True)
     file.write(b"?", 0)
     file.close()
-    with pytest.raises(Corruption, match="no record of a role"):
+    with pytest.raises(Corruption, match="record of this server's role"):
         world.node.replication.open("")
 
 

@@ -138,8 +138,8 @@ def test_unchanged_gossip_is_not_decoded_again(net: Net, monkeypatch: pytest.Mon
 def test_only_shards_may_send_cluster_give_and_cluster_hear(net: Net) -> None:
     clients = begin(net, "ab")
     other = shard(net, "b").shard_id.hex()
-    assert "only shards" in clients["a"].error("CLUSTER", "GIVE", "0-99", other)
-    assert "only shards" in clients["a"].error("CLUSTER", "HEAR", other, "{}")
+    assert "only another shard" in clients["a"].error("CLUSTER", "GIVE", "0-99", other)
+    assert "only another shard" in clients["a"].error("CLUSTER", "HEAR", other, "{}")
     clients["a"]("ACL", "SETUSER", "default", "-cluster")  # which members do not need
     move(net, clients["b"], "0-99")
     assert len(shard(net, "b").own) == 100

@@ -47,7 +47,9 @@ class Search:
             self._high = self.probes[0] - 1
         else:
             if not 0 <= index < len(self.probes):
-                raise ValueError(f"mark {index} of {len(self.probes)}")
+                raise ValueError(
+                    f"the index of a mark must be below {len(self.probes)}, not {index}"
+                )
             self._agreed = self.probes[index]
             if index + 1 < len(self.probes):
                 self._high = self.probes[index + 1] - 1

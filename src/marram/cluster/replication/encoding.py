@@ -217,7 +217,7 @@ def decode_hello(value: bytes) -> Hello:
     Bytes after the known fields belong to a newer version, and are skipped.
     """
     if len(value) < _HELLO.size or not value.startswith(_MAGIC):
-        raise ProtocolError("this is no replica of marram")
+        raise ProtocolError("the sender of this greeting is not a marram server")
     _, oldest, newest, nonce, run_id = _HELLO.unpack_from(value)
     return Hello(oldest, newest, nonce, run_id)
 
@@ -275,23 +275,23 @@ def _message(
     """
     _, kind, checksum = _FRAME.unpack_from(data, start)
     if (layout := _BY_KIND.get(kind)) is None:
-        raise ValueError("unknown")
+        raise ValueError("this kind of message is unknown")
     at = start + _FRAME.size
     payload_at = at + layout.head.size if layout.has_payload else stop
     if layout.has_payload and payload_at >= stop and not rest:
-        raise ValueError("no payload")
+        raise ValueError("the payload must not be empty")
     head = bytes(data[at:payload_at])
     if crc32(head, crc32(data[start : start + _START.size])) != checksum:
         raise ValueError("the checksum does not match")
     if layout.has_payload:
         numbers, piece = layout.head.unpack(head), data[payload_at:stop]
         if max(numbers) > messages.NUMBER_MAX:
-            raise ValueError(f"the number {max(numbers)}")
+            raise ValueError(f"the number {max(numbers)} must be below 2**63")
         return layout.make(*numbers, b"".join((piece, *rest)) if rest else bytes(piece))
     reader = Reader(head)
     values = {name: field.read(reader) for name, field in layout.fields}
     if reader.left:
-        raise ValueError(f"{reader.left} bytes too many")
+        raise ValueError(f"the message has {reader.left} bytes too many")
     return layout.make(**values)
 
 
@@ -363,7 +363,7 @@ class Decoder:
             self.too_large = True
             self.error = f"a frame of {size} bytes is larger than the limit {self.max_frame_bytes}"
         elif size > _SMALL and len(data) - at > 4 and data[at + 4] not in _LARGE:
-            self.error = f"a frame of {size} bytes and kind {data[at + 4]}"
+            self.error = f"a frame of {size} bytes is too large for its kind {data[at + 4]}"
         return self.error is None
 
     def _keep(self, taken: memoryview) -> None:

@@ -41,7 +41,7 @@ class Reader:
     def take(self, size: int) -> bytes:
         """The next bytes. Raises ValueError if there are fewer."""
         if size > self.left:
-            raise ValueError("cut short")
+            raise ValueError("the message is cut short")
         at = len(self._body) - self.left
         self.left -= size
         return self._body[at : at + size]
@@ -60,7 +60,7 @@ def _number(size: int, *, signed: bool = False) -> Field:
     def read(reader: Reader) -> int:
         number = int.from_bytes(reader.take(size), "little", signed=signed)
         if number > NUMBER_MAX:
-            raise ValueError(f"the number {number}")
+            raise ValueError(f"the number {number} must be below 2**63")
         return number
 
     return Field(lambda number: number.to_bytes(size, "little", signed=signed), read, size)
@@ -81,7 +81,7 @@ def _sized(length: Field, limit: int = NUMBER_MAX) -> Field:
 
     def read(reader: Reader) -> bytes:
         if (size := length.read(reader)) > limit:
-            raise ValueError(f"a text of {size} bytes")
+            raise ValueError(f"a text must be at most {limit} bytes long, not {size}")
         return reader.take(size)
 
     return Field(lambda data: length.write(len(data)) + data, read)
@@ -99,7 +99,7 @@ def one_of(enum: type[IntEnum]) -> Field:
 
 def _read_flag(reader: Reader) -> bool:
     if (number := U8.read(reader)) > 1:
-        raise ValueError("a flag that is neither 0 nor 1")
+        raise ValueError("a flag must be 0 or 1")
     return bool(number)
 
 
@@ -114,7 +114,7 @@ def _write_text(text: str) -> bytes:
 def _read_text(reader: Reader) -> str:
     text: str = SHORT_BYTES.read(reader).decode()
     if not text.isprintable():
-        raise ValueError("a text that cannot be printed")
+        raise ValueError("a text must be printable")
     return text
 
 
@@ -138,7 +138,7 @@ def _read_marks(reader: Reader) -> tuple[Mark, ...]:
     while reader.left and len(marks) < MARKS_MAX:
         marks.append(MARK.read(reader))
     if any(one.sequence >= other.sequence for one, other in pairwise(marks)):
-        raise ValueError("marks do not ascend")
+        raise ValueError("the marks must be in ascending order")
     return tuple(marks)
 
 
@@ -149,7 +149,7 @@ MARKS: Final = Field(lambda marks: b"".join(map(MARK.write, marks)), _read_marks
 def _read_index(reader: Reader) -> int | None:
     index: int = U8.read(reader)
     if MARKS_MAX <= index != _NO_INDEX:
-        raise ValueError("no index of a mark")
+        raise ValueError(f"the index of a mark must be below {MARKS_MAX}, not {index}")
     return None if index == _NO_INDEX else index
 
 
@@ -160,7 +160,7 @@ INDEX: Final = Field(lambda index: U8.write(_NO_INDEX if index is None else inde
 def _read_optional(reader: Reader) -> int | None:
     is_there, number = FLAG.read(reader), U64.read(reader)
     if number and not is_there:
-        raise ValueError("an invalid flag")
+        raise ValueError("an optional number that is flagged as absent must be 0")
     return number if is_there else None
 
 
@@ -174,7 +174,7 @@ def _write_route(route: tuple[bytes, ...]) -> bytes:
 
 def _read_route(reader: Reader) -> tuple[bytes, ...]:
     if (count := U8.read(reader)) > ROUTE_MAX:
-        raise ValueError(f"a route of {count} servers")
+        raise ValueError(f"a route must have at most {ROUTE_MAX} servers, not {count}")
     return tuple(ID.read(reader) for _ in range(count))
 
 

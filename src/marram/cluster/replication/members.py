@@ -101,7 +101,7 @@ class Members:
             raise InvalidArgument("the voters are being changed already")
         changed = self._changed(changes)
         if len(changed.voters ^ self.voters) > 1:
-            raise InvalidArgument("more than one voter changes: that takes two steps")
+            raise InvalidArgument("a change of more than one voter must use a joint consensus")
         return changed
 
     def _changed(self, changes: Iterable[Change]) -> Members:
@@ -116,7 +116,7 @@ class Members:
             if kind is Kind.LEAVING:
                 leaving.add(member)
         if not voters:
-            raise InvalidArgument("no voter would be left")
+            raise InvalidArgument("no voter would be left, and a shard must have at least one")
         return Members(frozenset(voters), self.old, frozenset(learners), frozenset(leaving))
 
 

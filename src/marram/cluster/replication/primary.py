@@ -217,7 +217,7 @@ class ReplicaFeed:
         """Handle the replica's first message. nonce: 16 fresh random bytes."""
         self.heard_ns = now_ns
         if self._handshake.is_challenged or self.phase is Phase.CLOSED:
-            return self._refuse(Code.MALFORMED, "a second greeting")
+            return self._refuse(Code.MALFORMED, "a replica must send Hello only once")
         self.version = min(hello.newest, SYNCS_VERSION)
         if self.version < max(hello.oldest, VERSION):
             return self._refuse(
@@ -607,7 +607,9 @@ class ReplicaFeed:
 
     def _acknowledged(self, ack: Ack, now_ns: int) -> list[Effect]:
         if not self.window.consume(ack.consumed):
-            return self._refuse(Code.MALFORMED, "more was consumed than sent")
+            return self._refuse(
+                Code.MALFORMED, "the replica acknowledged more bytes than were sent"
+            )
         effects: list[Effect] = []
         # The replica acknowledges SnapshotEnd only once it has switched to the snapshot.
         is_switched = ack.consumed == self.window.sent and not self._pending

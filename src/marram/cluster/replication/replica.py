@@ -511,7 +511,7 @@ class Follower:
             text = f"the upstream holds store {message.store_id.hex()}"
             return self._refuse(Code.FOREIGN_STORE, text, now_ns)
         if own.store_id == NO_STORE and message.plan is not Plan.FULL:
-            return self._refuse(Code.MALFORMED, "a tail for an empty store", now_ns)
+            return self._refuse(Code.MALFORMED, "an empty store must get a full sync", now_ns)
         if self._run_id in message.route:
             text = "the upstream follows this server, by a circle of replicas"
             return self._refuse(Code.SELF, text, now_ns)
@@ -591,7 +591,7 @@ class Follower:
             text = f"a batch of epoch {message.epoch} from an upstream of {welcome.epoch}"
             return self._refuse(Code.MALFORMED, text, now_ns)
         if crc32(message.payload, tip.chain) != message.chain:
-            text = f"the history at {message.first + message.count - 1} is another, or damaged"
+            text = f"the history at {message.first + message.count - 1} differs, or is damaged"
             return self._refuse(Code.DIVERGED, text, now_ns)
         overrun = self._take(message)
         if overrun:
@@ -737,6 +737,6 @@ def _rows_of(payload: bytes) -> list[Row]:
     rows: list[Row] = []
     for kind, keyspace, key, value, deadline, type_ in decode(payload, 0, len(payload)):
         if kind != PUT or value is None:
-            raise ValueError(f"a change of kind {kind} among rows")
+            raise ValueError(f"a snapshot's rows must be PUTs, not changes of kind {kind}")
         rows.append((keyspace, key, value, deadline, type_))
     return rows

@@ -47,7 +47,7 @@ def plan(weights: Mapping[bytes, float], present: Sequence[bytes]) -> list[Move]
     if not isfinite(total * len(present)):
         raise InvalidArgument("a weight is too large, or is not a number")
     if total <= 0 or min(weights.values()) < 0:
-        raise InvalidArgument("some shard needs a weight above 0, and none may be below it")
+        raise InvalidArgument("at least one weight must be above 0, and no weight may be negative")
     share = {
         shard_id: len(present) * weight / total for shard_id, weight in weights.items() if weight
     }

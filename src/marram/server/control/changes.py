@@ -75,12 +75,12 @@ def _options(args: Args) -> _Options:
         elif option == b"COUNT":
             count = integer(value)
             if not 0 < count <= MAX_COUNT:
-                raise CommandError(f"ERR COUNT is 1 .. {MAX_COUNT}")
+                raise CommandError(f"ERR COUNT must be between 1 and {MAX_COUNT}")
         elif option == b"BLOCK":
             wait_ms = timeout_of(value)
         elif option == b"MARK":
             if value and not _MARK.fullmatch(value):
-                raise CommandError("ERR MARK takes the third item of a reply, or an empty string")
+                raise CommandError("ERR MARK must be the third item of a reply, or an empty string")
             mark = value.decode()
         else:
             raise CommandError(SYNTAX)

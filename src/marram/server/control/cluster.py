@@ -285,7 +285,7 @@ def _group_in(text: bytes) -> bytes:
     try:
         return bytes.fromhex(text.decode("ascii", "replace"))
     except ValueError:
-        raise CommandError("ERR a shard's id has 32 hex digits") from None
+        raise CommandError("ERR a shard's id must have 32 hex digits") from None
 
 
 def _give(context: Context, args: Args) -> Reply:

@@ -99,7 +99,7 @@ def _waitpos(context: Context, args: Args) -> Answer:
     """WAITPOS epoch-sequence timeout: 1 once this server has the position, 0 on timeout."""
     match = _POSITION.fullmatch(args[1])
     if match is None:
-        raise CommandError("ERR a position is written epoch-sequence, for instance 1-42")
+        raise CommandError("ERR a position must be written epoch-sequence, for instance 1-42")
     epoch, sequence = int(match[1]), int(match[2])
     timeout_ms = timeout_of(args[2])
     if context.in_transaction:

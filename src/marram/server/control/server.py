@@ -99,7 +99,9 @@ def _backup(context: Context, args: Args) -> Answer:
     """BACKUP name: [epoch, sequence number] of the last batch in the backup."""
     name = args[1].decode("ascii", "replace")
     if not _BACKUP_NAME.fullmatch(name):
-        raise CommandError("ERR a backup's name has 1 to 64 letters, digits, '.', '_' and '-'")
+        raise CommandError(
+            "ERR a backup's name must have 1 to 64 letters, digits, '.', '_' and '-'"
+        )
     return context.node.upkeep.backup(name, list)
 
 

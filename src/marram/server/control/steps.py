@@ -90,7 +90,7 @@ def _parse(args: Args) -> tuple[Step, bytes, list[Argument]]:
         raise CommandError("ERR unknown step")
     step, roots = _STEPS[args[2]]
     if roots.fullmatch(args[1]) is None:
-        raise CommandError("ERR the key is not a root for this step")
+        raise CommandError("ERR the key must be the root of this step's queue or lock")
     if len(args) != _FIRST_ARGUMENT + len(step.kinds):
         raise CommandError("ERR wrong number of arguments for this step")
     values = [

@@ -40,7 +40,7 @@ from marram.server.sockets.paced import Paced
 
 TOO_MANY: Final = encode_error("ERR max number of clients reached")
 NOT_FIRST: Final = encode_error(
-    "ERR this has to be the first request of its connection, and nothing may follow it before it "
+    "ERR this must be the first request of its connection, and nothing may follow it before it "
     "is answered"
 )
 _NO_PROOF: Final = encode_error(

@@ -210,11 +210,13 @@ class KeyValues(KVServicer):
 
     def _operations(self, request: messages.BatchRequest) -> Iterator[operations.Operation]:
         if len(request.checks) + len(request.changes) > operations.OPS_MAX:
-            raise bad_request(f"a batch has at most {operations.OPS_MAX} checks and changes")
+            raise bad_request(f"a batch must have at most {operations.OPS_MAX} checks and changes")
         for check in request.checks:
             kind = check.WhichOneof("expected")
             if kind is None:
-                raise bad_request("a check expects a value, or says whether the key exists")
+                raise bad_request(
+                    "a check must give an expected value, or say whether the key exists"
+                )
             is_value = kind == "value"
             yield operations.Check(
                 self._key(check.key), check.value if is_value else None, check.exists
@@ -222,7 +224,7 @@ class KeyValues(KVServicer):
         for change in request.changes:
             kind = change.WhichOneof("change")
             if kind is None:
-                raise bad_request("a change is a put or a delete")
+                raise bad_request("a change must be a put or a delete")
             yield (
                 self._put(change.put)
                 if kind == "put"
@@ -368,7 +370,7 @@ class _Door(aio.ServerInterceptor):  # type: ignore[misc]
                 # Free the message now, or the error's traceback keeps it until a garbage
                 # collection.
                 del request
-                why = f"without a login, a message has at most {_ANONYMOUS_BYTES} bytes"
+                why = f"without a login, a message must have at most {_ANONYMOUS_BYTES} bytes"
                 await context.abort(StatusCode.RESOURCE_EXHAUSTED, why)
             else:
                 yield parse(request)

@@ -324,7 +324,9 @@ class Pipeline(Runner):
 
     def _unknown(self, session: Session, args: list[bytes]) -> Reply:
         if args[0].lower() in _FROM_BROWSERS:
-            _logger.warning("%s speaks HTTP to this port; disconnected", session.address)
+            _logger.warning(
+                "client %s speaks HTTP to the RESP port, and is disconnected", session.address
+            )
             session.close()
             return NO_REPLY
         if (container := self.rows.find(args[0])) is not None:

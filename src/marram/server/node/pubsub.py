@@ -143,7 +143,7 @@ class Channels:
     def _check_room(self, session: Session) -> None:
         limit = self._settings.max_subscriptions
         if session.subscriptions >= limit:
-            raise CommandError(f"ERR a connection may have {limit} subscriptions")
+            raise CommandError(f"ERR a connection must not have more than {limit} subscriptions")
 
     def _check(self) -> None:
         """Assert that the registry agrees with the sessions. Tests call it after every step."""

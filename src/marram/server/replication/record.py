@@ -85,7 +85,7 @@ def read_record(env: Env, directory: str) -> Record:
         return Record()
     upstream, deposed_by = fields.get("upstream"), fields.get("deposed_by")
     if not isinstance(upstream, str) or not isinstance(deposed_by, int):
-        raise Corruption("this is no record of a role", f"{directory}/{ROLE}")
+        raise Corruption("the record of this server's role is malformed", f"{directory}/{ROLE}")
     return Record(upstream, deposed_by)
 
 
@@ -131,7 +131,9 @@ def _read_member(env: Env, directory: str) -> tuple[Ballot | None, bool]:
         )
         return ballot, fields["file"] == identity
     except (KeyError, TypeError, ValueError):
-        raise Corruption("this is no record of a cluster node", f"{directory}/{MEMBER}") from None
+        raise Corruption(
+            "the record of this node's vote is malformed", f"{directory}/{MEMBER}"
+        ) from None
 
 
 def write_ballot(env: Env, directory: str, ballot: Ballot) -> None:
@@ -162,6 +164,6 @@ def _read(env: Env, path: str) -> tuple[dict[str, Any] | None, int]:
             raise ValueError
         return fields, file.identity()
     except ValueError:
-        raise Corruption("this is no record of a role", path) from None
+        raise Corruption("the record of this server's role or vote is malformed", path) from None
     finally:
         file.close()

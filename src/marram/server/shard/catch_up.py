@@ -189,6 +189,8 @@ class CatchUp:
         if taken:
             # Record NO_SHARD as the source, so that change feeds end at this gap in the history.
             shard.write_taken(newest, moves, taken, NO_SHARD, "0-0")
-            _logger.warning("takes %d slots without the changes that were lost", len(taken))
+            _logger.warning(
+                "this shard takes over %d slots, without their lost changes", len(taken)
+            )
         elif (newest, moves) != (shard.slot_map, shard.moves):
             shard.write(newest, moves)

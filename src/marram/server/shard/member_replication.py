@@ -51,7 +51,9 @@ class MemberReplication(Replication):
     def open(self, upstream: str) -> None:
         """Rejoin, join or found the shard. It blocks. Raises Error, OSError."""
         if upstream:
-            raise InvalidArgument("a node of a cluster follows the elected leader only")
+            raise InvalidArgument(
+                "a node of a cluster must not have --replica-of: it follows the elected leader"
+            )
         self.expected.decide()
         self.membership.open()
 

@@ -154,7 +154,9 @@ class Reconfiguration:
 
     def _change(self, members: Members) -> None:
         names = [member.hex()[:8] for member in sorted(members.voters)]
-        _logger.info("voters %s: %s", "change to" if members.old else "are", ", ".join(names))
+        _logger.info(
+            "this shard's voters %s: %s", "change to" if members.old else "are", ", ".join(names)
+        )
         self._write(replace(self._state.roster, members=members))
 
     def _ready(self) -> list[bytes]:

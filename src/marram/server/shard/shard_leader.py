@@ -293,7 +293,7 @@ class ShardLeader:
         if shard.is_idle or not slots <= shard.own | given:
             raise CommandError("ERR this shard does not have all of these slots")
         if shard_id not in shard.slot_map.present:
-            raise CommandError("ERR that shard is not known here yet, or was removed")
+            raise CommandError("ERR the target shard is not known here yet, or was removed")
         if slots & shard.own:
             shard.check_may_give()  # rule keyspaces-need-all-slots
             leaving = shard.moves.leaving.get(shard_id, NO_SLOTS) | (slots & shard.own)
@@ -303,7 +303,7 @@ class ShardLeader:
                 replace(shard.moves, leaving={**shard.moves.leaving, shard_id: leaving}),
                 [put(OWN_KEYSPACE, GIVEN_KEY, shard_id.hex().encode())],
             )
-            _logger.info("gave %d slots to shard %s", len(slots), shard_id.hex()[:8])
+            _logger.info("this shard gave %d slots to shard %s", len(slots), shard_id.hex()[:8])
         node = self._state.replication.node
         node.depend_on(shard.store.last)
         return [str(shard.store.position_at(shard.store.last)).encode(), shard.slot_map.encode()]
@@ -312,7 +312,7 @@ class ShardLeader:
         """Refuse clients: they could give slots to a shard that does not have their keys."""
         node = self._state.replication.node
         if node.session.user is not node.users.member:
-            raise CommandError("ERR only shards ask that of each other: see `marram cluster`")
+            raise CommandError("ERR only another shard may send this command: see `marram cluster`")
 
     def take(self, slots: Slots) -> Reply:
         """Import slots from their owners, in the background. Raises CommandError."""
@@ -370,7 +370,7 @@ class ShardLeader:
             return
         lost = _named(shard.slot_map.present, prefix)
         if not lost or shard.moves.ended_by:
-            raise CommandError("ERR that is not another shard of this cluster")
+            raise CommandError("ERR the id must name exactly one other shard of this cluster")
         if self.vetting.is_heard(lost):
             raise CommandError(f"TRYAGAIN shard {lost.hex()[:8]} has just answered this one")
         roster = self._state.roster

@@ -136,7 +136,11 @@ class SlotImporter:
             self._copied_bytes, self._is_measuring = 0, False
             now_ns = shard.now_ns()
             self._throttle = Throttle(shard.sync_rate, now_ns)
-            _logger.info("imports %d slots from shard %s", len(arrival.slots), arrival.source.hex())
+            _logger.info(
+                "this shard imports %d slots from shard %s",
+                len(arrival.slots),
+                arrival.source.hex(),
+            )
             self._fetch(arrival)
 
     def _recorded(self, arrival: Arrival) -> bytes | None:
@@ -350,12 +354,16 @@ class SlotImporter:
             self._retry_later(arrival, str(error))
             return
         self.forget_size()
-        _logger.info("imported %d slots, with %d changes", len(arrival.slots), self.rows)
+        _logger.info(
+            "this shard has imported %d slots, with %d changes", len(arrival.slots), self.rows
+        )
         self._on_taken()
 
     def _retry_later(self, arrival: Arrival, why: str) -> None:
         """A step failed: a little later, resume from what is recorded in the log."""
-        _logger.info("slots from shard %s: %s", arrival.source.hex()[:8], why)
+        _logger.info(
+            "the import of slots from shard %s will be retried: %s", arrival.source.hex()[:8], why
+        )
         self._shard.trouble, self._failed_at = why, self.rows
         self._shard.later(_RETRY_S, lambda: self._retry(arrival))
 

@@ -76,7 +76,7 @@ def remarks_in(text: bytes) -> Remarks:
     try:
         candidates = tuple((str(each), str(at)) for each, at in found.get("candidates", ()))
     except TypeError as error:
-        raise ValueError(f"these are not candidates: {error}") from None
+        raise ValueError(f"the candidates in a shard's gossip are malformed: {error}") from None
     return Remarks(bool(found.get("tentative")), str(found.get("objection", "")), candidates)
 
 
@@ -266,4 +266,8 @@ class Vetting:
         moves = self._shard.moves
         if moves.is_tentative and not moves.ended_by:
             self._shard.write(moves=replace(moves, ended_by=alive))
-            _logger.error("shard %s is not lost, so this one serves nothing", alive.hex()[:8])
+            _logger.error(
+                "this recovered shard refuses all requests: shard %s, which it was to replace, "
+                "is still running",
+                alive.hex()[:8],
+            )

@@ -40,7 +40,7 @@ class Access:
         if not given and request.scope["http_version"] == "1.0":
             return  # no browser speaks HTTP/1.0
         if len(given) != 1 or (name := _name_in(given[0])) is None:
-            raise bad_request("a request names its host in one Host header")
+            raise bad_request("a request must name its host in one Host header")
         if not (self._any_host or name in self._hosts or name.endswith(".localhost")):
             raise Refused(
                 421, "wrong_host", "this server does not answer to that Host; see --allowed-hosts"

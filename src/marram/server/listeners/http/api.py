@@ -178,5 +178,5 @@ async def _read_all(request: Request, max_bytes: int) -> deque[bytes]:
 
 
 def _too_large(max_bytes: int) -> Refused:
-    message = f"a body has at most {max_bytes} bytes; see --http-max-body-bytes"
+    message = f"a body must have at most {max_bytes} bytes; see --http-max-body-bytes"
     return Refused(413, "body_too_large", message, headers={"Connection": "close"})

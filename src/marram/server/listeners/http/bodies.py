@@ -59,7 +59,9 @@ def read_batch(body: Document, limits: Limits) -> Sliced[list[Operation]]:
         raise bad_request("'ops' must be an array of operations")
     if len(ops) > limits.max_ops:
         raise Refused(
-            413, "too_many_ops", f"a batch has at most {limits.max_ops} operations, not {len(ops)}"
+            413,
+            "too_many_ops",
+            f"a batch must have at most {limits.max_ops} operations, not {len(ops)}",
         )
     operations = []
     for at, op in enumerate(ops):
@@ -104,7 +106,7 @@ def read_commands(body: Document, limits: Limits) -> Sliced[Commands]:
     if not isinstance(given, list) or not isinstance(checks, list):
         raise bad_request("'commands' and 'checks' must be arrays")
     if len(given) + len(checks) > limits.max_ops:
-        raise Refused(413, "too_many_ops", f"a request has at most {limits.max_ops} commands")
+        raise Refused(413, "too_many_ops", f"a request must have at most {limits.max_ops} commands")
     expected = []
     for at, check in enumerate(checks):
         where = f"checks[{at}]"

@@ -111,10 +111,12 @@ async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Reply]:
     reads = [check.command for check in body.checks]
     for at, args in enumerate(reads):
         if not calls.is_read_only(args):
-            raise bad_request(f"checks[{at}]: a check is a command that only reads")
+            raise bad_request(f"checks[{at}]: a check must be a read-only command")
     for at, args in enumerate(body.commands):
         if args[0].lower() in _ENDS_TRANSACTION:
-            raise bad_request(f"commands[{at}]: with 'checks' the commands are one transaction")
+            raise bad_request(
+                f"commands[{at}]: with 'checks', a command must not end the transaction"
+            )
     keys = list(dict.fromkeys(key for args in reads for key in calls.keys_of(args)))
     watched, *found = await call.execute([b"WATCH", *keys] if keys else [b"PING"], *reads)
     calls.raise_for(watched)

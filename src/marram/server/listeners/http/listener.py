@@ -75,7 +75,7 @@ _TOO_LATE: Final = (408, "timeout", "the request did not arrive in time")
 _TOO_LARGE: Final = (
     431,
     "headers_too_large",
-    f"a request has at most {MAX_HEADERS} headers and {MAX_HEADER_BYTES} bytes of them",
+    f"a request must have at most {MAX_HEADERS} headers and {MAX_HEADER_BYTES} bytes of them",
 )
 
 
@@ -225,7 +225,7 @@ class _Connection(HttpToolsProtocol):
         # The URL does not count towards the header limit, because it has its own limit.
         self._head_bytes -= len(url)
         if len(self.url) > self.max_url_bytes:
-            self._refuse(414, "url_too_long", f"a URL has at most {self.max_url_bytes} bytes")
+            self._refuse(414, "url_too_long", f"a URL must have at most {self.max_url_bytes} bytes")
 
     def on_header(self, name: bytes, value: bytes) -> None:
         """A header (or a trailer, which counts as one)."""

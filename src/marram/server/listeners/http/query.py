@@ -129,7 +129,7 @@ def read_key(request: Request, limits: Limits) -> bytes:
     path: bytes = request.scope["raw_path"]
     segment = path[len(KV_PREFIX) :]
     if b"/" in segment:
-        raise bad_request("a key is one path segment; write / in a key as %2F")
+        raise bad_request("a key must be one path segment; write / in a key as %2F")
     try:
         return check_key(_decode(segment), limits.max_key_bytes)
     except InvalidArgument as error:
@@ -180,7 +180,9 @@ def read_range(request: Request) -> Range:
 
 def _decode(raw: bytes) -> bytes:
     if _BAD_ESCAPE.search(raw):
-        raise bad_request("a % in a URL is followed by two hexadecimal digits; write %25 for %")
+        raise bad_request(
+            "a % in a URL must be followed by two hexadecimal digits; write %25 for %"
+        )
     return unquote_to_bytes(raw)
 
 

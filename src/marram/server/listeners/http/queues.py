@@ -140,7 +140,7 @@ def _read_choice(request: Request) -> tuple[str | None, str | None]:
     if name == "":
         raise bad_request("'name' must not be empty")
     if state is not None and (name is None or state not in STATES):
-        raise bad_request(f"'state' needs 'name', and is one of {', '.join(STATES)}")
+        raise bad_request(f"'state' needs 'name', and must be one of {', '.join(STATES)}")
     return name, state
 
 

@@ -207,7 +207,7 @@ async def _read_response(reader: asyncio.StreamReader) -> Response:
     head = await reader.readuntil(b"\r\n\r\n")
     status = _STATUS_LINE.match(head)
     if status is None:
-        raise ValueError("not HTTP")
+        raise ValueError("the other node's response is not HTTP")
     lines = [line.partition(": ") for line in head.decode("latin-1").split("\r\n")]
     headers = {name.lower(): value for name, _, value in lines}
     body = await reader.readexactly(int(headers.get("content-length", "")))

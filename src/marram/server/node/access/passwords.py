@@ -42,7 +42,7 @@ class Password:
 
     def __init__(self, password: bytes, random: bytes) -> None:
         if len(random) != RANDOM_BYTES:
-            raise InvalidArgument(f"a password is kept with {RANDOM_BYTES} random bytes")
+            raise InvalidArgument(f"a password's salt must be {RANDOM_BYTES} bytes long")
         self.digest: str = digest_of(password)
         self.parameters: bytes = _COSTS + b"$" + base64.b64encode(random)
         self.secret: bytes = _scrypt(password, random)
@@ -63,7 +63,7 @@ def derive_secret(password: bytes, parameters: bytes) -> bytes:
     except ValueError:
         salt = b""
     if costs != _COSTS or len(salt) != _SALT_BYTES:
-        raise InvalidArgument("these are no parameters of a secret of ours")
+        raise InvalidArgument("the other server must use the same scrypt parameters as this one")
     return _scrypt(password, salt)
 
 

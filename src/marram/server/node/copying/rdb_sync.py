@@ -117,7 +117,9 @@ class _Transfer:
         if piece is None:
             self._push(self._mark)
         else:
-            _logger.error("a copy for %s ended early: %s", self._session.address, piece)
+            _logger.error(
+                "the RDB file for client %s ended early: %s", self._session.address, piece
+            )
         self._end()
 
     def _encode_next(self) -> None:

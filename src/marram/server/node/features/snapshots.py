@@ -39,7 +39,7 @@ class Snapshots:
             raise CommandError("TRYAGAIN the server is stopping")
         limit = self._settings.max_snapshots
         if len(session.snapshots) >= limit:
-            raise CommandError(f"ERR a connection may have {limit} snapshots")
+            raise CommandError(f"ERR a connection must not have more than {limit} snapshots")
         if locks and self._clients.lock_holder is not None:
             raise CommandError("ERR this connection has the write lock already")
         pin = self._store.snapshot()

@@ -236,7 +236,9 @@ class Users:
         with suppress(RuleError):
             if len(lines) == 1 and str(read_user(lines[0], self._find)) == lines[0]:
                 return
-        raise CommandError("ERR Error in ACL SETUSER: a rule has blanks or brackets in odd places")
+        raise CommandError(
+            "ERR Error in ACL SETUSER: a rule must not have stray blanks or brackets"
+        )
 
     def remove(self, names: Sequence[str]) -> int:
         """Remove users and close their sessions; return how many existed. Raises CommandError."""
@@ -409,7 +411,7 @@ class Users:
                 continue
             user = self._read(line, f"{self._path}:{number}: ")
             if user.name in found:
-                raise InvalidArgument(f"{self._path}:{number}: this user is there twice")
+                raise InvalidArgument(f"{self._path}:{number}: a user must be defined only once")
             found[user.name] = user
         return found
 

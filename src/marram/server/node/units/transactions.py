@@ -58,7 +58,7 @@ class Transactions:
         limit = self._node.settings.max_queue_bytes
         if session.queue_bytes + size > limit:
             session.queue_refused = True
-            return ErrorReply(f"ERR the queue of a transaction may have {limit} bytes")
+            return ErrorReply(f"ERR the queue of a transaction must not exceed {limit} bytes")
         queue.append((row, args))
         session.queue_bytes += size
         return QUEUED
@@ -82,7 +82,7 @@ class Transactions:
             raise CommandError("ERR WATCH inside MULTI is not allowed")
         limit = self._node.settings.max_watched_keys
         if len(session.watched) + len(keys) > limit:
-            raise CommandError(f"ERR a connection may watch {limit} keys")
+            raise CommandError(f"ERR a connection must not watch more than {limit} keys")
         space = self._store.engine.spaces[session.keyspace]
         for key in keys:
             self.watches.add(session, session.keyspace, key, space, self._node.now_ms)
