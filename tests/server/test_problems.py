@@ -34,7 +34,7 @@ from tests.cli.running import Cli
 from tests.depth import drawn
 from tests.repo.test_documents import ROOT
 from tests.server.node.harness import PENDING, Client, World
-from tests.server.node.replicas import Net
+from tests.server.node.replicas import Net, port_of
 from tests.server.node.test_health import fill, leader, make_room, membership
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault
@@ -438,8 +438,43 @@ def test_the_log_says_why_an_election_began(shard: Shard, make: Any, why: str) -
     shard.begin()
     make(shard)
     shard.advance(3000)
-    began = next(line for line in shard.log if line.startswith("begins an election for epoch"))
+    began = next(line for line in shard.log if "begins an election for epoch" in line)
     assert why.format(a=shard.id_of("a")) in began
+
+
+def has_logged(shard: Shard, start: str) -> bool:
+    return any(line.startswith(start) for line in shard.log)
+
+
+def test_a_node_logs_each_new_role_with_its_name_and_the_epoch(shard: Shard) -> None:
+    shard.begin()
+    a, b, c = (f"node {shard.id_of(name)} at {name}:7379" for name in "abc")
+    epoch = membership(shard, "a").epoch + 1
+    shard.ask("a", "CLUSTER", "HANDOVER", shard.id_of("b"))
+    shard.advance(1000)
+    leaderless = f"and is a follower without a leader in epoch {epoch}"
+    assert has_logged(shard, f"{b} is a candidate, and begins an election for epoch {epoch}")
+    assert has_logged(shard, f"{a} leads no longer, {leaderless}")
+    assert has_logged(shard, f"{c} lost its leader, {leaderless}")
+    assert has_logged(shard, f"{b} leads in epoch {epoch}")
+    assert has_logged(shard, f"{a} follows {b} in epoch {epoch}")
+
+
+def test_a_server_without_a_cluster_logs_each_new_role_too(shard: Shard) -> None:
+    worlds, port = {"a": shard.world("a"), "b": shard.world("b", of="a")}, port_of("a")
+    a, b = (
+        f"server {world.node.replication.node_id.hex()[:8]} at {name}:7379"
+        for name, world in worlds.items()
+    )
+    shard.ask("a", "SET", "k", "v")
+    shard.advance(1000)
+    assert has_logged(shard, f"{b} is a replica in epoch 1, and follows a:{port}")
+    shard.ask("b", "REPLICAOF", "NO", "ONE")
+    assert has_logged(shard, f"{b} is promoted, and is the primary in epoch 2")
+    shard.ask("b", "REPLICAOF", "a", str(port))
+    shard.advance(1000)
+    assert has_logged(shard, f"{b} is a replica in epoch 2, and follows a:{port}")
+    assert has_logged(shard, f"{a} is deposed as the primary of epoch 1, because a replica knows")
 
 
 def test_a_server_without_a_cluster_names_its_problems_too(shard: Shard, cli: Cli) -> None:

@@ -53,15 +53,26 @@ class ElectionLog:
             now_ms = self._node.env.wall_ms()
             self.leaderships.append(Leadership(now_ms, epoch, leader))
 
-    def lost_leader(self, cause: Cause) -> None:
+    def lost_leader(self, epoch: int, cause: Cause) -> None:
         """Log why this node has lost its leader, or its own leadership."""
         self._why = self._in_words(cause)
         is_own = self._leader == self._node_id
-        _logger.warning("%s: %s", "leads no longer" if is_own else "lost its leader", self._why)
+        _logger.warning(
+            "%s %s, and is a follower without a leader in epoch %d: %s",
+            self._name_of(self._node_id),
+            "leads no longer" if is_own else "lost its leader",
+            epoch,
+            self._why,
+        )
 
     def campaigns(self, epoch: int) -> None:
         """Log that this node has become a candidate."""
-        _logger.info("begins an election for epoch %d: %s", epoch, self._why)
+        _logger.info(
+            "%s is a candidate, and begins an election for epoch %d: %s",
+            self._name_of(self._node_id),
+            epoch,
+            self._why,
+        )
 
     def _in_words(self, cause: Cause) -> str:
         if isinstance(cause, str):
