@@ -49,5 +49,5 @@ def test_one_place_takes_one_question() -> None:
 @pytest.mark.parametrize("index", [-1, 5, 255])
 def test_an_index_of_no_probe_is_refused(index: int) -> None:
     search = Search(0, 4)
-    with pytest.raises(ValueError, match="of 5"):
+    with pytest.raises(ValueError, match=f"must be 0 to 4, not {index}"):
         search.answer(index)

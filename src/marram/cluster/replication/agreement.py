@@ -48,7 +48,7 @@ class Search:
         else:
             if not 0 <= index < len(self.probes):
                 raise ValueError(
-                    f"the index of a mark must be below {len(self.probes)}, not {index}"
+                    f"the index of a mark must be 0 to {len(self.probes) - 1}, not {index}"
                 )
             self._agreed = self.probes[index]
             if index + 1 < len(self.probes):
