@@ -312,7 +312,10 @@ class Problems:
             return Problem("flush_failed", f"has no room for writes: {why}", _MAKE_ROOM)
         if self._memory.spare_bytes < 4 * _WRITE_BYTES:
             limit = f"its control group's limit of {self._memory.limit_bytes} bytes"
-            advice = "Delete keys, or raise that limit: writes then resume without a restart"
+            advice = (
+                "Delete keys, or raise that limit: writes then resume without a restart. A cache's "
+                "max_bytes should be at most half of the limit"
+            )
             return Problem("out_of_memory", f"has no memory for writes: it is near {limit}", advice)
         if not store.read_only and _is_at_limit(store):
             return Problem(
