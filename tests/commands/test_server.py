@@ -466,7 +466,7 @@ def test_waitaof_waits_for_the_disk(durability: str) -> None:
     assert world.store.group_commit.log.synced == world.store.group_commit.log.end
     assert client("WAITAOF", "1", "1", "50") is PENDING
     world.advance(60)
-    assert client.result() == [int(durability == "sync"), 0]
+    assert client.result() == [1, 0]
     assert client.error("WAITAOF", "2", "0", "0") == "ERR value is out of range"
 
 

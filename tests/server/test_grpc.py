@@ -125,7 +125,10 @@ def test_a_scan_shows_a_consistent_snapshot_in_either_order(kv: KVStub) -> None:
         (lambda kv: kv.Put(PutRequest(key=b"k" * 70_000)), "max_key_bytes is 65536"),
         (lambda kv: kv.Get(GetRequest(key=b"k", at_least="7")), "epoch-sequence"),
         (lambda kv: kv.Batch(BatchRequest(changes=[Change()])), "a put or a delete"),
-        (lambda kv: kv.Batch(BatchRequest(checks=[Check(key=b"k")])), "a check expects"),
+        (
+            lambda kv: kv.Batch(BatchRequest(checks=[Check(key=b"k")])),
+            "a check must give an expected value",
+        ),
         (lambda kv: kv.Get(GetRequest(key=b"k"), metadata=[("x-marram-acks", "1")]), "for writes"),
         (lambda kv: next(kv.Watch(WatchRequest(after="7"))), "epoch-sequence"),
     ],

@@ -272,7 +272,7 @@ def test_an_error_in_the_file_names_the_word_and_quotes_no_password(tmp_path: Pa
             ("user w on (~* >hunter2)", "1: word 4: Syntax"),
             ("user w <hunter2", "1: word 3: The password"),
             ("user w #hunter2", "1: word 3: The password hash"),
-            ("user >hunter2\nuser >hunter2", "2: this user"),
+            ("user >hunter2\nuser >hunter2", "2: a user must be defined only once"),
             ("hunter2", "1: line should"),
         ):
             path.write_text(line)
