@@ -704,8 +704,8 @@ def test_an_unreachable_server_is_reported_in_one_line(cli, tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["localhost:6379"], "starts with redis://"),
-        (["http://localhost"], "starts with redis://"),
+        (["localhost:6379"], "must start with redis://"),
+        (["http://localhost"], "must start with redis://"),
         (["redis://h:port"], "the URL is not"),
         (["redis://:hush@pass@h:1/2/3"], "write @ : / ? # in a password as %40"),
         (["redis://:hush#x@h"], "the URL is not"),

@@ -287,7 +287,7 @@ def test_bad_arguments_are_refused_and_changes_nothing(cache: Cache) -> None:
         (lambda: cache.set("k", 1, expire="soon"), "expire must be"),
         (lambda: cache.set("k", 1, expire=float("nan")), "expire must be"),
         (lambda: cache.push(1, side="left"), "side must be"),
-        (lambda: cache.push(1, prefix="p" * 600), "prefix may have"),
+        (lambda: cache.push(1, prefix="p" * 600), "prefix must have at most"),
         (lambda: cache.reset("eviction_policy", "lru"), "must be one of"),
         (lambda: cache.reset("size_limit", "1gb"), "must be a number"),
         (lambda: cache.push(1, prefix=5), "prefix must be"),

@@ -128,6 +128,6 @@ def test_a_snapshot_that_stays_open_does_not_hold_an_upgrade_up(tmp_path, monkey
         monkeypatch.setattr(connect, "__version__", "99.0.0")
         monkeypatch.setattr(connect, "SNAPSHOTS_S", 0.05)
         shared(tmp_path / "data").close()
-        assert "open snapshots or transactions, which fail" in caplog.text
+        assert "open snapshots or transactions; they will fail" in caplog.text
         with pytest.raises(marram.ConnectionLost):
             snapshot.get(b"k")

@@ -34,7 +34,11 @@ def commands(running):
 
 
 def parked(running):
-    return running.call(lambda server: sum(map(len, server.node.waiting.by_key.values())))
+    def count(server):
+        by_key = server.node.waiting.by_key
+        return sum(len(queue) for queues in by_key.values() for queue in queues.values())
+
+    return running.call(count)
 
 
 def test_a_job_takes_three_commands_and_a_free_lock_two(running):
