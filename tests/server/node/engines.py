@@ -34,6 +34,9 @@ MEMORY_ALONE = {
     "test_a_leader_that_lost_what_it_sent_does_not_lead_in_that_epoch_again",
     "test_a_follower_that_reconnects_keeps_what_the_leader_has_not_synced_yet",
     "test_a_new_leader_does_not_send_the_time_of_its_start",
+    "test_a_former_primary_syncs_the_writes_that_it_logs_in_with",
+    "test_waitaof_counts_only_the_disks_that_have_the_write",
+    "test_a_replica_syncs_between_its_ticks_only_if_something_may_wait",
     # Look at the files of the memory engine; test_compact.py looks at those of lsm.
     "test_verify_reports_what_it_read",
     "test_verify_finds_damage_under_a_running_store",
