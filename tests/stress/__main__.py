@@ -17,7 +17,7 @@ from pathlib import Path
 from marram.lab.prove.machine import Machine, build_shim
 from tests.stress.plan import Plan, draw
 from tests.stress.processes import PATIENCE_S
-from tests.stress.seeds import OF_CI
+from tests.stress.seeds import OF_CI, OF_FAULTS
 
 _MEMORY = "/dev/shm"
 _ALARMS = re.compile(
@@ -27,11 +27,12 @@ _ALARMS = re.compile(
 
 
 def parse_seeds(words: list[str]) -> list[int]:
-    """The seeds that words such as "7", "1-100", "3,5" and "ci" name."""
+    """The seeds that words such as "7", "1-100", "3,5", "ci" and "faults" name."""
+    named = {"ci": OF_CI, "faults": OF_FAULTS}
     seeds: list[int] = []
     for word in " ".join(words).replace(",", " ").split():
         first, _, last = word.partition("-")
-        seeds += OF_CI if word == "ci" else range(int(first), int(last or first) + 1)
+        seeds += named.get(word) or range(int(first), int(last or first) + 1)
     return seeds
 
 

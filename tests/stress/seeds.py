@@ -64,5 +64,8 @@ _COVERING = (
 )
 """Each draws a feature, or a feature on a system, that no other seed of CI does."""
 
-OF_CI = tuple(sorted({*OF_FAULTS, *_COVERING}))
+_LONGEST = {1, 297, 30421, 43905, 80232}
+"""These take a quarter of the time, so they run only before a release: `SEEDS=faults`."""
+
+OF_CI = tuple(sorted({*OF_FAULTS, *_COVERING} - _LONGEST))
 """Together they draw every feature, which test_stress.py checks."""
