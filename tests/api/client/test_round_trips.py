@@ -41,6 +41,8 @@ def test_a_contended_lock_takes_three(server, commands):
 
     url = url_of(server)
     with marram.connect(url) as db, marram.connect(url) as other, ThreadPoolExecutor() as threads:
+        # Use the name once, because the release of a new name begins a sweep at random.
+        contend()
         with other.lock("x", ttl=600):
             commands()
             waiter = threads.submit(contend)
