@@ -15,8 +15,8 @@ LOCK := tests/constraints.txt
 
 SUITES := test test-slow test-adapters test-benchmarks test-bucket test-console test-deploy test-hosts \
 	test-interpreted test-macos test-network test-sanitized test-upgrade test-wear test-windows \
-	test-oldest stress coverage
-.PHONY: $(SUITES) demo serve lint lock install tools windows build check-c bench peers wheels pages pictures docs clean
+	test-oldest test-soak stress coverage
+.PHONY: $(SUITES) demo serve lint lock install tools windows build check-c bench peers qualify wheels pages pictures docs clean
 .DEFAULT_GOAL := install
 
 install: build $(VENV)/.has-test
@@ -83,7 +83,7 @@ SPREAD := -n $(shell expr $$(nproc 2>/dev/null || echo 2) + 1) --dist worksteal
 PYTEST := -m pytest --durations=10
 
 # The folders that have a target of their own. WITHOUT: more to leave out, such as "crash server/node".
-APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console deploy hosts network upgrade wear $(WITHOUT))
+APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console deploy hosts network soak upgrade wear $(WITHOUT))
 
 # The quick tests (tests/quick.py); with ARGS, all that these select. It compiles nothing, and runs the
 # compiled modules only if they are built and current.
@@ -210,6 +210,10 @@ test-upgrade: install
 test-wear: install
 	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) -n 2 $(or $(ARGS),tests/wear)
 
+# An hour of light use in real time. It needs what test-network needs.
+test-soak: install
+	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) -n 2 -rPfEs $(or $(ARGS),tests/soak)
+
 # Backups against SeaweedFS: docs/backups.md done literally, and KILLS=200 kills. It takes 20 minutes.
 test-bucket: install $(VENV)/seaweedfs/bin/weed
 	WEED=$${WEED-$(abspath $(VENV))/seaweedfs/bin/weed} $(BIN)/python $(PYTEST) -s $(or $(ARGS),tests/bucket)
@@ -298,6 +302,10 @@ $(VENV)/valkey-server/bin/valkey-server $(VENV)/kvrocks/bin/kvrocks $(VENV)/gcc/
 	done; \
 	echo '$(@F) is left out: conda-forge has it, which needs micromamba, mamba or conda' >&2
 
+# The campaign that the source of a release must pass, in about six hours. It resumes where it stopped.
+qualify:
+	@$(PYTHON) -m tools.qualify $(ARGS)
+
 # The sdist and the wheels in dist/, each wheel tried. TARGETS: only these; see tools/wheels.py.
 wheels: $(VENV)/.has-wheels
 	$(BIN)/python tools/wheels.py $(TARGETS)
@@ -305,7 +313,7 @@ wheels: $(VENV)/.has-wheels
 # Rewrites what is generated in README.md and docs/. Without the variable, the same tests check it.
 pages: $(VENV)/.has-test
 	MARRAM_WRITE_DOCS=1 $(BIN)/python -m pytest tests/repo/test_documents.py tests/repo/test_figures.py \
-	    tests/server/test_metrics.py
+	    tests/repo/test_qualify.py tests/server/test_metrics.py
 
 # Takes the pictures of the web console in docs/pictures, with Chromium.
 pictures: $(VENV)/.has-page-tests

@@ -61,6 +61,7 @@ def main(
         passed = [_passes(engine, data, names) for _, engine in product(range(runs), engines)]
     if not all(passed):
         raise click.ClickException(f"{passed.count(False)} of {len(passed)} runs have failed")
+    click.echo(f"{len(passed) * len(names)} events have passed")
 
 
 def _passes(engine: str, data: Data, names: list[str]) -> bool:

@@ -29,6 +29,12 @@ def drawn(ways: Sequence[T], name: str) -> list[T]:
     return list(ways) if DEPTH >= 1 else [ways[(crc32(name.encode()) + SEED) % len(ways)]]
 
 
+def seeds_in(text: str) -> list[int]:
+    """The seeds that a text such as "7", "1-100" or "3,5-9" names."""
+    ranges = (part.partition("-") for part in text.split(","))
+    return [seed for first, _, last in ranges for seed in range(int(first), int(last or first) + 1)]
+
+
 def deep(usual: int) -> int:
     """How many there are at this depth, of what are `usual` many."""
     return max(1, round(usual * DEPTH))

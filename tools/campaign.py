@@ -4,7 +4,8 @@
     python tools/campaign.py FOLDER               # print the ledger's totals
 
 FOLDER/ledger.jsonl has a line for each run that has ended. A run that is interrupted, by Ctrl-C or
-SIGTERM, leaves no line. The data of runs that pass is deleted; histories and traces stay.
+SIGTERM, leaves no line. The data of runs that pass is deleted; histories and traces stay. The
+exit code is 1 if any run has a finding.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ def campaign(options: argparse.Namespace) -> None:
     """Keep `jobs` runs going, until the hours are reached or the time is up."""
     deadline = time.monotonic() + 60 * options.minutes
     ledger = read_ledger(options.folder)
-    seed = max((run["plan"]["seed"] for run in ledger), default=0)
+    seed = max((run["plan"]["seed"] for run in ledger), default=options.seed - 1)
     done_s = sum(run["seconds"] for run in ledger)
     running: dict[int, subprocess.Popen[bytes]] = {}
     try:
@@ -122,6 +123,8 @@ def print_totals(ledger: list[Json]) -> None:
         print(f"{name:13}" + "".join(f"{counts[column]:13,}" for column in columns))
     print(f"hours: {sum(run['seconds'] for run in ledger) / 3600:.2f}")
     print(f"faults: {dict(faults.most_common())}")
+    operations = sum(sum(run.get("operations", {}).values()) for run in ledger)
+    print(f"{faults.total()} faults, {operations} operations")
     shapes = {shape for run in ledger for shape in run.get("shapes", ())}
     print(f"The replays took {steps.total():,} steps. {describe_coverage(shapes)}")
     for run in ledger:
@@ -137,6 +140,7 @@ def main() -> None:
     parser.add_argument("folder", type=Path)
     parser.add_argument("--hours", type=float, default=0, help="of runs, in all")
     parser.add_argument("--minutes", type=float, default=24 * 60, help="stop after this time")
+    parser.add_argument("--seed", type=int, default=1, help="of the first run")
     parser.add_argument("--jobs", type=int, default=2, help="runs at a time")
     for name, default in (("seconds", 300), ("rate", 200), ("calm", 2)):
         parser.add_argument(f"--{name}", type=int, default=default, help="for `marram prove`")
@@ -145,7 +149,9 @@ def main() -> None:
     if options.hours:
         options.folder.mkdir(parents=True, exist_ok=True)
         campaign(options)
-    print_totals(read_ledger(options.folder))
+    ledger = read_ledger(options.folder)
+    print_totals(ledger)
+    sys.exit(any(run["findings"] for run in ledger))
 
 
 if __name__ == "__main__":

@@ -223,6 +223,7 @@ def test_no_write_is_lost_and_the_history_is_linearizable(net, system, is_mixed)
     assert has_stopped and workload.read_all(RECOVERY_S)
     history = workload.history
     print(dict(run.counts), dict(Counter(operation.outcome for operation in history)))
+    print(f"{run.counts.total() - run.counts['slot move']} faults, {len(history)} operations")
     assert not [*workload.errors, *violations(history), *anomalies(history)]
     with marram.connect(run.url, timeout=30) as db:
         assert list(db.get_many(list(BALLAST))) == list(BALLAST.values())

@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from marram.lab.prove.machine import Machine, build_shim
+from tests.depth import seeds_in
 from tests.stress.plan import Plan, draw
 from tests.stress.processes import PATIENCE_S
 from tests.stress.seeds import OF_CI, OF_FAULTS
@@ -31,8 +32,7 @@ def parse_seeds(words: list[str]) -> list[int]:
     named = {"ci": OF_CI, "faults": OF_FAULTS}
     seeds: list[int] = []
     for word in " ".join(words).replace(",", " ").split():
-        first, _, last = word.partition("-")
-        seeds += named.get(word) or range(int(first), int(last or first) + 1)
+        seeds += named.get(word) or seeds_in(word)
     return seeds
 
 
