@@ -266,7 +266,7 @@ def test_results_are_drawn_again(cli, tmp_path):
     assert cli.ok("plot", first, first, "--plot", both) == f"{both}\n"
     for path in (*pictures, both):
         assert path.read_bytes().startswith(b"\x89PNG")
-    assert "only loads" in cli("plot", first, second, "--plot", both).error
+    assert "only results of the kind 'load'" in cli("plot", first, second, "--plot", both).error
 
 
 def test_a_file_that_is_not_a_result_is_reported(cli, tmp_path):

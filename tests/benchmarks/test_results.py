@@ -86,7 +86,7 @@ def test_a_result_says_what_it_was_measured_on_and_no_password(name):
     [
         ({"marram_bench": 2}, "format 2"),
         ({"kind": "race"}, "unknown kind"),
-        ({"about": {"cpu": "x"}}, "does not say its"),
+        ({"about": {"cpu": "x"}}, "lacks these fields"),
     ],
 )
 def test_an_invalid_result_is_refused_with_a_reason(tmp_path, change, message):

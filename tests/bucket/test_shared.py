@@ -50,11 +50,11 @@ def test_no_file_and_no_command_line_has_a_secret(data, url, tmp_path):
         assert not any(secret in text for text in texts)
 
 
-@pytest.mark.parametrize("why", ["no keys", "SignatureDoesNotMatch", "needs the package"])
+@pytest.mark.parametrize("why", ["no access keys", "SignatureDoesNotMatch", "needs the package"])
 def test_an_owner_that_cannot_upload_is_reported_and_keeps_the_log(data, url, tmp_path, why):
     with shared(data, backup_to=url, replica_log_bytes=0, **OFTEN) as db:
         with pytest.MonkeyPatch.context() as patch:
-            if why == "no keys":
+            if why == "no access keys":
                 patch.delenv("AWS_ACCESS_KEY_ID")
             elif why == "needs the package":
                 (tmp_path / "obstore.py").write_text("raise ImportError(name='obstore')")

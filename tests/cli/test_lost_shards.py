@@ -254,7 +254,7 @@ def test_a_shard_is_not_recovered_twice(cli: Cli, tmp_path: Path) -> None:
     with serving(tmp_path / "a", resp_port=port, frame_port=0) as heir:
         assert "stop its server first" in cli(*recover, tmp_path / "a/data").error
         for data in (tmp_path / "b/data", copy):
-            assert f"shard {id_of(heir)[:8]} has its place" in cli(*recover, data).error
+            assert f"shard {id_of(heir)[:8]} has replaced it" in cli(*recover, data).error
 
 
 @pytest.mark.parametrize("is_forced", [False, True])
@@ -476,7 +476,7 @@ def test_no_move_from_a_shard_that_is_down_begins_and_all_others_are_cancelled(
             assert "no slots were moved" in cli("cluster", "rebalance", *at, "--yes", *force).error
         ask(last, "CLUSTER", "TAKE", "0-99")
         done = cli("cluster", "rebalance", *at, "--cancel")
-        assert "only the moves to the other shards are cancelled" in done.error
+        assert "the moves to that shard are not cancelled" in done.error
         assert "arriving" not in json.loads(ask(last, "CLUSTER", "STATUS"))["groups"][0]
 
 

@@ -383,7 +383,7 @@ def test_a_jobs_steps_write_what_its_transactions_would(db, queue, sql, monkeypa
 
 
 def test_a_queue_whose_keys_are_too_long_is_refused(db):
-    with pytest.raises(marram.InvalidArgument, match="PostgreSQL takes 2048"):
+    with pytest.raises(marram.InvalidArgument, match="PostgreSQL takes at most 2048"):
         db.queue("q" * 2048, bytes).put(b"job")
 
 

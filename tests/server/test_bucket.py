@@ -245,7 +245,7 @@ def test_a_permanent_error_of_the_bucket_fails_the_start(
         ({"backup_to": "/b/c", "backup_dir": "/b"}, "share a folder"),
         ({"backup_to": "data/backups"}, "share a folder"),
         ({"backup_key_file": "key", "backup_dir": "/b"}, "needs backup_to"),
-        ({"restore_from": "http://b/c"}, "restore_from: .* no place for backups"),
+        ({"restore_from": "http://b/c"}, "restore_from: .* not a valid URL for backups"),
     ]:
         with pytest.raises(InvalidArgument, match=why):
             ServerConfig(**options)

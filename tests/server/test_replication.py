@@ -616,7 +616,7 @@ def test_a_redis_server_is_refused_as_an_upstream(servers: Servers, tmp_path: Pa
     with redis_process(tmp_path) as redis:
         running = following(servers, "127.0.0.1", redis.port)
         said = silent(running)
-        assert "is silent" in said or "no frame port" in said or "closed" in said
+        assert "is silent" in said or "not the frame port" in said or "closed" in said
         keeps_its_data(running)
         assert redis.client.ping()
 
@@ -662,7 +662,7 @@ def test_an_upstream_that_sends_anything_else_is_refused(servers: Servers, noise
 
     with listening(answer) as port:
         running = following(servers, "127.0.0.1", port)
-        assert "is no frame port of a marram server: it sent" in trouble(running)
+        assert "is not the frame port of a marram server: it sent" in trouble(running)
         keeps_its_data(running)
 
 

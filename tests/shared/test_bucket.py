@@ -321,12 +321,12 @@ def test_a_process_without_the_option_keeps_the_log_and_both_report_it(data, url
     check_one_series(url)
 
 
-@pytest.mark.parametrize("why", ["cannot read the key file", "has another key"])
+@pytest.mark.parametrize("why", ["cannot read the key file", "has changed since"])
 def test_an_owner_without_the_key_uploads_nothing_and_keeps_the_log(data, url, key, why, caplog):
     text, db = key.read_text(), shared(data, backup_to=url, backup_key_file=key, **OFTEN)
     objects = set(key.parent.glob("bucket/*/*"))
     key.unlink()
-    if why == "has another key":
+    if why == "has changed since":
         key.write_text("77" * 32)
     with visit(data):
         db[b"k"] = b"v"
@@ -387,7 +387,7 @@ def test_an_argument_is_not_ignored_by_uploads_that_outlast_their_handle(data, u
 @pytest.mark.parametrize("scheme", ["s3", "https"])
 @pytest.mark.parametrize("secret", ["hush", "hush/hush", "/hush"])
 def test_a_secret_in_the_url_is_refused_and_not_repeated(scheme, secret):
-    with pytest.raises(marram.InvalidArgument, match="has no keys") as caught:
+    with pytest.raises(marram.InvalidArgument, match="must not contain access keys") as caught:
         locate(f"{scheme}://name:{secret}@bucket/app")
     assert "hush" not in str(caught.value)
     assert locate("s3://bucket/me@12:00") == "s3://bucket/me@12:00"

@@ -90,7 +90,9 @@ def archive_at(place: str, key_file: str) -> Archive | None:
 
         return Archive.open(posix_env(), place, key_file)
     if click.get_current_context().get_parameter_source("key_file") is ParameterSource.COMMANDLINE:
-        raise click.UsageError(f"only a URL has a key: write file://{absolute(place)}")
+        raise click.UsageError(
+            f"only backups at a URL can have a key file: write file://{absolute(place)}"
+        )
     return None
 
 

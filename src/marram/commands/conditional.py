@@ -167,7 +167,7 @@ def _parse(args: Args) -> _Parsed:
             # Validate the deadline now, so that a bad one is refused even if a check fails.
             batch_time(args[at + 3], "commitif")
         elif name == b"ADD" and args[at + 1] in written:
-            raise CommandError("ERR ADD has a key that the batch has written before")
+            raise CommandError("ERR ADD must not name a key that the batch has written before")
         written.add(args[at + 1])
         parsed.writes.append((name, at + 1))
         at += 1 + _WRITES[name]

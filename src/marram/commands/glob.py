@@ -67,7 +67,7 @@ class Glob:
 
     def __init__(self, pattern: bytes) -> None:
         if len(pattern) > MAX_PATTERN_BYTES:
-            raise CommandError(f"ERR a pattern has at most {MAX_PATTERN_BYTES} bytes")
+            raise CommandError(f"ERR a pattern must have at most {MAX_PATTERN_BYTES} bytes")
         parts = _parse(pattern)
         self._first = parts[0]
         self._last: Part | None = parts[-1] if len(parts) > 1 else None

@@ -136,7 +136,9 @@ class Disk:
     ) -> tuple[int, int, str, None]:
         name, path = self.filename(key, value)
         if not is_inside(self._directory, name):
-            raise InvalidArgument(f"filename() must stay within {self._directory}, unlike {name}")
+            raise InvalidArgument(
+                f"filename() must stay within {self._directory}, but it returned {name}"
+            )
         return self._write(path, chunks, "xb"), mode, name, None
 
     def _write(

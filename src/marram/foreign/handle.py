@@ -367,4 +367,7 @@ async def _check_reached(keys: Keys, position: Position, at_least: Position | No
     if wanted.sequence > position.sequence or not (
         wanted.epoch == position.epoch or is_of_an_earlier_epoch
     ):
-        raise Behind(f"the store has not reached {wanted}: its newest position is {position}")
+        raise Behind(
+            f"the store has not reached {wanted}, or has lost it in a failover: its newest "
+            f"position is {position}"
+        )

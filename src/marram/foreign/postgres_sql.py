@@ -656,11 +656,14 @@ def check_size(puts: Sequence[tuple[bytes, bytes, int]]) -> None:
     for key, value, _ in puts:
         if len(key) > MAX_KEY_BYTES:
             raise InvalidArgument(
-                f"a key has {len(key)} bytes, and PostgreSQL takes {MAX_KEY_BYTES}; use its hash"
+                f"a key has {len(key)} bytes, and PostgreSQL takes at most {MAX_KEY_BYTES}; use "
+                "the key's hash"
             )
         size_bytes += len(key) + len(value)
     if size_bytes > MAX_COMMIT_BYTES:
-        raise InvalidArgument(f"PostgreSQL takes {MAX_COMMIT_BYTES >> 20} MiB at once; split it")
+        raise InvalidArgument(
+            f"a commit to PostgreSQL must have at most {MAX_COMMIT_BYTES >> 20} MiB; split it"
+        )
 
 
 def byteas(items: Sequence[bytes], type_: int = _BYTEA) -> bytes:

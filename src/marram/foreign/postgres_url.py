@@ -91,7 +91,8 @@ def parse_postgres_url(url: str) -> PostgresTarget:
     listen, upgrade = options.pop("listen", "on"), options.pop("upgrade", "off")
     if not _SCHEMA.fullmatch(schema):
         raise InvalidArgument(
-            "the schema's name must be 1 to 63 of a-z, 0-9 and _, and not start with a digit or pg_"
+            "the schema's name must have 1 to 63 characters from a-z, 0-9 and _, and must not "
+            "start with a digit or pg_"
         )
     if not {listen, upgrade} <= {"on", "off"}:
         raise InvalidArgument("listen and upgrade in the URL must be on or off")

@@ -323,7 +323,7 @@ class ServerConfig:
                 raise InvalidArgument(f"cluster: {error}; it must be HOST:PORT or new") from None
         if self.durability != "sync":
             raise InvalidArgument(
-                "cluster needs durability sync: a node votes by what is on its disk"
+                "cluster needs durability sync: a node's votes depend on the log on its disk"
             )
         if self.frame_port == OFF:
             raise InvalidArgument(

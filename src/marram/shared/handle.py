@@ -84,7 +84,7 @@ class SharedDB(SharedKeyMethods, Forwarding):
         """The store, while it is in this process. Raises Unsupported while it is not."""
         store = self._sharing.store()
         if store is None:
-            raise Unsupported(f"another process has the store of {self._sharing.name}")
+            raise Unsupported(f"another process owns the store of {self._sharing.name}")
         return store
 
     def commit(self, changes: list[Change]) -> None:
@@ -245,7 +245,10 @@ def _wait(store: Store, sequence: int) -> None:
 def _add_change(batch: Batch, change: Change, keyspace: int) -> None:
     kind, number, key, value, deadline_ms, type_ = change
     if number != keyspace or type_ or kind not in (PUT, DELETE, DELETE_RANGE):
-        raise Unsupported("with other processes, commit() takes only deletions and puts of bytes")
+        raise Unsupported(
+            "while the store is shared with other processes, commit() takes only deletions and "
+            "puts of bytes"
+        )
     if kind == PUT:
         left_ms = max(1, deadline_ms - posix_env().wall_ms())
         batch.put(key, value or b"", left_ms / 1000 if deadline_ms else None)

@@ -35,7 +35,7 @@ def load_client() -> None:
     if thread in _importing:
         raise Reentered(
             "a signal handler or a finalizer has called the store while the interrupted call was "
-            "loading marram's client: call it again after that one has returned"
+            "loading marram's client: call the store again after the interrupted call has returned"
         )
     try:
         _importing.add(thread)

@@ -143,9 +143,7 @@ def test_a_caller_that_waits_for_long_logs_that_once(db, monkeypatch, caplog):
     function = memoized(db, abs)
     db.put(function.key(-1) + b"/claim", b"another process", ttl=1000)
     assert (function(-1), logged) == (1, [0, 1, 1])
-    assert re.search(
-        r"waited 2 s .* marram-memo/f/0/.* died, for (9\d\d|100\d) s more", caplog.text
-    )
+    assert re.search(r"waited 2 s .* marram-memo/f/0/.* for (9\d\d|100\d) s more if", caplog.text)
 
 
 # -- a plain decorator around `async def` ----------------------------------------------------------

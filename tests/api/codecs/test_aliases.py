@@ -127,7 +127,7 @@ def test_an_alias_may_have_itself_or_names_that_only_type_checkers_know():
     tree = {"a": [date(2026, 1, 2), {"b": [[]]}]}
     codec = value_codec(names["Tree"][date])
     assert codec.decode(codec.encode(tree)) == tree
-    with pytest.raises(ValueError, match="0: 7 is no dict"):
+    with pytest.raises(ValueError, match="0: 7 is not of type dict"):
         codec.encode({"a": [7]})
     with pytest.raises(marram.InvalidType, match="no codec for Lost"):
         value_codec(names["Lost"])

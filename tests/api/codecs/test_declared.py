@@ -312,7 +312,7 @@ def test_a_class_in_a_field_may_be_defined_again_and_may_gain_code(notebook):
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
 def test_an_annotation_may_have_a_name_that_only_type_checkers_know(notebook):
     notebook.run(CELLS["dataclass"] + "    client: Client | None = None")
-    with pytest.raises(marram.InvalidType, match="have to be global names"):
+    with pytest.raises(marram.InvalidType, match="must be global names"):
         value_codec(notebook.Page)
     assert returned(marram.PlainCodec([notebook.Page]), notebook.Page("a")) == notebook.Page("a")
 
@@ -380,9 +380,9 @@ def test_every_timedelta_comes_back(value):
     [
         (Options, {}, "needs the key 'depth'"),
         (Options, {"depth": 1, "width": 2}, "has no key 'width'"),
-        (dict[int, str], {True: "a"}, "is no int"),
-        (dict[int, str], {"1": "a"}, "is no int"),
-        (date, Day.today(), r"is no date, but a \S+\.Day"),
+        (dict[int, str], {True: "a"}, "is not of type int"),
+        (dict[int, str], {"1": "a"}, "is not of type int"),
+        (date, Day.today(), r"is not of type date, but a \S+\.Day"),
         (str | bytes | dict, b"hi", "would come back as another type"),
     ]
 )

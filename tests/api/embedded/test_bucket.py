@@ -135,7 +135,7 @@ def test_wrong_arguments_are_refused_before_anything_is_created(tmp_path: Path) 
         ({"read_only": True}, "read_only"),
         ({"backup_to": None, "backup_key_file": "key"}, "needs backup_to"),
         ({"engin": "lsm"}, "engine"),
-        ({"backup_to": "s3://bucket/app"}, "no keys"),  # conftest.py has removed them
+        ({"backup_to": "s3://bucket/app"}, "no access keys"),  # conftest.py has removed them
     ]:
         for shared in (False, True):
             arguments = {"backup_to": tmp_path / "bucket", "shared": shared, **wrong}

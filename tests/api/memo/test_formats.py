@@ -64,7 +64,7 @@ def test_an_open_annotation_takes_all_plain_data_and_an_exact_one_does_not(db):
             function = returning(db, kind, result)
             assert function() == function() == result
         assert db[function.key()] == b'{"a":[]}'
-    with pytest.raises(marram.InvalidType, match="is no int"):
+    with pytest.raises(marram.InvalidType, match="is not of type int"):
         returning(db, dict[str, int], {"a": DAY})()
 
 

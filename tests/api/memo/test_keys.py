@@ -916,7 +916,7 @@ def test_a_wrong_key_is_refused(db):
         db.memoize(key=len, ignore=("value",))(identity)
     with pytest.raises(marram.InvalidType, match="a function"):
         db.memoize(key="tea")(identity)
-    with pytest.raises(marram.InvalidType, match=r"what key= .* returns.*Client"):
+    with pytest.raises(marram.InvalidType, match=r"the result of the key= function .*Client"):
         db.memoize(key=identity)(identity)(Client())
 
 

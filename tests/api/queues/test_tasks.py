@@ -204,11 +204,11 @@ def annotated(annotation, name="value"):
 def test_a_value_is_not_read_without_the_annotation_that_has_stored_it(db, value, lost):
     kind = {tuple: tuple[int, int], set: set[int]}.get(type(value), type(value))
     assert deployed(db, annotated(kind), annotated(lost), value).status == "READY"
-    assert "'value' was stored by an annotation" in db.queue("x").entries()[0].reason
+    assert "'value' was encoded by a type annotation" in db.queue("x").entries()[0].reason
     if kind is not Mail:
         result = deployed(db, echo, annotated(kind, "return"), value)
         reader = db.queue("x").task(annotated(lost, "return"), name="task")
-        with pytest.raises(marram.WrongType, match="result was stored by an annotation"):
+        with pytest.raises(marram.WrongType, match="result was encoded by a type annotation"):
             reader.get_result(result.id).get(0)
 
 
@@ -229,7 +229,7 @@ def test_a_value_does_not_lose_its_annotation_by_moving_to_or_from_kwargs(db):
         newer = db.queue("x")
         newer.task(new, name="task")
         work(newer)
-        assert ["'value' was stored by an" in each.reason for each in newer.entries()] == [True]
+        assert ["'value' was encoded by a" in each.reason for each in newer.entries()] == [True]
 
 
 def test_a_keyword_may_have_the_name_of_a_positional_only_parameter(jobs):
@@ -356,7 +356,7 @@ def test_mistakes_are_refused_at_once(db, jobs):
         (lambda: marram.Worker({db.queue("x"): print, jobs: None}), "two objects"),
         (lambda: task.using(delay=-1).enqueue(1), "delay"),
         (lambda: task.get_result(7), "must be a str"),
-        (lambda: worker.schedule(jobs, "a", task, every=1), "pass one of them"),
+        (lambda: worker.schedule(jobs, "a", task, every=1), "schedule one of the tasks"),
         (lambda: worker.schedule(handled, "a", every=1), "needs the value"),
         (lambda: worker.schedule(task, "a", 1, every=1), "as a dict"),
         (lambda: worker.schedule(task, "a", every=1), "missing a required argument"),

@@ -110,7 +110,7 @@ def test_a_cluster_at_the_address_of_a_retired_contact_stays_another_cluster(net
     gossip = [b"CLUSTER", b"HEAR", b"00", shard(net, "b").slot_map.encode()]  # as 0.4 sends it
     shard(net, "b").connections.ask(shard(net, "a").shard_id, gossip, replies.append)
     net.settle()
-    assert [reply.text for reply in replies] == ["ERR this shard is of another cluster"]
+    assert [reply.text for reply in replies] == ["ERR this shard belongs to another cluster"]
 
 
 def test_a_new_shard_of_another_cluster_is_not_drawn_into_this_one(net: Net) -> None:

@@ -357,7 +357,7 @@ def test_the_role_survives_a_restart_and_says_so(
     net.settle()
     with caplog.at_level(logging.WARNING):
         replica = net.restart("b")
-    assert "this store followed a:1000, and keeps that role" in caplog.text
+    assert "keeps its role: this store followed a:1000" in caplog.text
     assert replica.client().error("SET", "k", "w").startswith("READONLY")
     net.settle()
     assert state(replica) == "STREAMING"

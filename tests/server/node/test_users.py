@@ -125,7 +125,7 @@ def test_the_files_of_newer_servers_and_of_editors_are_read() -> None:
     [
         (b"\nuser ann db=1,2", "users.acl:2: .* cannot restrict a user to some databases"),
         (b"user ann -flushal", "Unknown command"),
-        (b"user ann ~" + b"x" * (2 << 20), "a pattern has at most"),
+        (b"user ann ~" + b"x" * (2 << 20), "a pattern must have at most"),
         (b"#" * (users.FILE_BYTES_MAX + 1), "the limit is 16777216"),
     ],
     ids=["databases", "typo", "pattern", "size"],

@@ -208,7 +208,7 @@ def test_an_existing_store_is_restorable_once_its_first_copy_is_listed(world: Wo
     writer.store.checkpoint()
     writer.upload()
     assert writer.uploader.needs_copy() and not writer.uploader.complete_ms
-    with pytest.raises(NotAStore, match="no copy to begin with"):
+    with pytest.raises(NotAStore, match="no full copy to apply it to"):
         restore_if_empty(world.archive, "/new", Purpose.TAKE_OVER)
     writer.copy()
     assert not writer.uploader.needs_copy() and writer.uploader.complete_ms == world.env.wall_ms()
@@ -318,7 +318,7 @@ def test_damage_to_any_object_is_reported_and_never_restored(world: World, key: 
 
 
 @pytest.mark.parametrize(
-    ("at", "why"), [(-1, "does not follow the one before"), (None, "another history than the copy")]
+    ("at", "why"), [(-1, "does not follow the one before"), (None, "belong to different histories")]
 )
 def test_intact_segments_of_another_history_are_not_restored(
     world: World, at: int | None, why: str
@@ -467,7 +467,7 @@ def test_a_list_cannot_name_a_file_outside_the_store(world: World) -> None:
     del world.objects.objects[copy.name]
     files = [contents.files[0]._replace(name="tables/../../1.sst")]
     copies.write_contents(bucket, copy, contents._replace(files=files))
-    with pytest.raises(Corruption, match="no list of a copy"):
+    with pytest.raises(Corruption, match="list of the copy's files is malformed"):
         world.restore()
 
 
@@ -1219,7 +1219,7 @@ def test_nothing_is_uploaded_into_the_directory_of_a_store(world: World) -> None
     world.open("/data/other").store.close()
     before = world.env.list_dir("/data/other")
     world.archive = Archive(Bucket(world.env, DirectoryObjects(world.env, "/data/other")))
-    with pytest.raises(InvalidArgument, match="has a store or other backups"):
+    with pytest.raises(InvalidArgument, match="holds a store or a series of backups"):
         world.open().upload()
     assert world.env.list_dir("/data/other") == before
 

@@ -134,7 +134,7 @@ def test_only_a_failure_that_may_pass_is_repeated_and_only_for_some_seconds(
             objects.create("a", b"body")
         assert isinstance(raised.value, BucketUnavailable) == (fault in passing), fault
         assert 5 < sum(env.pauses_s) < 10 if fault in passing else not env.pauses_s
-    assert caplog.text.count("it is repeated") == 1
+    assert caplog.text.count("the request is repeated") == 1
 
 
 def test_a_read_ends_with_its_second_timeout(

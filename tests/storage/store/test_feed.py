@@ -123,7 +123,7 @@ def test_a_feed_of_slots_raises_log_gone_where_one_of_them_arrived() -> None:
         if is_told:
             assert feed.read(9) == []
         else:
-            with pytest.raises(LogGone, match="slots came at 1-1"):
+            with pytest.raises(LogGone, match="slots were moved to this shard at 1-1"):
                 feed.read(9)
     store.close()
 

@@ -624,7 +624,7 @@ class Slices:
 
 def _check_arguments(size: int) -> None:
     if size > MAX_ARGUMENTS:
-        raise InvalidArgument(f"one batch has at most {MAX_ARGUMENTS} arguments; split it")
+        raise InvalidArgument(f"a batch must have at most {MAX_ARGUMENTS} arguments; split it")
 
 
 class Writes:
@@ -786,7 +786,7 @@ def _strings(reply: Reply) -> list[bytes]:
 def _fields(reply: Reply, count: int) -> list[Reply]:
     fields = _list(reply)
     if len(fields) != count:
-        raise ProtocolError(f"the server sent {len(fields)} fields where {count} belong")
+        raise ProtocolError(f"the server sent {len(fields)} fields instead of {count}")
     return fields
 
 

@@ -89,7 +89,9 @@ def tls_of(scheme: str, query: str | None) -> Tls | None:
         given[name] = unquote(value)
     if not scheme:
         if given:
-            raise InvalidArgument(f"{', '.join(given)} in a URL is for TLS: marrams://, etcds://")
+            raise InvalidArgument(
+                f"{', '.join(given)} in a URL is for TLS: use marrams:// or etcds://"
+            )
         return None
     insecure = given.pop("insecure", "false")
     if insecure not in ("true", "false"):

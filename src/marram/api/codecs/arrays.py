@@ -60,7 +60,7 @@ class Arrays:
     def encode(self, array: Any) -> bytes:
         """Return the bytes of an array."""
         if not isinstance(array, self._numpy.ndarray) or hasattr(array, "mask"):
-            raise ValueError(f"it is of type {type(array).__name__}, not a plain numpy array")
+            raise ValueError(f"it must be a plain numpy array, not {type(array).__name__}")
         # Extra attributes would be lost. That is harmless for numpy's own subclasses, whose
         # attributes, such as a memmap's filename, are not part of the value.
         if not type(array).__module__.startswith("numpy") and (lost := other_attributes(array)):

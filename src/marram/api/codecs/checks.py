@@ -282,7 +282,7 @@ def _read_back(data: bytes, decode: Callable[[bytes], Any]) -> Any:
         return decode(data)
     except _UNREADABLE as error:
         raise Changed(
-            f"what would be stored could not be read ({error}). Correct the value, or the "
+            f"the stored value could not be read back ({error}). Correct the value, or the "
             "__post_init__() or validator that each read runs again"
         ) from error
 

@@ -86,7 +86,7 @@ def wrong_type(value: object, kind: type) -> ValueError:
     The message names a subclass, whose repr() may look like that of `kind`.
     """
     real = f", but a {name_of(type(value))}" if kind in type(value).__mro__ else ""
-    return ValueError(f"{value!r:.60} is no {kind.__name__}{real}")
+    return ValueError(f"{value!r:.60} is not of type {kind.__name__}{real}")
 
 
 def through_json(written: object) -> object:
@@ -125,7 +125,7 @@ def _write_str(value: Any) -> Any:
 def _nearest(value: Any) -> float:
     """Return the float nearest to a JSON number: other programs write 1e20 as an integer."""
     if type(value) not in (float, int):
-        raise ValueError(f"{value!r:.60} is no float")
+        raise ValueError(f"{value!r:.60} is not of type float")
     try:
         return float(value)
     except OverflowError:
@@ -158,7 +158,7 @@ def _text(kind: type, write: Callable[[Any], str], read: Callable[[str], Any]) -
         try:
             return read(instance(value, str))
         except (ValueError, ArithmeticError) as error:
-            raise ValueError(f"{value!r:.60} is no {kind.__name__}") from error
+            raise ValueError(f"{value!r:.60} is not a valid {kind.__name__}") from error
 
     check = _exactly(kind).write
     return Shape(lambda value: write(check(value)), parse, is_text=True)

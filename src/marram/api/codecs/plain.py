@@ -168,7 +168,10 @@ class PlainCodec(Codec[Any]):
         if tag == _NAMED:
             _check(fields, (str, object))
             if fields[0] not in self._by_name:
-                raise NotAllowed(f"the value has a {fields[0]!r:.200}: name that class in types=")
+                raise NotAllowed(
+                    f"the value contains an object of the class {fields[0]!r:.200}: name that "
+                    "class in types="
+                )
             return self._newest(fields[0]).make(fields[1])
         if tag != _FALLBACK:
             raise ValueError(f"the value has the unknown tag {tag:#x}")
@@ -211,7 +214,9 @@ def _class_of(name: str) -> Any:
     try:
         kind = getattr(import_module(module), attribute)
     except ModuleNotFoundError:
-        raise NotAllowed(f"the value has a {name}: {pip_command(module)}") from None
+        raise NotAllowed(
+            f"the value contains a {name}, whose package is missing: {pip_command(module)}"
+        ) from None
     # A test that freezes the clock may have replaced the class by a subclass. Find the original.
     return next((each for each in reversed(kind.__mro__) if each.__name__ == attribute), kind)
 

@@ -324,8 +324,8 @@ def _union(parts: Sequence[Any], shapes: list[Shape]) -> Shape:
                             return other
         if rival is not None:
             raise ValueError(
-                f"it fits both {tags[index][1:]} and {rival[1:]}, and has a field of neither: "
-                "give that field back to its class"
+                f"it fits both {tags[index][1:]} and {rival[1:]}, and has a field that neither "
+                "class declares: add that field to its class again"
             )
         return found
 
@@ -407,7 +407,10 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
     hints = _hints(kind)
     for name, hint in hints.items():
         if isinstance(hint, dataclasses.InitVar) and not hasattr(kind, name):
-            raise NoShape(f"no codec for {kind!r}, which does not keep {name}")
+            raise NoShape(
+                f"no codec for {kind!r}: its InitVar {name} must have a default, because it is "
+                "not stored"
+            )
     shapes.update({name: _shape(hints.get(name, Any), known) for name in fields})
     return shape
 
@@ -416,7 +419,9 @@ def _hints(kind: type) -> dict[str, Any]:
     try:
         hints = typing.get_type_hints(kind)
     except NameError as error:
-        raise InvalidType(f"{kind.__name__}: {error}; its types have to be global names") from error
+        raise InvalidType(
+            f"{kind.__name__}: {error}; its field types must be global names"
+        ) from error
     return {name: with_newest(unaliased(hint)) for name, hint in hints.items()}
 
 

@@ -176,7 +176,8 @@ class _Declared:
                 ) from error
             if newest(type(value)) is not type(value):
                 raise ValueError(
-                    f"{error}. Its class was defined again since it was made: make it once more"
+                    f"{error}. The value's class was defined again since the value was made: make "
+                    "the value once more"
                 ) from error
             raise
 
@@ -323,8 +324,8 @@ def _pydantic(kind: Any) -> _Functions:
     pydantic = import_module("pydantic")
     if tuple(map(int, pydantic.VERSION.split(".")[:2])) < _PYDANTIC:
         raise Unsupported(
-            f"pydantic {pydantic.VERSION} cannot read what it wrote by name: "
-            "it has to be 2.11 or newer"
+            f"pydantic {pydantic.VERSION} cannot read what it wrote by name: pydantic must be "
+            "2.11 or newer"
         )
     adapter = pydantic.TypeAdapter(kind)
     decode = partial(adapter.validate_json, by_alias=True, by_name=True)

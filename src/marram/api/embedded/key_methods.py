@@ -235,7 +235,7 @@ class KeyMethods:
         """Raise Behind unless the store has reached a position."""
         reached = self._store.position
         if reached < position:
-            raise Behind(f"the store is at {reached}, and {position} was asked for")
+            raise Behind(f"the store has not reached {position}: its newest position is {reached}")
 
     def _unwrap(self, key: bytes, entry: Stored, default: Any) -> Any:
         """Return the value in an entry that is not bare bytes; `default` if it has expired."""

@@ -645,7 +645,7 @@ def _popped(reply: Any, name: bytes | None, default: Any) -> Any:
     if reply is not None:
         return reply
     if default is MISSING:
-        raise NotFound("there is nothing" if name is None else repr(name))
+        raise NotFound("there is no such element" if name is None else repr(name))
     return default
 
 

@@ -135,7 +135,8 @@ class ArgumentForms(BoundForms):
                 more = f". Its pickle cannot count either: {error}"
         if path.startswith(CHOSEN):
             raise InvalidType(
-                f"what key= of {self._memoized} returns, or a part of it, {fault}{more}"
+                f"the result of the key= function of {self._memoized}, or a part of it, "
+                f"{fault}{more}"
             )
         raise InvalidType(
             f"the argument {path} of {self._memoized} {fault}: pass key= a function that returns "

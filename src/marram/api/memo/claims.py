@@ -137,7 +137,8 @@ class Claims:
             if result is None:
                 if not found.owner or found.owner in _computing.get():
                     raise InvalidArgument(
-                        "the memoized function needs its own result for these arguments"
+                        "the memoized function calls itself with the same arguments, so it needs "
+                        "its own result"
                     )
                 others.add(found.owner)
                 is_long = silence_left() <= 0
@@ -250,9 +251,9 @@ class Computing:
         """Log a warning if the claim was lost. Call this before storing deletes the claim."""
         if self._lease.is_lost:
             _logger.warning(
-                "memoize() has lost the claim %s, and may not store its result. Unless that was "
-                "forgotten meanwhile, the process was stalled, as by a call that keeps the GIL: "
-                "raise hold= above the longest such time",
+                "memoize() has lost the claim %s, and may not store its result. Either the result "
+                "was forgotten meanwhile, or the process was stalled, as by a call that keeps the "
+                "GIL: raise hold= above the longest stall",
                 self._claim.decode(),
             )
 
@@ -313,7 +314,7 @@ async def _log_wait(db: AnyHandle, key: bytes) -> None:
         if (left_s := await done(db.ttl(key + CLAIM))) is not None:
             _logger.warning(
                 "memoize() has waited %.0f s for another caller that computes %s. It waits until "
-                "that has finished or, if its process has died, for %.0f s more",
+                "that caller has finished, or for %.0f s more if that caller's process has died",
                 _SILENT_S,
                 key.decode(),
                 left_s,

@@ -203,11 +203,13 @@ class Function:
         had_bytes, has_bytes = dict(whole.get("base64", {})).get(label), self._outlines[parameter]
         if codec is _AUTO and label in typed:
             raise ValueError(
-                f"{_what(label)} was stored by an annotation that this code lacks, or imports "
-                "only for type checkers"
+                f"{_what(label)} was encoded by a type annotation that this code lacks, or "
+                "imports only for type checkers"
             )
         if had_bytes and had_bytes != has_bytes:
-            raise ValueError(f"{_what(label)} was stored by another annotation, which had bytes")
+            raise ValueError(
+                f"{_what(label)} was encoded by another annotation, which had bytes in other places"
+            )
         if not _is_binary(stored):
             # The annotation has gained bytes since the job was stored. Decoding would take a stored
             # str for base 64, so encode the value first, which refuses such a str.

@@ -170,7 +170,7 @@ def timeout_of(wait: bool, timeout: Duration | None) -> Duration | None:
     if timeout is None:
         return None if wait else 0
     if not wait:
-        raise InvalidArgument("wait=False is timeout=0: give only one of them")
+        raise InvalidArgument("wait=False means the same as timeout=0: give only one of them")
     # Validate the timeout now, so that lock() raises and not a later acquire().
     to_seconds(timeout, "timeout")
     return timeout

@@ -423,8 +423,8 @@ def codecs_of(key: Any, value: Any, prefix: bytes | str) -> tuple[Codec[Any], Co
     # bytes(5) is five zero bytes, so the view with prefix=5 would contain that with prefix=6.
     if hasattr(prefix, "__index__"):
         raise InvalidType(
-            f'a prefix must be str or bytes, such as "{prefix!s}/", not a number. What an earlier '
-            f"release has stored with this number has the prefix bytes({prefix!s})"
+            f'a prefix must be str or bytes, such as "{prefix!s}/", not a number. Keys that an '
+            f"earlier release has stored with this number have the prefix bytes({prefix!s})"
         )
     whole = prefix.encode() if isinstance(prefix, str) else bytes(prefix)
     return key_codec(key), value_codec(value), whole

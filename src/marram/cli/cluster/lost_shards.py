@@ -38,8 +38,9 @@ def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[
     """
     if peers and not any(_reports(login, peers)):
         raise InvalidArgument(
-            f"no node of a cluster answers at {', '.join(peers)}, so it cannot be asked whether "
-            "the shard is lost: give --connect a running node, or leave it out if there is none"
+            f"no node of a cluster answers at {', '.join(peers)}, so the cluster cannot be asked "
+            "whether the shard is lost: give --connect a running node, or leave --connect out if "
+            "no node runs"
         )
     roster = found.roster
     ids = {each.hex() for each in (roster.shard_id, *replaces)}
@@ -105,14 +106,14 @@ def _check_same_history(login: Target, nodes: list[str], found: Survivor, heir: 
             continue
         if undone := found.known.unknown_to(known, known.heirs | dict.fromkeys(own_ids, heir)):
             raise InvalidArgument(
-                f"this data has moves of {len(undone)} slots that the cluster does not have, so it "
-                f"could take keys from running shards. Use a backup of shard {heir.hex()[:8]}, or "
-                "the one that it was recovered from, or an older one"
+                f"this data has moves of {len(undone)} slots that the cluster does not have, so "
+                f"it could take keys from running shards. Use a backup of shard {heir.hex()[:8]}, "
+                "or the backup from which that shard was recovered, or an older backup"
             )
         return
     raise InvalidArgument(
-        f"no running node knows shard {heir.hex()[:8]} as the one that has this shard's place: "
-        "give --connect a node of another shard, of release 0.5 or later, or leave out --replaces"
+        f"no running node knows shard {heir.hex()[:8]} as this shard's replacement: give "
+        "--connect a node of another shard, of release 0.5 or later, or leave out --replaces"
     )
 
 
@@ -132,8 +133,9 @@ def _check_has_place(report: Json, ids: set[str]) -> None:
         if heir.hex() not in ids:
             raise InvalidArgument(
                 f"shard {name} was recovered or given up already, and shard {heir.hex()[:8]} has "
-                "its place. New nodes join that one with an empty directory. Only if it was "
-                f"recovered from this shard, and is lost too, add --replaces {heir.hex()}"
+                "replaced it. New nodes join the replacement with an empty directory. Only if the "
+                "replacement was recovered from this shard, and is lost too, add --replaces "
+                f"{heir.hex()}"
             )
 
 

@@ -95,8 +95,8 @@ def cancel_moves(server: Target, found: Json) -> None:
     for shard in found["groups"]:
         if not is_led(shard):
             raise Error(
-                f"{_no_leader(shard)}, so only the moves to the other shards are cancelled: "
-                "repeat this when it is back"
+                f"{_no_leader(shard)}, so the moves to that shard are not cancelled: repeat this "
+                "command when it has a leader"
             )
 
 

@@ -124,7 +124,9 @@ def migrate(
     reported, and the command fails.
     """
     if allow_pickle and codec is None:
-        raise click.UsageError("--allow-pickle needs --value: how are the values to be written?")
+        raise click.UsageError(
+            "--allow-pickle needs --value, to choose the format in which values are stored"
+        )
     if location.directory is None and engine is not None:
         raise click.UsageError(ENGINE_IS_THE_SERVERS)
     own = _own_store(source)

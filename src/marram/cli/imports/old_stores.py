@@ -137,7 +137,9 @@ def _sqlitedict(path: str, wanted: str | None) -> Iterator[Item]:
         ]
         if not found:
             which = "" if wanted is None else f" that is called {wanted!r}"
-            raise InvalidArgument(f"{path} has no table of sqlitedict's{which}: key, value")
+            raise InvalidArgument(
+                f"{path} has no table of sqlitedict's{which}, with the columns key and value"
+            )
         # Don't merge several tables, because their keys may collide.
         if len(found) > 1:
             raise InvalidArgument(

@@ -162,7 +162,7 @@ def from_fields(fields: Sequence[Any]) -> list[Event]:
     events = []
     for at, kind, key, value, number, type_ in zip(*[iter(fields)] * 6, strict=True):
         if not all(type(text) is bytes for text in (at, kind, key, type_)):
-            raise ValueError("a field of an event is no text")
+            raise ValueError("an event's position, kind, key and type must be strings")
         events.append(Event(kind.decode(), key, value, int(number), at.decode(), type_.decode()))
     return events
 
@@ -189,7 +189,7 @@ def read_feed_position(text: str, mark: str = "") -> FeedPosition:
     """Parse an event's position. Raises ValueError."""
     match = _PLACE.fullmatch(text)
     if match is None:
-        raise ValueError(f"a position is epoch-sequence, for instance 1-42, not {text[:60]!r}")
+        raise ValueError(f"a position must be epoch-sequence, for instance 1-42, not {text[:60]!r}")
     return FeedPosition(int(match[1]), int(match[2]), int(match[3] or 0), mark)
 
 
@@ -231,7 +231,7 @@ def events_of(
         if slots is not None and where == OWN_KEYSPACE and key == TAKEN_KEY:
             taken = Slots.read((value or b"").split(b" ")[2].decode()).flags
             if any(map(int.__and__, slots, taken)):
-                raise LogGone(f"slots came at {epoch}-{sequence}")
+                raise LogGone(f"slots were moved to this shard at {epoch}-{sequence}")
         if moves and where == OWN_KEYSPACE and key in _MOVES:
             event = _move_of(key, value or b"")
         elif where != keyspace or kind == SWAP:

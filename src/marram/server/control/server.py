@@ -100,7 +100,8 @@ def _backup(context: Context, args: Args) -> Answer:
     name = args[1].decode("ascii", "replace")
     if not _BACKUP_NAME.fullmatch(name):
         raise CommandError(
-            "ERR a backup's name must have 1 to 64 letters, digits, '.', '_' and '-'"
+            "ERR a backup's name must have 1 to 64 letters, digits, '.', '_' and '-', and must "
+            "not begin with a dot"
         )
     return context.node.upkeep.backup(name, list)
 

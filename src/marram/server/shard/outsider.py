@@ -36,7 +36,9 @@ class Outsider:
 
     def greeted(self, peer: Peer) -> None:
         """Keep the connection open just long enough to receive an Expected message."""
-        self.replication.node.loop.call_later(_OPEN_S, lambda: peer.close("this is no node"))
+        self.replication.node.loop.call_later(
+            _OPEN_S, lambda: peer.close("this server is not a node of a cluster")
+        )
 
     def take(self, peer: Peer, message: object) -> None:
         """Ignore all messages but Expected."""

@@ -215,7 +215,7 @@ class Peer:
         try:
             replies = parser.feed(data)
         except ProtocolError as error:
-            self.close(f"{self.address} is no frame port of a marram server: {error}")
+            self.close(f"{self.address} is not the frame port of a marram server: {error}")
             return b""
         if not replies:
             return b""

@@ -110,7 +110,7 @@ class Reconfiguration:
         leaving, joining = self.find(old), self.find(new)
         members, name = self._stable_members(), self._addresses.name_of(joining)
         if leaving == joining or joining in members.leaving:
-            raise CommandError(f"ERR {name} is being removed, and can replace no node")
+            raise CommandError(f"ERR {name} is being removed, so it cannot replace a node")
         if leaving not in members.voters:
             # The old node has no vote to pass on, for example because it was silent for too long.
             self.remove(old)

@@ -229,7 +229,7 @@ class ShardLeader:
             if is_reply:
                 return False
             # Reply with an error, because a shard of release 0.4 would merge any map that we sent.
-            raise ValueError("this shard is of another cluster")
+            raise ValueError("this shard belongs to another cluster")
         both = ours.with_shards(theirs.groups)
         rival = both.rival_of(sender) if sender in both.present.keys() - ours.groups.keys() else b""
         if sender in self._state.roster.replaced or (
@@ -345,7 +345,7 @@ class ShardLeader:
             return False
         if self._shard.slot_map.slots_of(found):
             raise CommandError(
-                "ERR the shard has slots: `marram cluster rebalance` moves them, and if it is "
+                "ERR the shard has slots: `marram cluster rebalance` moves them. If the shard is "
                 "lost, --force gives them up"
             )
         self._remove(found)
@@ -370,16 +370,21 @@ class ShardLeader:
             return
         lost = _named(shard.slot_map.present, prefix)
         if not lost or shard.moves.ended_by:
-            raise CommandError("ERR the id must name exactly one other shard of this cluster")
+            raise CommandError(
+                "ERR the id must name exactly one other shard of this cluster, and this shard "
+                "must not have been removed or replaced"
+            )
         if self.vetting.is_heard(lost):
-            raise CommandError(f"TRYAGAIN shard {lost.hex()[:8]} has just answered this one")
+            raise CommandError(
+                f"TRYAGAIN shard {lost.hex()[:8]} has just answered this shard, so it is not lost"
+            )
         roster = self._state.roster
         ids = (*roster.replaced, *shard.slot_map.groups[lost].before, lost)
         write_roster(replace(roster, replaced=tuple(dict.fromkeys(ids))))
         # Stop insisting on reaching another shard: the lost shard may have been the only other one.
         shard.joins_others = False
         shard.write(shard.whole_map().without(shard.shard_id))
-        _logger.warning("shard %s is given up, and this one takes its slots", lost.hex()[:8])
+        _logger.warning("shard %s is given up, and this shard takes over its slots", lost.hex()[:8])
         self.gossip_to_all()
 
 

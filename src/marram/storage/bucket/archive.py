@@ -148,7 +148,9 @@ class Archive:
         """
         env, url = self.bucket.env, self.url
         if not is_url(url) and (is_series(env, url) or env.exists(f"{url}/{VERSION}")):
-            raise InvalidArgument(f"{url} has a store or other backups than a bucket's: {advice}")
+            raise InvalidArgument(
+                f"{url} holds a store or a series of backups, and not a bucket's objects: {advice}"
+            )
 
     def copies(self) -> list[Copy]:
         """Return all copies, the oldest first."""
@@ -302,7 +304,7 @@ class Archive:
         path = self.bucket.path_of(name)
         segments = list(unpack(body, path))
         if [segment.end.number for segment in segments] != list(numbers):
-            raise Corruption("the object has other segments than its name says", path, 0)
+            raise Corruption("the object's segments do not match its name", path, 0)
         return segments
 
     def _missing(self, number: int) -> Corruption:

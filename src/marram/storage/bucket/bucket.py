@@ -82,7 +82,7 @@ class Bucket:
         if data is None:
             return None
         if len(data) < _ENVELOPE.size or not data.startswith(_MAGIC):
-            raise Corruption("this is no object of a backup", path, 0)
+            raise Corruption("this object does not belong to a backup", path, 0)
         _, version, kind, is_encrypted, zero, key_id, size = _ENVELOPE.unpack_from(data)
         if version != _VERSION or is_encrypted > 1 or zero:
             raise LaterFormat(f"{path}: an object of format {version}.{is_encrypted}.{zero}")

@@ -106,7 +106,7 @@ class CloudObjects:
         if url.startswith("s3:") and not any(map(os.environ.get, _KEY_SOURCES)):
             self._hint = "; AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not set"
             if os.environ.get("AWS_EC2_METADATA_DISABLED", "").lower() == "true":
-                raise InvalidArgument(f"there are no keys for {url}{self._hint}")
+                raise InvalidArgument(f"there are no access keys for {url}{self._hint}")
         try:
             self._stores = {wait_s: self._client(wait_s) for wait_s in _WAITS_S}
         except BaseException as error:
@@ -192,7 +192,7 @@ class CloudObjects:
                 # that attempt.
                 if pause_s == _PAUSES_S[-1] and not self._has_warned:
                     self._has_warned = True
-                    _logger.warning("%s; it is repeated", error)
+                    _logger.warning("%s; the request is repeated", error)
             self._env.wait(pause_s)
         return self._attempt(request)
 

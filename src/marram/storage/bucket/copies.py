@@ -97,7 +97,7 @@ def read_contents(bucket: Bucket, copy: Copy) -> Contents:
             return contents
     except (ValueError, TypeError, KeyError, AttributeError):
         pass
-    raise Corruption("this is no list of a copy's files", path, 0)
+    raise Corruption("the list of the copy's files is malformed", path, 0)
 
 
 def check_copy(archive: Archive, copy: Copy, end: End | None) -> None:

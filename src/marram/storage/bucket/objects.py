@@ -68,16 +68,16 @@ def locate(url: str) -> str:
     has_keys = "@" in (rest if ":" in bucket else bucket)
     if has_keys or "?" in rest or "#" in rest:
         raise InvalidArgument(
-            "a backup's URL has no keys and no options: set them in the environment, as in "
-            "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL"
+            "a backup's URL must not contain access keys or options: set them in the environment, "
+            "as in AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL"
         )
     if scheme == "file" and rest.startswith("/") and "\0" not in unquote(rest):
         return absolute(_without_root_of_drive(unquote(urlsplit(url).path)))
     is_plain = rest.isprintable() and not {"", ".", ".."} & set(rest.rstrip("/").split("/"))
     if scheme not in CLOUDS or not is_plain:
         raise InvalidArgument(
-            f"{url[:200]!r} is no place for backups: write s3://BUCKET/PATH, gs://BUCKET/PATH, "
-            "az://CONTAINER/PATH or file:///DIRECTORY"
+            f"{url[:200]!r} is not a valid URL for backups: write s3://BUCKET/PATH, "
+            "gs://BUCKET/PATH, az://CONTAINER/PATH or file:///DIRECTORY"
         )
     return url.rstrip("/")
 

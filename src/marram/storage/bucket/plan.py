@@ -49,7 +49,7 @@ class BackupPlan(NamedTuple):
         archive = Archive.open(env, self.url, self.key_file)
         if archive.bucket.key_id != self.key_id:
             raise InvalidArgument(
-                f"{self.key_file} has another key than when the store was opened: put that one back"
+                f"{self.key_file} has changed since the store was opened: put the previous key back"
             )
         return archive
 

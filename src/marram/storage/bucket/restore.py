@@ -92,7 +92,8 @@ def restore(
     found, newest = restorable(archive, only_newest=to is None, skips_damage=to is not None)
     if to is None and found[-1].end != newest:
         _logger.warning(
-            "%s is restored as of %s: later writes lack a copy to begin with",
+            "%s is restored as of %s: later writes cannot be restored, because no full copy "
+            "precedes them",
             archive.url,
             time_text(found[-1].end.wall_ms),
         )
@@ -224,8 +225,8 @@ def restorable(
         raise NoBackups(f"{archive.url} has no backups")
     if not found:
         raise NotAStore(
-            f"{archive.url} has a log but no copy to begin with, so it cannot be restored: the "
-            "first copy was not finished, or was deleted"
+            f"{archive.url} has a log but no full copy to apply it to, so it cannot be restored: "
+            "the first copy was not finished, or was deleted"
         )
     return found, newest
 
@@ -346,7 +347,7 @@ class _Restore:
                 log.write(payload, count, first, epoch, time_ms)
                 self._sequence = frame.last_sequence
         if mark.sequence == self._sequence and mark.chain != log.chain:
-            raise Corruption("the segment is of another history than the copy", segment.path)
+            raise Corruption("the segment and the copy belong to different histories", segment.path)
         self._end = segment.end
 
     def _fence(self) -> int:

@@ -330,8 +330,8 @@ class Uploader:
                 raise Replaced(f"{url} has writes that another copy of this directory has made")
             elif not is_too_old:
                 _logger.warning(
-                    "%s has writes that this store lacks. A restore gives this store from now on; "
-                    "`--to %s` gives the other state",
+                    "%s has writes that this store lacks. From now on, a restore gives this "
+                    "store's data; `--to %s` restores those writes instead",
                     url,
                     Position(end.epoch, end.mark.sequence),
                 )

@@ -229,7 +229,7 @@ def _take_bytes(record: dict[str, Any], name: str, coded: str) -> bytes:
     given = record[name if is_text else coded]
     if type(given) is not str:
         kind = "dict" if type(given) is tuple else type(given).__name__
-        raise ValueError(f"{name!r} is text, not {kind}")
+        raise ValueError(f"{name!r} must be text, not {kind}")
     try:
         return given.encode() if is_text else binascii.a2b_base64(given, strict_mode=True)
     except ValueError as error:
@@ -242,5 +242,5 @@ def _take_number(record: dict[str, Any], name: str, least: int, most: int) -> in
     if number is None and name not in record:
         return 0
     if isinstance(number, bool) or not isinstance(number, int) or not least <= number <= most:
-        raise ValueError(f"{name!r} is a whole number from {least} to {most}")
+        raise ValueError(f"{name!r} must be a whole number from {least} to {most}")
     return number

@@ -458,7 +458,7 @@ def skip_key_metadata(reader: Reader) -> None:
 def _skip_module_parts(reader: Reader) -> None:
     while (kind := reader.length()) != 0:
         if kind not in _MODULE_PARTS:
-            raise ValueError("no module's value")
+            raise ValueError("a module's value has a part of an unknown kind")
         _MODULE_PARTS[kind](reader)
 
 
@@ -578,7 +578,7 @@ def value_of(payload: bytes) -> tuple[int, bytes]:
         form = reader.take(1)[0]
     found = read_value(form, reader)
     if not reader.at_end():
-        raise ValueError("bytes are left")
+        raise ValueError("there are extra bytes after the value")
     return found
 
 

@@ -561,8 +561,8 @@ class History:
         if needed_by:
             self._dropped_needed += 1
             _logger.warning(
-                "the disk has no room for logfile.%d, which is needed by %s: they will take a copy "
-                "of everything",
+                "the disk has no room for logfile.%d, which is needed by %s: they will need a "
+                "full copy",
                 number,
                 ", ".join(sorted(needed_by)),
             )

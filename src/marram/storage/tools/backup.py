@@ -172,8 +172,8 @@ def check_room(env: Env, directory: str, size_bytes: int) -> None:
     """Raise OSError if writing `size_bytes` would leave the disk nearly full."""
     free_bytes = env.free_bytes(directory)
     if free_bytes < size_bytes + _RESERVE_BYTES:
-        needs = f"{size_bytes} bytes, and leaves {_RESERVE_BYTES} free"
-        raise OSError(ENOSPC, f"a backup needs {needs}: there are {free_bytes}", directory)
+        needs = f"{size_bytes} bytes, and must leave {_RESERVE_BYTES} free"
+        raise OSError(ENOSPC, f"a backup needs {needs}: only {free_bytes} are free", directory)
 
 
 @contextlib.contextmanager

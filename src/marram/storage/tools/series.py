@@ -353,7 +353,8 @@ def _warn_of_others(chosen: Backup, found: Sequence[Backup]) -> None:
             others[each] = "is older, but has later positions"
     for other, why in others.items():
         _logger.warning(
-            "a restore takes %s, and passes over %s, which %s. To get that one, restore its path",
+            "a restore takes %s, and passes over %s, which %s. To get the backup that is passed "
+            "over, restore its path",
             chosen,
             other,
             why,
@@ -507,7 +508,9 @@ class BackupSeries:
                 if verifies and (problems := verify_directory(env, last.path).problems):
                     raise Corruption(problems[0])
             except (LogGone, Corruption) as error:
-                _logger.warning("a whole backup follows: %s", error)
+                _logger.warning(
+                    "the last backup cannot be extended, so a whole backup follows: %s", error
+                )
                 last = None
         else:
             self._warn_of_replacement()
@@ -534,8 +537,8 @@ class BackupSeries:
         found = backups_in(self._env, self._root)
         if found and found[-1].store_id != self._store.store_id:
             _logger.warning(
-                "%s is of another store. A restore of %s gives this store from now on: if it has "
-                "lost its data, restore that backup by its path",
+                "%s is of another store. From now on, a restore of %s gives this store's data: if "
+                "this store has lost its data, restore the other store's backup by its path",
                 found[-1],
                 self._root,
             )

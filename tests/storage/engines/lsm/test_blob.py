@@ -194,7 +194,7 @@ def test_verify_compares_with_what_the_footer_says() -> None:
     ref = writer.finish()
     assert ref is not None
 
-    with pytest.raises(Corruption, match="the footer says 2"):
+    with pytest.raises(Corruption, match="its footer says 2"):
         opened(env, ref).verify()
 
 

@@ -555,7 +555,7 @@ def test_a_manifest_of_another_store_or_generation_is_not_loaded() -> None:
 
     with pytest.raises(Corruption, match="belongs to another store"):
         load(env, "/db", NUMBER, bytes(16))
-    with pytest.raises(Corruption, match=re.escape("is checkpoint.7 by its header")):
+    with pytest.raises(Corruption, match=re.escape("header says that this file is checkpoint.7")):
         load(other, "/db", 8, STORE_ID)
     with pytest.raises(Corruption, match="missing"):
         load(env, "/db", 9, STORE_ID)
@@ -637,7 +637,7 @@ EDIT = module._encode(EDITS[0], None)
         ((EDIT, KIND_EDIT, 1, 1, 3, ORIGIN.time_ms), "record 1 follows 1"),
         ((EDIT, KIND_EDIT, 2, 2, 3, ORIGIN.time_ms), "cannot have 2 records"),
         ((EDIT, KIND_EDIT, 0, 2, 3, ORIGIN.time_ms), "cannot have 0 records"),
-        ((EDIT, KIND_EDIT, 1, 2, 4, ORIGIN.time_ms), "epoch 4 in a manifest of 3"),
+        ((EDIT, KIND_EDIT, 1, 2, 4, ORIGIN.time_ms), "epoch 4, but its manifest has 3"),
         ((EDIT, KIND_EDIT, 1, 2, 3, ORIGIN.time_ms + 1), "time 1700000000001"),
         ((EDIT, KIND_LISTING, 1, 2, 3, ORIGIN.time_ms), "record 2 is of kind 3"),
         ((b"", KIND_MARK, 0, 3, 3, ORIGIN.time_ms), "record 3 follows 1"),
@@ -659,7 +659,7 @@ def test_a_frame_that_does_not_vouch_for_all_before_it_is_corruption() -> None:
     edit = (EDIT, KIND_EDIT, 1, 2, 3, ORIGIN.time_ms)
     mark = (b"", KIND_MARK, 0, 3, 3, ORIGIN.time_ms)  # without a sync between them
     assert outcome(lying(edit)) == 1
-    with pytest.raises(Corruption, match="bytes synced"):
+    with pytest.raises(Corruption, match="count of synced bytes"):
         load_bytes(lying(edit, mark))
 
 

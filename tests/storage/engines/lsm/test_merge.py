@@ -484,7 +484,9 @@ def test_a_table_that_differs_in_nothing_but_its_rows_is_refused() -> None:
     assert replace(elsewhere, stamp=table.stamp) == table
     env.put_file("/db/tables/1.sst", other.contents("/db/tables/1.sst"))
 
-    with pytest.raises(Corruption, match="not the table 1 that is listed: stamp") as caught:
+    with pytest.raises(
+        Corruption, match="not the table 1 that is listed in the manifest: its stamp"
+    ) as caught:
         run(env, task_of(merge_job(table)))
 
     assert caught.value.path == "/db/tables/1.sst"

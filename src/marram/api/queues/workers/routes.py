@@ -84,7 +84,9 @@ def job_of(target: AsyncQueue[Any] | AnyTask, value: object) -> tuple[Terms, byt
     if isinstance(target, AnyTask):
         return target._scheduled({} if value is NOT_GIVEN else value)
     if target._tasks is not None:
-        raise InvalidArgument(f"the queue {target.name!r} has tasks: pass one of them in its place")
+        raise InvalidArgument(
+            f"the queue {target.name!r} has tasks: schedule one of the tasks instead of the queue"
+        )
     if value is NOT_GIVEN:
         raise InvalidType(f"a schedule for the queue {target.name!r} needs the value of its jobs")
     return target._terms, encoded(target._values, value, "job")

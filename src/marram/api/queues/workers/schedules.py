@@ -142,7 +142,7 @@ def _cron_times(cron: str | None, zone: tzinfo) -> Times:
     except CronSimError as error:
         raise InvalidArgument(f"cron={cron!r}: {error}; give five fields, {_EXAMPLE}") from None
     if is_never:
-        raise InvalidArgument(f"cron={cron!r} names no time that will come")
+        raise InvalidArgument(f"cron={cron!r} matches no future time")
     return times
 
 

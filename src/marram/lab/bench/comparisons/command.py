@@ -267,7 +267,9 @@ def replication(
 def need_linux() -> None:
     """Raise click.UsageError on a system where resources.py cannot measure a process."""
     if sys.platform != "linux":
-        raise click.UsageError("this reads Linux's /proc; `marram bench` alone runs anywhere")
+        raise click.UsageError(
+            "this command needs Linux's /proc; `marram bench` alone runs anywhere"
+        )
 
 
 def _check_machine(directory: str | None) -> None:

@@ -46,7 +46,9 @@ def save_plot(results: Sequence[Mapping[str, Any]], path: str) -> None:
         raise InvalidArgument("nothing to draw")
     kinds = {result["kind"] for result in results}
     if len(results) > 1 and kinds != {"load"}:
-        raise InvalidArgument("only loads go into one picture; draw the others one by one")
+        raise InvalidArgument(
+            "only results of the kind 'load' can share one picture; draw other results one by one"
+        )
     kind = results[0]["kind"]
     figure = _draw_loads(results) if kind == "load" else _DRAWERS[kind](results[0])
     _foot(figure, results)

@@ -51,7 +51,7 @@ def check(result: Any) -> dict[str, Any]:
             raise InvalidArgument(f"a result of kind {kind!r} must have {name!r}")
     missing = [name for name in ABOUT if name not in result["about"]]
     if missing:
-        raise InvalidArgument(f"the result does not say its {', '.join(missing)}")
+        raise InvalidArgument(f"the result lacks these fields: {', '.join(missing)}")
     return result
 
 

@@ -246,7 +246,7 @@ def _put(fields: dict[str, object], key: bytes, limits: Limits, where: str) -> S
     if ttl is None:
         return Put(key, value, None)
     if not isinstance(ttl, int | float):
-        raise bad_request(f"{where}'ttl' is of type {type(ttl).__name__}; give a number of seconds")
+        raise bad_request(f"{where}'ttl' must be a number of seconds, not {type(ttl).__name__}")
     try:
         return Put(key, value, check_seconds(ttl, "'ttl'"))
     except InvalidArgument as error:

@@ -52,7 +52,7 @@ class Compaction:
         """Pause or resume automatic compactions. Raises CommandError: the engine has no tables."""
         compactor = self._store.engine.compactor
         if compactor is None:
-            raise CommandError(f"ERR {NO_TABLES}: nothing runs that could be paused")
+            raise CommandError(f"ERR {NO_TABLES}: there are no compactions to pause")
         if paused:
             compactor.pause()
         else:

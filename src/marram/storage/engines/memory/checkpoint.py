@@ -298,7 +298,7 @@ def origin_of(table: Table, path: str, store_id: bytes) -> Origin:
         raise UnsupportedFormat(f"{path}: a checkpoint of engine {engine!r}")
     numbers = [properties.get(name) for name in ("epoch", "sequence", "time_ms")]
     if not all(isinstance(number, int) for number in numbers):
-        raise Corruption("the checkpoint does not say its position", path)
+        raise Corruption("the checkpoint's properties lack its position", path)
     epoch, sequence, time_ms = numbers
     # Checkpoints of older releases have no "chain" property.
     chain = properties.get("chain", 0)

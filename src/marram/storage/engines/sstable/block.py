@@ -698,7 +698,7 @@ def decode_map(payload: memoryview) -> dict[str, int | bytes]:
         elif kind == _KIND_BYTES:
             pairs[name.decode()] = data
         else:
-            raise ValueError(f"a map's value of kind {kind} in {size} bytes")
+            raise ValueError(f"a map cannot have a value of kind {kind} with {size} bytes")
     if at != len(payload):
         raise ValueError("bytes after the last pair of a map")
     return pairs

@@ -246,7 +246,7 @@ def unseal_block(data: memoryview, kind: int | None, seed: int) -> memoryview:
     if not is_intact:
         raise ValueError("wrong checksum of a block")
     if kind is not None and found != kind:
-        raise ValueError(f"a block of kind {found}, not {kind}")
+        raise ValueError(f"a block is of kind {found}, not {kind}")
     if stored_size != body_end - _HEAD_SIZE:
         raise ValueError(f"a block of {size} bytes says that it stores {stored_size}")
     body = data[_HEAD_SIZE:body_end]

@@ -274,8 +274,8 @@ class Blob:
             at += size
         if (found, found_bytes) != (records, value_bytes):
             raise Corruption(
-                f"{found} values of {found_bytes} bytes, the footer says {records} of"
-                f" {value_bytes}",
+                f"the blob has {found} values with {found_bytes} bytes, but its footer says "
+                f"{records} with {value_bytes}",
                 self._file.path,
                 end,
             )
@@ -309,7 +309,8 @@ class Blob:
             raise Corruption("the footer does not fit its blob", path, at)
         if stamp != ref.stamp:
             raise Corruption(
-                f"not the blob {ref.number} that is listed: stamp {stamp}, listed {ref.stamp}",
+                f"this is not the blob {ref.number} that is listed in the manifest: its stamp is "
+                f"{stamp}, not {ref.stamp}",
                 path,
                 at,
             )
@@ -317,13 +318,13 @@ class Blob:
 
     def _check_bounds(self, pointer: Pointer) -> None:
         if pointer.offset + pointer.stored_bytes > self._ref.size_bytes - FOOTER_SIZE:
-            raise Corruption("a pointer beyond the blob's end", self._file.path, pointer.offset)
+            raise Corruption("a row points beyond the blob's end", self._file.path, pointer.offset)
 
     def _checked(self, pointer: Pointer, data: memoryview) -> memoryview:
         value = self._payload(pointer.offset, data)
         if len(value) != pointer.value_bytes:
             raise Corruption(
-                f"a value of {len(value)} bytes, its row says {pointer.value_bytes}",
+                f"a value has {len(value)} bytes, but its row says {pointer.value_bytes}",
                 self._file.path,
                 pointer.offset,
             )

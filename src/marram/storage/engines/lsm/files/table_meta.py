@@ -95,7 +95,7 @@ def check_table(table: Table, meta: TableMeta, path: str | None = None) -> None:
     deletions = [deletion.sequence for deletion in table.ranges]
     rows = (properties.get("table.min_sequence"), properties.get("table.max_sequence"))
     if not (isinstance(rows[0], int) and isinstance(rows[1], int)):
-        raise Corruption("the table does not say its sequence numbers", path)
+        raise Corruption("the table's properties lack its sequence numbers", path)
     lowest, highest = _sequences(
         (rows[0], rows[1]) if table.row_count else None,
         (min(deletions), max(deletions)) if deletions else None,
@@ -114,8 +114,8 @@ def check_table(table: Table, meta: TableMeta, path: str | None = None) -> None:
     ):
         if found != expected:
             raise Corruption(
-                f"not the table {meta.number} that is listed: {what} {_brief(found)}, listed"
-                f" {_brief(expected)}",
+                f"this is not the table {meta.number} that is listed in the manifest: its {what} "
+                f"is {_brief(found)}, not {_brief(expected)}",
                 path,
             )
 

@@ -116,7 +116,9 @@ def load(env: Env, directory: str, number: int, store_id: bytes) -> LoadedManife
         if header is None:
             raise Corruption("the manifest's header is missing", path, 0)
         if header.number != number:
-            raise Corruption(f"the file is checkpoint.{header.number} by its header", path, 0)
+            raise Corruption(
+                f"the header says that this file is checkpoint.{header.number}", path, 0
+            )
         if header.store_id != store_id:
             raise Corruption("the file belongs to another store", path, 0)
         reader = FrameReader(file, MANIFEST, header)
@@ -361,11 +363,17 @@ class _Replay:
                 f"a manifest's frame of this kind cannot have {frame.batch_count} records"
             )
         if frame.epoch != self._header.epoch:
-            raise ValueError(f"epoch {frame.epoch} in a manifest of {self._header.epoch}")
+            raise ValueError(
+                f"a frame has epoch {frame.epoch}, but its manifest has {self._header.epoch}"
+            )
         if frame.time_ms != self._origin.time_ms:
-            raise ValueError(f"time {frame.time_ms} in a manifest of {self._origin.time_ms}")
+            raise ValueError(
+                f"a frame has time {frame.time_ms}, but its manifest has {self._origin.time_ms}"
+            )
         if frame.synced != (offset if self._records else 0):
-            raise ValueError(f"a frame that was written with {frame.synced} bytes synced")
+            raise ValueError(
+                f"a frame's count of synced bytes, {frame.synced}, does not match its offset"
+            )
 
     def _take(self, frame: FrameHeader, payload: bytes) -> None:
         record, spaces = _decode(payload, with_spaces=frame.kind == KIND_LISTING)

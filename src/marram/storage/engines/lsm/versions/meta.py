@@ -105,7 +105,7 @@ class TableMeta:
         if not 0 <= self.stamp < U64_LIMIT:
             self._refuse(f"the stamp {self.stamp}")
         if not self.rows and not self.range_deletions:
-            self._refuse("nothing in it")
+            self._refuse("zero rows and zero range deletions")
         if self.blobs:
             self._check_blobs()
 

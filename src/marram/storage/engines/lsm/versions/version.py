@@ -399,7 +399,10 @@ class Version:
             if not after.rows and not after.live_bytes:
                 del blobs[number]
             elif not (after.rows > 0 and 0 < after.live_bytes <= after.data_bytes):
-                raise InvalidArgument(f"{after.live_bytes} bytes are used of blob {number}")
+                raise InvalidArgument(
+                    f"blob {number} cannot have {after.live_bytes} bytes in use by {after.rows} "
+                    "rows"
+                )
         return blobs
 
     def listing(self) -> VersionEdit:
