@@ -105,7 +105,7 @@ def test_put_takes_a_ttl_in_seconds() -> None:
         ({"value": "", "ttl": 0}, "'ttl' must be above 0 and below"),
         ({"value": "", "ttl": -1}, "'ttl' must be above 0 and below"),
         ({"value": "", "ttl": 10**300}, "'ttl' must be above 0 and below"),
-        ({"value": "", "ttl": True}, "'ttl' must be a number of seconds, not bool"),
+        ({"value": "", "ttl": True}, "'ttl' is of type bool"),
         ({"value": "", "ttl": "5"}, "'ttl' must be a number of seconds, not str"),
         ({"value": "", "tll": 5}, "unknown member 'tll' in the body (known: value, encoding, ttl)"),
     ],

@@ -257,8 +257,8 @@ def test_a_class_may_gain_fields_with_defaults_and_lose_others():
         (str, b"\xff", "utf-8"),
         (datetime, b'"yesterday"', "'yesterday' is not a valid datetime"),
         (Decimal, b'"1,5"', "'1,5' is not a valid Decimal"),
-        (Decimal, b"1.5", "1.5 is not of type Decimal"),
-        (bytes | int, b'"a"', "'a' is not of type bytes"),
+        (Decimal, b"1.5", "1.5 is not a valid Decimal"),
+        (bytes | int, b'"a"', "'a' is not a valid bytes"),
         (set[Any], b"[[]]", "unhashable"),
     ],
 )
