@@ -66,7 +66,8 @@ def lines(
         out.append(f"  RESP:  {command if shutil.which('redis-cli') else url}")
     if "http" in addresses and shutil.which("curl"):
         url = f"http{secure}://{addresses['http']}/v1/kv/greeting?encoding=utf-8"
-        out.append(f"  HTTP:  curl '{url}'")  # quoted: ? and [::1] are patterns to some shells
+        # Quote the URL, because some shells take ? and [::1] for patterns.
+        out.append(f"  HTTP:  curl '{url}'")
     if "resp" in addresses:
         command = f"marram shell --connect marram{secure}://{addresses['resp']}"
         remedy = f"not installed; {install_command('cli')}"

@@ -170,9 +170,12 @@ class Committer:
     def __init__(self, store: Store, env: Env, loop: asyncio.AbstractEventLoop) -> None:
         self.audience: Audience = _NoAudience()
         # ReadIndex. On a shard's leader, shard/membership.py keeps these three up to date.
-        self.next_heartbeat: int = 0  # the heartbeat that a read has to wait for
-        self.confirmed: int = 0  # the newest heartbeat that a majority has answered
-        self.leased_until_ns: int = 0  # until then the leader's lease lets reads skip the wait
+        # A read has to wait for `next_heartbeat`.
+        self.next_heartbeat: int = 0
+        # `confirmed` is the newest heartbeat that a majority has answered.
+        self.confirmed: int = 0
+        # Until this time, the leader's lease lets reads skip the wait.
+        self.leased_until_ns: int = 0
         self.request_heartbeat: Callable[[], None] = _do_nothing
         """Called when a reply waits for a heartbeat, so that one is sent."""
         self.positions: LogPositions = store.positions  # HOT: connections read `committed`
@@ -182,17 +185,22 @@ class Committer:
         self._store = store
         self._loop = loop
         self._waiting: list[PendingReplies] = []
-        self.in_turn: bool = False  # a listener is running commands, and calls write() afterwards
-        self.turn_ends_ns: int = 0  # 0 until is_turn_over() is first asked in a turn
-        self.is_armed: bool = False  # write() is scheduled, or the turn's end will call it
+        # During a turn, a listener is running commands, and it calls write() afterwards.
+        self.in_turn: bool = False
+        # The turn's end is 0 until is_turn_over() is first called in that turn.
+        self.turn_ends_ns: int = 0
+        # This is True while write() is scheduled, or the turn's end will call it.
+        self.is_armed: bool = False
         self._writing = False  # the sync thread has a job
         self._log_waiter = Waiter(0, True)
         # write() uses the next fields to choose the thread that syncs. Connections set the public
         # ones.
         self.client: object = None  # the client that ran commands last
-        self.is_alone: bool = False  # no other client has run a command since the last group
+        # `client` is alone if no other client has run a command since the last group.
+        self.is_alone: bool = False
         self._alone_streak = 0  # groups in a row with is_alone
-        self.has_answered: bool = False  # since the last group, a reply needed no commit
+        # This is True if some reply since the last group has needed no commit.
+        self.has_answered: bool = False
         self._writers_streak = 0  # groups in a row without has_answered
         self._jobs: SimpleQueue[int | None] = SimpleQueue()
         self._task: Task = env.start("marram-commit", self._write_groups)

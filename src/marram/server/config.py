@@ -54,7 +54,8 @@ DEFAULT_FILE: Final = "marram.toml"
 """The file that is read if it exists in the working directory and no other file is named."""
 
 _FILE_MAX = 1 * MIB
-_SHOWN_MAX = 80  # characters of a wrong name in a message
+# A message quotes at most this many characters of a wrong name or value.
+_SHOWN_MAX = 80
 
 PASSWORD_FILES: Final = {"password": "password_file", "primary_password": "primary_password_file"}
 """The options that are passwords, each with the option that names a file to read it from."""
@@ -541,7 +542,8 @@ def values_of(text: bytes, name: str) -> dict[str, Any]:
         table = tomllib.loads(decoded)
     except tomllib.TOMLDecodeError as error:
         raise InvalidArgument(f"{name} is not TOML: {error}") from None
-    except (RecursionError, ValueError):  # too deeply nested, or a number with too many digits
+    except (RecursionError, ValueError):
+        # The file is nested too deeply, or has a number with too many digits.
         raise InvalidArgument(f"{name} is nested too deeply, or has too long a number") from None
     values = {}
     for key, value in table.items():
@@ -605,7 +607,8 @@ def _shown(value: object) -> str:
     """Return a bad value as text that is short enough for a message."""
     try:
         return repr(value)[:_SHOWN_MAX]
-    except (ValueError, RecursionError):  # an integer with thousands of digits, or deep nesting
+    except (ValueError, RecursionError):
+        # repr() fails for an integer with thousands of digits, and for deep nesting.
         return f"this {type(value).__name__}"
 
 

@@ -28,7 +28,8 @@ _OWN: Final = ("marram", "uvicorn", "asyncio", "starlette")
 REPEATS_MAX: Final = 20
 
 _SHOWN_BYTES: Final = 64
-_REMEMBERED_MAX: Final = 1000  # how many different events are counted in one second
+# At most this many different events are counted in one second.
+_REMEMBERED_MAX: Final = 1000
 
 
 def event(logger: logging.Logger, level: int, name: str, /, **fields: Any) -> None:

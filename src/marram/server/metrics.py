@@ -43,7 +43,8 @@ from marram.version import __version__
 if TYPE_CHECKING:
     from marram.server.shard.member_replication import MemberReplication
 
-_LONGEST: Final = 25  # the last bucket ends at 2^24 us, which is 17 s
+# The last bucket ends at 2^24 us, which is 17 s.
+_LONGEST: Final = 25
 
 
 class Metrics:
@@ -481,7 +482,8 @@ def _duration_histogram(rows: Iterable[Row]) -> HistogramMetricFamily:
         labels=["command"],
     )
     for row in rows:
-        counts = row.histogram_us  # counts[n]: the calls in the bucket just below 2^n us
+        # counts[n] is the number of calls in the bucket just below 2^n us.
+        counts = row.histogram_us
         if row.timed_calls:
             bounds = range(0, _LONGEST, 2)
             buckets = [(repr((1 << n) / 1e6), float(sum(counts[: n + 1]))) for n in bounds]

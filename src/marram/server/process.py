@@ -40,7 +40,8 @@ from marram.storage.engines.choice import LSM
 _logger = logging.getLogger("marram.server")
 
 _GC_THRESHOLDS: Final = (10_000, 50, 20)
-_SPARE_FILES: Final = 64  # descriptors of the store, the loop and the standard streams
+# This many descriptors are left for the store, the loop and the standard streams.
+_SPARE_FILES: Final = 64
 
 LOOP_HANDLES_SIGNALS: Final = hasattr(signal, "SIGHUP")
 """Whether add_signal_handler() works, which needs the signals of POSIX."""
@@ -114,7 +115,8 @@ def memory_tuned() -> Iterator[None]:
     # 65 ms. With these it takes 4 %, and 25 ms.
     before = gc.get_threshold()
     gc.set_threshold(*_GC_THRESHOLDS)
-    BACKLOG.defer(True)  # the node's ticks free large objects in the background
+    # Let the node's ticks free large objects in the background.
+    BACKLOG.defer(True)
     try:
         yield
     finally:

@@ -40,7 +40,8 @@ GOODBYE_S: Final = 1.0
 """How long to wait for a client to answer close_notify. An idle client never answers."""
 
 _TLS_RECORD: Final = b"\x16\x03"  # how every ClientHello begins
-_PLAIN_BYTES: Final = 4096  # how much of a plain request is looked at
+# Only this many bytes of a request without TLS are examined.
+_PLAIN_BYTES: Final = 4096
 _HTTP_REQUEST: Final = re.compile(rb"[A-Z]+ \S+ HTTP/1")
 _RESP_REQUEST: Final = re.compile(rb"\*\d|[A-Za-z]{3}")
 _PEM: Final = re.compile(rb"-----BEGIN [^\r\n]+\r*\n")
@@ -211,7 +212,8 @@ def _read(path: str) -> bytes:
     if not path:
         return b""
     with open(path, "rb") as file:
-        data = file.read().replace(BOM_UTF8, b"")  # OpenSSL skips these marks, but gRPC does not
+        # Remove byte order marks, because OpenSSL skips them but gRPC does not.
+        data = file.read().replace(BOM_UTF8, b"")
     # Check this here, because OpenSSL's own error would only say "PEM lib".
     if not _PEM.search(data):
         raise InvalidArgument(

@@ -53,7 +53,8 @@ _LINK_S: Final = 1.0
 _LINK_AFTER_ERROR_S: Final = 30.0
 _PAUSE_S: Final = 0.5
 _PAUSE_MAX_S: Final = 8.0
-_CHECK_S: Final = 0.25  # how often keep_for()'s process checks that the program still runs
+# The process of keep_for() checks this often that the program still runs.
+_CHECK_S: Final = 0.25
 
 _lock = threading.RLock()
 _keepers: dict[str, Keeper] = {}  # by absolute path; guarded by _lock
@@ -104,7 +105,8 @@ class Keeper(OwnerConnector):
         # and `_owner_ended` is a pipe that reaches EOF when the owner exits.
         self._listener: Descriptor | None = None
         self._owner_ended: Descriptor | None = None
-        self._inode = 0  # the inode of owner.sock when `_listener` was created
+        # owner.sock had this inode when `_listener` was created.
+        self._inode = 0
 
     def start(self, connection: _IdleConnection | None) -> None:
         """Start the thread, which takes over this connection to the owner."""

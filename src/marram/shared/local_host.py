@@ -66,8 +66,10 @@ from marram.storage.store.write.write_lock import Ticket
 
 _logger = logging.getLogger("marram.store")
 
-_LOOK_S: Final = 0.05  # how often a job that waits checks whether the store was closed
-_TRANSACTION_S: Final = 0.1  # how long an exclusive transaction gets to end before a move
+# A waiting job checks this often whether the store was closed.
+_LOOK_S: Final = 0.05
+# Before the store moves, an exclusive transaction gets this long to end.
+_TRANSACTION_S: Final = 0.1
 _JOIN_S: Final = 5.0
 _STARTING: Final = "it is starting a background owner"
 _UPLOADING: Final = "it is closing the store, and waits for its bucket"

@@ -92,9 +92,11 @@ class _Directory:
     """The state that all of this process's handles on one directory share."""
 
     def __init__(self, path: str) -> None:
-        self.lock = threading.RLock()  # held while the store is looked for, opened or closed
+        # This lock is held while the store is looked for, opened or closed.
+        self.lock = threading.RLock()
         self.host: LocalHost | None = None  # this process's current or most recent LocalHost
-        self.sharings: WeakSet[Sharing] = WeakSet()  # one for each open() that is not closed yet
+        # This set has a Sharing for each open() that is not closed yet.
+        self.sharings: WeakSet[Sharing] = WeakSet()
         # This shared file lock tells other processes that this one has open handles. It is not held
         # while this process owns the store.
         self.presence = Presence(f"{path}/{OWNER_LOG}")
@@ -171,8 +173,10 @@ class Sharing(OwnerConnector, Resource):
         Resource.__init__(self, posix_env())
         self.plan = plan
         self._asking = Presence(f"{directory}/{OWNER_BACKUP}")
-        self._asking_pid = 0  # the last process that asked for backups through this object
-        self._can_upload = True  # False if this process has proved unable to upload
+        # This is the last process that asked for backups through this object.
+        self._asking_pid = 0
+        # This becomes False if this process proves unable to upload.
+        self._can_upload = True
         self._parts: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
         self.limits: Options = options_from(options)
         self._was_client = False

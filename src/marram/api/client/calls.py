@@ -385,7 +385,8 @@ NOW: Final = b"$"
 class Changes(NamedTuple):
     """A reply to CHANGES. onward: the position to continue from. mark: as in FeedPosition.
 
-    due: the batch that the feed has yet to reach, if it has no events and has not caught up.
+    due: if the reply has no events and the feed has not caught up, the batch that the feed has yet
+        to reach; otherwise 0.
     """
 
     onward: bytes

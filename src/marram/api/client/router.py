@@ -64,7 +64,7 @@ class SnapshotConnection(Protocol):
     slots: Slots
 
     def check(self) -> object:
-        """Raise Closed if its handle is closed, or InvalidArgument if the snapshot is."""
+        """Raise Closed if the handle is closed, and InvalidArgument if the snapshot is closed."""
         ...
 
     async def run(self, call: Call[T]) -> T:

@@ -87,8 +87,8 @@ class Terms(NamedTuple):
 class Delivery(Generic[V]):
     """A taken job. The methods that end it raise JobLost if it is no longer this worker's.
 
-    deadline_ns: its time limit, by the handle's monotonic clock.
-    ending: how this object has ended it, as a log line says that; "" if it has not.
+    deadline_ns: the job's time limit, by the handle's monotonic clock.
+    ending: how the job was ended through this object, in the words of the log; "" until then.
     may_retry: False makes a failure final, whatever attempts are left.
     task, keep_ms, record: of a task, its name, how long its result is kept, and that result.
     """

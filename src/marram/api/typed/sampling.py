@@ -30,7 +30,7 @@ class Reservoir(Generic[T]):
         self._skip = -1
 
     def add(self, rows: list[T]) -> None:
-        """Offer the next rows."""
+        """Add the next rows. Each of them may replace a row of the sample."""
         at = self._size - len(self._rows)
         self._rows += rows[:at]
         if len(self._rows) < self._size:

@@ -190,8 +190,8 @@ class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
         """Remove and return the first pair in key order. Raises NotFound if the view is empty."""
         bounds = self._range(None, None, None)
         while chunks := list(chunks_of(self, self._db._key_chunks, bounds, limit=1)):
-            # Keep the stored key, because a Codec may not encode it the same way again: 007 becomes
-            # 7.
+            # Keep the stored key, because a Codec may not encode it the same way again. For
+            # example, 007 would become 7.
             ((stored_key, _),) = chunks[0]
             key = self._read_key(stored_key)
             with suppress(NotFound):  # another writer was faster

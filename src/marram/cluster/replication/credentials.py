@@ -48,7 +48,8 @@ class Handshake:
     def __init__(self, run_id: bytes) -> None:
         self.digest: bytes = b""
         self._run_id = run_id
-        self._connector: tuple[bytes, ...] = ()  # the nonce and run id of the end that connects
+        # These are the nonce and the run id of the end that connects.
+        self._connector: tuple[bytes, ...] = ()
         self._acceptor: tuple[bytes, ...] = ()
         self._connects = False
 

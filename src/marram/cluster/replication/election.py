@@ -189,7 +189,8 @@ class Role(Enum):
     """Raft's states of a server."""
 
     FOLLOWER = auto()
-    PRE_CANDIDATE = auto()  # asks whether it could win, without raising its epoch
+    # A pre-candidate asks whether it could win, without raising its epoch.
+    PRE_CANDIDATE = auto()
     CANDIDATE = auto()
     LEADER = auto()
 
@@ -245,7 +246,8 @@ class Election:
         self._candidacies = 0
         self._has_voted = False
         self._heartbeat_due_ns = 0
-        self._granted: dict[bytes, int] = {}  # 1 for each member that voted for this one
+        # Each member that has voted for this node has the value 1 here.
+        self._granted: dict[bytes, int] = {}
         self._answered: dict[bytes, int] = {}  # by member, the newest heartbeat it answered
         self._sent: deque[tuple[int, int]] = deque()  # unconfirmed heartbeats: (number, when)
         self._confirmed_ns = 0  # when heartbeat `confirmed` was sent

@@ -311,7 +311,8 @@ class Decoder:
         self.error: str | None = None
         self.too_large: bool = False
         """Whether the error is a frame above the limit."""
-        self._head = b""  # the start of a frame's header, if a read ended inside it
+        # If a read has ended inside a frame's header, this is the start of that header.
+        self._head = b""
         # The pieces of an incomplete frame, header included. Keeping memoryviews means that a
         # payload is copied only once, when the pieces are joined.
         self._pieces: list[memoryview | bytearray] = []

@@ -44,7 +44,8 @@ class Kind(Enum):
 
     VOTER = "voter"
     LEARNER = "learner"
-    LEAVING = "leaving"  # a learner that is about to be removed
+    # A leaving member is a learner that is about to be removed.
+    LEAVING = "leaving"
     REMOVED = "gone"
 
 

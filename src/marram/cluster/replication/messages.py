@@ -52,25 +52,34 @@ class Code(IntEnum):
     WRONG_PASSWORD = 3
     FOREIGN_STORE = 4
     LOWER_EPOCH = 5
-    BEHIND = 6  # the upstream has not diverged, but has less than the replica so far
-    DIVERGED = 7  # batches that do not continue the replica's history
-    GAP = 8  # a message, or a batch, is missing or came twice
+    # The upstream has not diverged, but so far has fewer batches than the replica.
+    BEHIND = 6
+    # The batches do not continue the replica's history.
+    DIVERGED = 7
+    # A message or a batch is missing, or came twice.
+    GAP = 8
     TOO_LARGE = 9
     MALFORMED = 10
-    LOG_GONE = 11  # the upstream's log does not reach the replica's position any more
-    RESTART = 12  # the upstream changed its role, its epoch or its history: shake hands again
+    # The upstream's log does not reach the replica's position any more.
+    LOG_GONE = 11
+    # The upstream has changed its role, epoch or history, so the handshake must be repeated.
+    RESTART = 12
     SILENT = 13
-    DISPLACED = 14  # the same replica has opened a newer link
+    # The same replica has opened a newer link.
+    DISPLACED = 14
     BUSY = 15  # more replicas than the upstream accepts
-    FAILED = 16  # the sender cannot read or write its own files
+    # The sender cannot read or write its own files.
+    FAILED = 16
 
 
 class Plan(IntEnum):
     """How a replica is brought up to date. Numbers are never reused."""
 
-    TAIL = 1  # the replica's history is a prefix of the upstream's: stream the rest of the log
+    # The replica's history is a prefix of the upstream's, so stream the rest of the log.
+    TAIL = 1
     FULL = 2  # send a snapshot, then stream the log
-    ROLL_BACK = 3  # roll back the replica's batches that the upstream lacks, then stream the log
+    # Roll back the replica's batches that the upstream lacks, then stream the log.
+    ROLL_BACK = 3
 
 
 # -- from the replica ------------------------------------------------------------------------------

@@ -144,12 +144,14 @@ class Phase(Enum):
     """The states of a link, in the order in which it passes through them."""
 
     CHALLENGED = auto()  # waiting for Login
-    REFUSING = auto()  # the password was wrong; the refusal is being delayed
+    # The password was wrong, and the refusal is being delayed.
+    REFUSING = auto()
     JUDGING = auto()  # the shell looks up our marks
     COMPARING = auto()  # the replica looks up its marks
     WELCOMED = auto()  # waiting for Ready
     SNAPSHOT = auto()  # sending the rows of a full sync
-    SWITCHING = auto()  # all rows are read; waiting until the replica has switched to them
+    # All rows have been read, and the link waits until the replica has switched to them.
+    SWITCHING = auto()
     OPENING = auto()  # the shell opens the log
     TAIL = auto()  # streaming the log
     CLOSED = auto()
@@ -176,10 +178,12 @@ class ReplicaFeed:
         timeline: the samples of this server's log, from which the replica's lag is computed.
         """
         self.phase: Phase = Phase.CHALLENGED
-        self.node_id: bytes = b""  # the replica's node id, set at its login
+        # The replica's node id is set at its login.
+        self.node_id: bytes = b""
         self.address: str = ""
         self.version: int = VERSION
-        self.had: int = 0  # the replica's newest sequence number at its login
+        # `had` is the replica's newest sequence number at its login.
+        self.had: int = 0
         # The positions that the replica has acknowledged; 0 until log streaming begins.
         self.received: int = 0
         self.durable: int = 0
@@ -194,15 +198,22 @@ class ReplicaFeed:
         self._handshake = Handshake(host.run_id)
         self._login: Login | None = None
         self._search: Search | None = None
-        self._marks: dict[int, Mark] = {}  # our marks that were sent in Compare, by sequence
-        self._newest = Mark(0, 0, 0)  # our last durable batch, when the histories were compared
+        # These are our marks that were sent in Compare, by sequence number.
+        self._marks: dict[int, Mark] = {}
+        # This was our last durable batch when the histories were compared.
+        self._newest = Mark(0, 0, 0)
         self._plan = Plan.TAIL
-        self._reading = False  # the shell has been asked to read, and has not answered yet
-        self._is_at_end = False  # the last read reached the end of the durable log
-        self._has_more = False  # more has become durable since the last read was asked for
-        self._pending: deque[Streamed] = deque()  # read, and waiting for room in the window
+        # This is True if the shell has been asked to read, and has not answered yet.
+        self._reading = False
+        # This is True if the last read reached the end of the durable log.
+        self._is_at_end = False
+        # This is True if more of the log has become durable since the last read was asked for.
+        self._has_more = False
+        # These messages have been read, and wait for room in the window.
+        self._pending: deque[Streamed] = deque()
         self._lists = 0
-        self.checksum: int = 0  # the CRC-32 of the snapshot rows read so far
+        # This is the CRC-32 of the snapshot's rows that have been read so far.
+        self.checksum: int = 0
         self._throttle = Throttle(options.sync_rate, 0)
         self._open_ns = 0  # when the throttle lets more through
         self._sent_committed = 0  # the last `committed` that was sent

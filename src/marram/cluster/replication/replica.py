@@ -151,9 +151,11 @@ class State(Enum):
     GREETING = auto()  # Hello was sent
     DERIVING = auto()  # the shell computes the secret
     LOGIN = auto()  # Login was sent; marks may be compared
-    PREPARING = auto()  # the shell raises the epoch, and saves or rolls back diverged batches
+    # The shell raises the epoch, and saves or rolls back diverged batches.
+    PREPARING = auto()
     STREAMING = auto()  # batches are appended as they arrive
-    EXPECTING = auto()  # ready for a full sync that has not begun
+    # The replica is ready for a full sync that has not begun.
+    EXPECTING = auto()
     SYNCING = auto()  # the shell installs rows
     FINISHING = auto()  # the shell switches to the new generation
     STOPPED = auto()
@@ -216,14 +218,16 @@ class Follower:
         self.has_password: bool = has_password
         self._address = address
         self._is_member = is_member
-        self._tries = 0  # connection attempts since a link last made progress
+        # This counts the connection attempts since a link last made progress.
+        self._tries = 0
         self._retry_ns = 0  # when the next try is due
         self._heartbeat_due_ns = 0
         self._own = StoreState(NO_STORE, 0, Mark(0, 0, 0), 0, 0)
         self._handshake = Handshake(self._run_id)
         self._welcome: Welcome | None = None
         self._compare: Compare | None = None
-        self._todo: list[Effect] = []  # what is still to be made durable before Ready
+        # These effects must still be made durable before Ready is sent.
+        self._todo: list[Effect] = []
         self._reset_stream(Mark(0, 0, 0))
 
     def _reset_stream(self, tip: Mark) -> None:
@@ -232,7 +236,8 @@ class Follower:
         self._received = self._durable = self._acked_received = 0
         # The last sequence number passed to synced(), which may be called before appended().
         self._synced = 0
-        self._stream = 0  # how many messages of the stream have arrived
+        # This many messages of the stream have arrived.
+        self._stream = 0
         self._taken = self._consumed = self._acked_bytes = 0
         # (last sequence, weight) of each message that the shell has not finished applying.
         self._appending: deque[tuple[int, int]] = deque()

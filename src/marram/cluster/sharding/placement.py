@@ -66,7 +66,8 @@ def plan(weights: Mapping[bytes, float], present: Sequence[bytes]) -> list[Move]
         if state.count[shard_id] < floor(share[shard_id] * (1 - SLACK))
     ]
     limits = {shard_id: ceil(share[shard_id] * (1 + SLACK)) for shard_id in crowded}
-    for takers in (needy, share):  # shards that are short of slots are served first
+    # The shards that are short of slots take slots first.
+    for takers in (needy, share):
         if any(state.count[shard_id] > limits[shard_id] for shard_id in crowded):
             with_room = [shard_id for shard_id in takers if state.has_room(shard_id)]
             state.place(_slots_of(state.owners, crowded), with_room, limits)

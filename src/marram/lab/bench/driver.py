@@ -131,7 +131,7 @@ class Connection(asyncio.Protocol):
         self._transport.write(greeting)
 
     def data_received(self, data: bytes) -> None:
-        """Record the replies that arrived, then let the pace send more."""
+        """Record the replies that arrived, then send the requests that are due."""
         try:
             count = self._replies.feed(data)
         except Error as error:

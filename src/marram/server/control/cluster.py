@@ -350,7 +350,8 @@ def _readonly(is_readonly: bool, context: Context, args: Args) -> Reply:
 
 def _asking(context: Context, args: Args) -> Reply:
     _cluster(context)
-    return OK  # marram never sends an ASK redirection, so ASKING has no effect
+    # marram never sends an ASK redirection, so ASKING has no effect.
+    return OK
 
 
 # -- Sentinel --------------------------------------------------------------------------------------

@@ -22,7 +22,8 @@ from marram.server.node.copying.migrate_command import MigrateRequest
 from marram.server.node.copying.rdb_sync import EOF_MARK, FUNCTIONS, NO_KEYS
 from marram.server.node.deferred import Answer
 
-_REPLICA: Final = b"replica"  # a sync option: the client is a Redis that wants to be a replica
+# This option of SYNC says that the client is a Redis that wants to be a replica.
+_REPLICA: Final = b"replica"
 
 _KEY_AND_KEYS: Final = (
     "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string"

@@ -205,7 +205,8 @@ def _memory_malloc_stats(context: Context, args: Args) -> Reply:
 
 
 def _memory_purge(context: Context, args: Args) -> Reply:
-    return OK  # Python's allocator already returns what memory it can
+    # There is nothing to purge: Python's allocator already returns all the memory that it can.
+    return OK
 
 
 # -- MONITOR ---------------------------------------------------------------------------------------

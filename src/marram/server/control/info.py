@@ -32,7 +32,8 @@ from marram.version import __version__
 
 Fields = dict[str, Any]
 
-_SHORT_BUCKETS: Final = 11  # the number of histogram buckets below 1024 us
+# This many buckets of a histogram are below 1024 us.
+_SHORT_BUCKETS: Final = 11
 
 
 def text(node: Node, wanted: Sequence[bytes]) -> bytes:

@@ -70,7 +70,8 @@ def _change(
     for name in names:
         change(session, name)
         messages.append(Push([verb, name, left()]))
-    if not names:  # unsubscribing with no subscriptions is still acknowledged, once
+    # A client that unsubscribes without having subscriptions still gets one acknowledgement.
+    if not names:
         messages.append(Push([verb, None, left()]))
     if context.in_transaction:
         return messages[0] if len(messages) == 1 else messages

@@ -82,7 +82,8 @@ class Call:
     ) -> None:
         """client: identifies the request's connection. acks: applies to each of its writes."""
         self.position: int = 0
-        self.has_waited: bool = False  # a command was deferred, so other clients ran in between
+        # This is True once a command was deferred, so that other clients could run in between.
+        self.has_waited: bool = False
         # If this is set, any deferred command makes the session's next EXEC fail.
         self.is_spoiled_by_wait: bool = False
         self.commits: list[asyncio.Future[None]] = []  # what wait_committed() has yet to await

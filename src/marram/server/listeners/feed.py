@@ -17,7 +17,8 @@ from marram.foundation.coding.event import Event, from_fields
 from marram.foundation.knobs import knob
 from marram.server.listeners.calls import Call, Calls
 
-_BLOCK_MS: Final = 10_000  # an idle feed yields this often, as a keep-alive
+# An idle feed yields this often, as a keep-alive.
+_BLOCK_MS: Final = 10_000
 _COUNT: Final = knob("listeners.feed.count", 500)
 
 

@@ -62,7 +62,8 @@ _ANONYMOUS_BYTES: Final = 16 << 10
 _IDLE_S: Final = 2.0
 _PING_S: Final = 30
 _NEVER_MS: Final = 2**31 - 1
-_CHUNK: Final = knob("listeners.grpc.chunk", 1000)  # entries of a scan that are read at once
+# A scan reads this many entries at once.
+_CHUNK: Final = knob("listeners.grpc.chunk", 1000)
 
 _STATUS: Final = {
     "bad_request": StatusCode.INVALID_ARGUMENT,

@@ -39,7 +39,8 @@ _logger = logging.getLogger("marram.server")
 
 CLOSE_GRACE_S: Final = 5.0
 _SILENT_TIMEOUTS: Final = 3
-_SHUTDOWN_GRACE_S: Final = 1.0  # how long links may take to close when the server stops
+# When the server stops, its links may take this long to close.
+_SHUTDOWN_GRACE_S: Final = 1.0
 _TRIES: Final = 100
 
 

@@ -137,5 +137,6 @@ class LoopbackConnection(LocalConnection):
         self._loopback.half_closed.add(self)
         self.leave()
         self.transport.resume_reading()
-        with suppress(OSError):  # the client has reset the connection, as the loop will report
+        # An OSError means that the client has reset the connection, which the loop will report.
+        with suppress(OSError):
             self.transport.write_eof()

@@ -64,7 +64,8 @@ class Recent:
     def tick(self) -> None:
         """Measure how late the event loop is, and take a sample if one is due."""
         now_ns = self._env.monotonic_ns()
-        if not self._ticked_ns:  # the first tick: leave the startup out of the first sample
+        # Start counting at the first tick, so that the first sample leaves out the startup.
+        if not self._ticked_ns:
             self._ticked_ns = self._sampled_ns = now_ns
             self._totals = self._count()
         self._delay_ns = max(self._delay_ns, now_ns - self._ticked_ns - self._tick_ns)
@@ -111,7 +112,8 @@ class Recent:
         try:
             with closing(self._env.open(path)) as checkpoint:
                 return logs + checkpoint.size()
-        except OSError:  # there is no checkpoint yet, or a newer one has replaced it
+        except OSError:
+            # There is no checkpoint yet, or a newer checkpoint has replaced this one.
             return logs
 
     def _count(self) -> tuple[float, ...]:

@@ -45,7 +45,9 @@ def _change(code: bytearray, at: int) -> tuple[int, bool]:
     """
     sets_globals = False
     at = _after_string(code, at)  # the name of its source
-    at += 2 * 4 + 4  # first and last line; upvalue and parameter counts, vararg flag, stack size
+    # Skip the first and last line, the counts of upvalues and parameters, the vararg flag, and the
+    # stack size.
+    at += 2 * 4 + 4
     count, at = _count(code, at)
     for place in range(at, at + 4 * count, 4):
         opcode = code[place] & _OPCODE
@@ -65,7 +67,8 @@ def _change(code: bytearray, at: int) -> tuple[int, bool]:
     count, at = _count(code, at)
     at += 4 * count  # a line for each instruction
     count, at = _count(code, at)
-    for _ in range(count):  # local variables: the name, and the range of instructions
+    # Skip the local variables. Each has a name and a range of instructions.
+    for _ in range(count):
         at = _after_string(code, at) + 2 * 4
     count, at = _count(code, at)
     for _ in range(count):  # names of upvalues

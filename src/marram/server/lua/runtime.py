@@ -52,7 +52,8 @@ BAD_NAME: Final = (
     "Library names can only contain letters, numbers, or underscores(_) and must be at least one "
     "character long"
 )
-_SHORT: Final = 10**17  # below this, "%.17g" writes an integer in full
+# "%.17g" writes an integer in full if it is below this number.
+_SHORT: Final = 10**17
 
 
 class Host:
@@ -101,9 +102,11 @@ class Lua(Interpreter):
         except ImportError:
             raise ScriptError(MISSING) from None
         self.is_spent: bool = False
-        self._protocol = 2  # the RESP version of the replies that the script gets
+        # The script gets its replies in this version of RESP.
+        self._protocol = 2
         self._room = max_bytes * 3 // 4  # a quarter stays free
-        self._quiet = max_bytes // 4  # using more than this after a script sets is_spent
+        # If the interpreter uses more bytes than this after a script, is_spent is set.
+        self._quiet = max_bytes // 4
         self._host = host
         self._registered: list[Function] = []  # the functions of the library being loaded
         self._compile, self._start, self._load = self.begin(
@@ -209,7 +212,8 @@ class Lua(Interpreter):
             if not self._has_room(2 * len(reply)):  # type: ignore[arg-type]
                 return text_to_wire(_NO_MEMORY), _ERROR
             return reply if kind is bytes else (reply, _VALUE)
-        except Exception:  # a script must never get hold of a Python exception
+        except Exception:
+            # A script must never get hold of a Python exception.
             _logger.exception("a script's command failed unexpectedly")
             return b"ERR internal error", _ERROR
 
@@ -225,7 +229,8 @@ class Lua(Interpreter):
             return (True, *results) if self._has_room(size) else (False, b"not enough memory")
         except ArgumentError as error:
             return False, text_to_wire(str(error))
-        except Exception:  # a script must never get hold of a Python exception
+        except Exception:
+            # A script must never get hold of a Python exception.
             _logger.exception("a library function for scripts failed unexpectedly")
             return False, b"internal error"
 

@@ -105,7 +105,8 @@ class Clients:
         self._timer: Timer | None = None
         self._held: dict[Deferred, tuple[Session, Row, list[bytes]]] = {}
         self._releasing = False
-        # When held commands stop waiting for the write lock. One timer serves all of them.
+        # Each held command stops waiting for the write lock at its deadline. One timer serves all
+        # of the deadlines.
         self._lock_deadlines: dict[Deferred, int] = {}
         # For a session whose write has just timed out on the lock, when that wait began. The rest
         # of its pipeline counts its wait from the same time.
@@ -352,7 +353,8 @@ class Clients:
     def _on_timeout(self) -> None:
         self._timer = None
         if self._env.monotonic_ns() < self._pause_ends_ns:
-            self._arm()  # the loop's clock and ours need not agree to the last millisecond
+            # The timer has fired early: the loop's clock and ours can differ by a millisecond.
+            self._arm()
         else:
             self.unpause()
 

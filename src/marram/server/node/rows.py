@@ -25,7 +25,8 @@ from marram.foundation.protocol.replies import wire_to_text
 # The limit of cached spellings, such as "Get". The standard spellings take a few hundred entries.
 _NAMES_CACHED_MAX: Final = 4096
 _ANY_NUMBER: Final = 1 << 62
-_SHOWN_MAX: Final = 128  # bytes of a name, or of all arguments, that an error text quotes
+# An error text quotes at most this many bytes of a name, or of all arguments together.
+_SHOWN_MAX: Final = 128
 _HISTOGRAM_BUCKETS: Final = 32
 
 _ONE_KEY: Final = (1, 1)

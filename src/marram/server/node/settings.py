@@ -200,14 +200,18 @@ class Settings:
     password: Password | None = None  # the password of the user "default"
     normal_output: OutputLimit = NO_LIMIT
     pubsub_output: OutputLimit = PUBSUB_LIMIT
-    host: str = ""  # where RESP is served, for INFO and CONFIG
-    port: int = 0  # 0 if RESP is not served on a TCP port
-    tls_cert: str = ""  # the server's certificate file, so that CONFIG GET can say if TLS is on
+    # INFO and CONFIG report where RESP is served. The port is 0 if RESP has no TCP port.
+    host: str = ""
+    port: int = 0
+    # The server's certificate file is here so that CONFIG GET can say whether TLS is on.
+    tls_cert: str = ""
     replication: ReplicationSettings = field(default_factory=ReplicationSettings)
 
     # Limits of one session.
     max_subscriptions: int = 100_000
     max_watched_keys: int = 100_000
     max_snapshots: int = 16
-    snapshot_age_s: int = 3600  # how long a session may keep a snapshot
-    max_queue_bytes: int = 256 * MIB  # the total size of the commands between MULTI and EXEC
+    # A session may keep a snapshot for this long.
+    snapshot_age_s: int = 3600
+    # This limits the total size of the commands between MULTI and EXEC.
+    max_queue_bytes: int = 256 * MIB

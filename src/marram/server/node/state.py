@@ -95,7 +95,8 @@ class Execution:
     __slots__ = ("messages", "touched", "writes")
 
     def __init__(self) -> None:
-        self.writes: bool = False  # True once the batch that collects its writes is open
+        # This is True once the batch that collects the execution's writes is open.
+        self.writes: bool = False
         self.messages: list[tuple[Channels, bytes, bytes]] = []  # to publish
         self.touched: set[Session] = set()  # the sessions whose watched keys it wrote
 
@@ -142,7 +143,8 @@ class NodeState:
         self.now_ms = store.now_ms()
         self.needs_checks = self.is_member = False
         self.closed: bool = False
-        self.errors: dict[str, int] = {}  # the number of error replies, by error code
+        # This counts the error replies by their error code.
+        self.errors: dict[str, int] = {}
         # When a write was last refused for lack of disk space, by the monotonic clock, and why.
         self.disk_refusal: tuple[int, str] | None = None
         # HOT: every command reads these, so they are copied here.

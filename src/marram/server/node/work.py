@@ -40,7 +40,8 @@ class Work:
         self._lock = threading.Lock()
         self._jobs: deque[tuple[Callable[[], object], list[Callable[[Any], None]]]] = deque()
         self._is_running = False  # guarded by _lock, as _jobs is
-        self._unfinished = 0  # the jobs whose result has not been delivered
+        # This counts the jobs whose result has not been delivered.
+        self._unfinished = 0
 
     @property
     def is_busy(self) -> bool:

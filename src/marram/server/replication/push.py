@@ -61,7 +61,8 @@ class Pusher:
         self._store = node.store
         self._now = node.env.monotonic_ns
         self._paused_until_ns = 0
-        self._is_due = False  # True while a call of _end_pause() is scheduled
+        # This is True while a call of _end_pause() is scheduled.
+        self._is_due = False
 
     def send_ahead(self) -> None:
         """At a shard's leader: send the open commit group to all replicas, before its sync."""

@@ -20,7 +20,8 @@ from marram.server.node.access.passwords import derive_secret
 from marram.server.node.settings import Settings
 from marram.server.node.work import Work
 
-_KEPT_MAX: Final = 64  # the maximum number of secrets in each cache
+# Each cache keeps at most this many secrets.
+_KEPT_MAX: Final = 64
 
 K = TypeVar("K")
 

@@ -32,8 +32,10 @@ class AddressBook:
     def __init__(self, state: MemberState, mesh: Mesh) -> None:
         self._mesh = mesh
         self._state = state
-        self._hints: dict[bytes, str] = {}  # from Located: the frame port, by node id
-        self._hosts: dict[bytes, str] = {}  # the last known host of each node, including this node
+        # The hints are the frame ports that Located messages have named, by node id.
+        self._hints: dict[bytes, str] = {}
+        # This has the last known host of each node, including this node.
+        self._hosts: dict[bytes, str] = {}
 
     def of(self, member: bytes) -> dict[str, str]:
         """A member's addresses, by protocol."""

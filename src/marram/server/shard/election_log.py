@@ -43,7 +43,8 @@ class ElectionLog:
         self._node = node
         self._node_id = node_id
         self._name_of = name_of
-        self._leader = b""  # the node id of the last known leader
+        # This is the node id of the last known leader.
+        self._leader = b""
         self._why = "this node has started, and has heard from no leader"
 
     def elected(self, epoch: int, leader: bytes) -> None:

@@ -48,7 +48,8 @@ _BEHIND_NS: Final = 3 * 10**9
 # Reports older than this are ignored, because their sender may be frozen.
 _FRESH_NS: Final = 3 * 10**9
 _STALL_TIMEOUTS: Final = 4
-_SHORT_BYTES: Final = 8 << 20  # with less spare disk space, a leader tries to hand over
+# A leader with less spare disk space than this tries to hand over.
+_SHORT_BYTES: Final = 8 << 20
 
 
 class HealthReports:

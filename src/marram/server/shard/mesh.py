@@ -35,7 +35,8 @@ from marram.server.shard.peers import Peer, PeerEvents
 
 _MS_NS: Final = 1_000_000
 _DIAL_NS: Final = 300 * _MS_NS  # between two tries to reach a member
-_ASK_AGAIN_NS: Final = 500 * _MS_NS  # the interval at which a node repeats its request to join
+# A node repeats its request to join this often.
+_ASK_AGAIN_NS: Final = 500 * _MS_NS
 
 
 class Failure(NamedTuple):
@@ -171,7 +172,8 @@ class Mesh:
 
     def send(self, member: bytes, message: ElectionMessage) -> None:
         """Send a message to a member. It is dropped if there is no connection."""
-        for peer in reversed(self.peers):  # the newest connection is the likeliest to work
+        # Try the newest connection first, because it is the likeliest to work.
+        for peer in reversed(self.peers):
             if peer.node_id == member and peer.is_open:
                 peer.send(message)
                 return

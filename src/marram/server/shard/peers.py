@@ -128,8 +128,10 @@ class Peer:
         self._parser = FrameReplyParser(GREETING_FRAME_BYTES) if address else None
         self._decoder = Decoder(GREETING_FRAME_BYTES)
         self._handshake = Handshake(member.replication.run_id)
-        self._parameters = b""  # the Challenge's parameters, from which the secret was derived
-        self._is_introduced = False  # this node has connected, and sent its proof
+        # The secret was derived from these parameters of the Challenge.
+        self._parameters = b""
+        # This is True once this node has connected, and has sent its proof.
+        self._is_introduced = False
         member.replication.node.loop.call_later(MEET_S, self._give_up)
 
     @property

@@ -32,7 +32,8 @@ from marram.server.shard.member import MemberState
 
 _logger = logging.getLogger("marram.server.node")
 
-_LOST_NS: Final = 10 * 10**9  # a voter that is silent this long may be replaced
+# A voter that is silent for this long may be replaced.
+_LOST_NS: Final = 10 * 10**9
 # A learner that lags by at most this many batches may become a voter.
 _CAUGHT_UP: Final = 1000
 

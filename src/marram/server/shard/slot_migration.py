@@ -97,11 +97,14 @@ class SlotImporter:
         # The running import. Callbacks for any other Arrival are stale, and do nothing.
         self._arrival: Arrival | None = None
         self._after = b""  # where the source's feed continues
-        self._written_at = 0  # the position of the last batch that was imported
+        # This is the position of the last batch that was imported.
+        self._written_at = 0
         self._given: tuple[str, slot_map.SlotMap] | None = None  # the reply to CLUSTER GIVE
-        self._ahead_ms = 0  # how far the store's clock is ahead of the source's wall clock
+        # The store's clock is this far ahead of the source's wall clock.
+        self._ahead_ms = 0
         self._throttle = Throttle(0, 0)
-        self._copied_bytes = 0  # the size of the present copy so far
+        # This many bytes of the present copy have arrived so far.
+        self._copied_bytes = 0
         # True if the current copy is only read to learn its size, and is no longer stored.
         self._is_measuring = False
         self._measured: tuple[Slots, int] = (NO_SLOTS, 0)  # slots, and the size of their copy
@@ -126,11 +129,13 @@ class SlotImporter:
         if arrival is None:
             self._choose()
         elif not self._has_all(arrival):
-            self.restart()  # the source has given some of the slots to another shard
+            # The source has given some of the slots to another shard.
+            self.restart()
         elif arrival != self._arrival:
             position = self._recorded(arrival)
             if position == b"":
-                self.restart()  # the first copy was interrupted, and cannot be resumed
+                # The first copy was interrupted, and cannot be resumed.
+                self.restart()
                 return
             self._arrival, self._after, self._given, self.rows = arrival, position or b"", None, 0
             self._copied_bytes, self._is_measuring = 0, False

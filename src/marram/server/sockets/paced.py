@@ -198,6 +198,7 @@ class Paced(asyncio.Protocol):
         self._backlog_bytes -= _PIECE_BYTES - room
         self._transport.write(b"".join(parts))
         if self._end is not None and not self._backlog and not self._transport.is_closing():
-            with suppress(OSError):  # the peer has reset the connection, as the loop will report
+            # An OSError means that the peer has reset the connection, which the loop will report.
+            with suppress(OSError):
                 self._end()
         self._go_on()

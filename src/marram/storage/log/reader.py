@@ -143,10 +143,12 @@ class FrameReader:
         self._number, self._owner = place_of(header, kind)
         self._file_seed = place_start(self._number, self._owner)
         self._promised = promised
-        self._window = b""  # the part of the file that was read last
+        # The window is the part of the file that was read last.
+        self._window = b""
         self._window_at = 0  # the file offset at which `_window` starts
         self.end: int = FILE_HEADER_SIZE  # the offset after the last intact frame
-        self.tail: int = 0  # the torn tail's size: from `end` to the last byte that is not zero
+        # This is the torn tail's size, from `end` to the last byte that is not zero.
+        self.tail: int = 0
         self.chain: int = header.chain  # the checksum of all payloads before `end`
         # _read_header() sets these fields of the current frame, which starts at `end`.
         self._payload_size = 0

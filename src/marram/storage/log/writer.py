@@ -67,7 +67,8 @@ if not cython.compiled:
     from marram.foundation.coding.checksum import crc32_run
     from marram.foundation.coding.raw import blank, place, put_bytes, put_u32, put_u64
 
-LOOK_MS = 1000  # how often a writer checks that its file is still at its path
+# A writer checks this often that its file is still at its path.
+LOOK_MS = 1000
 
 GROW_MIN = knob("log.writer.grow_min", 64 * 1024)
 GROW_MAX = knob("log.writer.grow_max", 16 * 1024 * 1024)
@@ -170,7 +171,8 @@ class FrameWriter:
         # Compiled code accesses `_window` through this typed view, which is None if the mapping is
         # simulated. The view also prevents the mapping from being released while it is in use.
         self._memory: memoryview | None = None
-        self._next_check_ms = 0  # when to check next that the file is still at its path
+        # At this time the writer checks again that its file is still at its path.
+        self._next_check_ms = 0
         self._window_start = 0  # the window's offsets in the file
         self._window_stop = 0
         self._syncing = Mutex()

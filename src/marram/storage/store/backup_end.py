@@ -104,7 +104,7 @@ class Reach(NamedTuple):
 
     @property
     def is_overwritten(self) -> bool:
-        """Whether a program has written to the backup, and the backup has a new checkpoint."""
+        """Whether a program has written to the backup, and a checkpoint has erased its old logs."""
         return self.headers[0].number > 0 and self.is_changed
 
 

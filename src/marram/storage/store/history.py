@@ -119,12 +119,14 @@ class KeptLog:
 
     def __init__(self, header: LogHeader) -> None:
         self.header: LogHeader = header
-        self.end: int | None = None  # bytes; None while the log is being written
+        # `end` is the log's size in bytes, or None while the log is being written.
+        self.end: int | None = None
         self.ended_ms: int = 0  # when it ended, by the store's clock
         # This is set if the log was removed for its age or size, but not by a rollback or a full
         # copy.
         self.is_dropped: bool = False
-        self.is_trimmed: bool = False  # its file is known to be no longer than `end`
+        # This is True once the log's file is known to be no longer than `end`.
+        self.is_trimmed: bool = False
         self.places: list[LogOffset] = []  # a sparse index for seeking; ascending
 
     @property

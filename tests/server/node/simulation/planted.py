@@ -109,8 +109,8 @@ BUGS = {
         "the commit index is not stored",
         "a node that starts takes all that its disk has for committed",
         _MEMBERSHIP,
-        "self._known = 0 ",
-        "self._known = node.store.committed ",
+        "self._known = 0\n",
+        "self._known = node.store.committed\n",
     ),
     "steps without waiting": Bug(
         "joint-consensus",

@@ -186,7 +186,8 @@ def _parse(
         raise Refused(413, "too_many_ops", message) from None
     except RecursionError:
         raise bad_request("the body is nested too deeply") from None
-    except ValueError as error:  # also numbers with more digits than int() takes
+    except ValueError as error:
+        # This error also covers numbers with more digits than int() takes.
         raise bad_request(f"the body is not JSON: {error}") from None
     fields = _object(value, "the body")
     _only(fields, known, "the body")
@@ -335,5 +336,6 @@ def _text(value: object, what: str) -> str | LongText:
 def _utf8(text: str, what: str) -> bytes:
     try:
         return text.encode("utf-8")
-    except UnicodeEncodeError:  # "\\ud800" is valid JSON, but not valid Unicode
+    except UnicodeEncodeError:
+        # An escape such as "\\ud800" is valid JSON, but not valid Unicode.
         raise bad_request(f"{what} has an unpaired surrogate") from None

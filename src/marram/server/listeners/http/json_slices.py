@@ -87,7 +87,8 @@ class Document:
         self._chunks = chunks
         self.size_bytes: int = sum(map(len, self._chunks))
         self._decode = utf_8.IncrementalDecoder().decode
-        self._text = ""  # the decoded text; _fill() drops the part that has been parsed
+        # This is the decoded text. _fill() drops the part that has been parsed.
+        self._text = ""
         self._at = 0  # the parser's index into `_text`
         self._window, self._window_at = "", -1
         # The offset, line and column in the whole document at which `_text` begins.
@@ -95,7 +96,8 @@ class Document:
         self._max_members = 0
         # What _free() must free: the result, or the arrays and objects that are still being parsed.
         self._owned: list[Any] = []
-        self._large: set[int] = set()  # the id() of each container that is larger than a window
+        # This set has the id() of each container that is larger than a window.
+        self._large: set[int] = set()
 
     async def read(self, reader: Callable[[Document], Sliced[T]]) -> T:
         """Return reader(self), run in turns, and free what parse() has made.

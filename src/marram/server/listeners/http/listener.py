@@ -68,7 +68,8 @@ _PACE_BYTES: Final = 16 << 10  # this much progress restarts a request's timeout
 # How long a change feed may go unread. The node keeps an unread initial copy equally long.
 _UNREAD_FEED_S: Final = 3600
 _STOP_POLL_S: Final = 0.05
-_PROBES_MAX: Final = 32  # extra connections above the limit, for health checks only
+# Health checks may open this many connections above the limit.
+_PROBES_MAX: Final = 32
 _PROBE_PATHS: Final = (b"/livez", b"/readyz", b"/v1/health")
 _TOO_MANY: Final = (503, "too_many_connections", "too many HTTP connections; retry later")
 _TOO_LATE: Final = (408, "timeout", "the request did not arrive in time")
@@ -150,10 +151,12 @@ class _Connection(HttpToolsProtocol):
         set_options(sock, probe_s=self.probe_s, give_up_s=2 * self.probe_s)
         self.parser = _Parser(self)
         self._refusal = (400, "bad_request", "this is not an HTTP request")
-        self._eof = asyncio.Event()  # the client has left, or has only closed its sending side
+        # This event is set when the client has left, or has only closed its sending side.
+        self._eof = asyncio.Event()
         self._is_connected = partial(is_connected, transport)
         self._waited_s = 0
-        self._unsent_before = 0  # bytes of responses that were unsent a second ago
+        # This many bytes of responses were unsent a second ago.
+        self._unsent_before = 0
         self._received = 0
         self._is_complete = True  # no request is arriving
         self._is_ending = False
@@ -161,7 +164,8 @@ class _Connection(HttpToolsProtocol):
         self._unanswered: list[RequestResponseCycle] = []  # requests that are not answered yet
         self._headers_seen = 0
         self._header_bytes = 0
-        self._head_bytes = 0  # bytes received since the last complete head or piece of a body
+        # This many bytes were received since the last complete head, or the last piece of a body.
+        self._head_bytes = 0
         self._is_surplus = len(self.connections) > self.max_connections
         if self._is_surplus:
             self.request_timeout_s = 1
@@ -328,7 +332,8 @@ class _Connection(HttpToolsProtocol):
         )
         self.transport.write(STATUS_LINE[status] + head + body)
         if answering:
-            cycle.disconnected = True  # wakes the handler that waits for the rest of the body
+            # Wake the handler that waits for the rest of the body.
+            cycle.disconnected = True
             cycle.message_event.set()
         self.end()
 

@@ -53,7 +53,8 @@ SAFE_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "n
 _JSON_HEADERS: Final = Headers({**SAFE_HEADERS, "Content-Type": JSON}).raw
 # How much of a response is sent in one turn of the loop.
 _SEND_BYTES: Final = knob("http.replies.send_bytes", 256 << 10)
-_SLICE_REPLIES: Final = 8  # elements of an array that are converted in one slice
+# One slice converts this many elements of an array.
+_SLICE_REPLIES: Final = 8
 
 
 class JsonResponse(Response):

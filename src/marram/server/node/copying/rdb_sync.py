@@ -39,14 +39,17 @@ from marram.storage.store.clock import wall_time
 _logger = logging.getLogger("marram.server.node")
 
 # The options that REPLCONF can set for SYNC.
-EOF_MARK: Final = b"eof"  # end the file with a mark, instead of sending its length first
+# EOF_MARK ends the file with a mark, instead of sending the file's length first.
+EOF_MARK: Final = b"eof"
 FUNCTIONS: Final = b"functions"  # send the functions, and no keys
 NO_KEYS: Final = b"nothing"  # send neither
 
 UNSENT_BYTES: Final = knob("node.copies.unsent_bytes", 256 << 10)
 """No further piece is encoded while more than this waits to be sent to the client."""
-_POLL_S: Final = 0.002  # how often to check whether a slow client has caught up
-_KEYS: Final = knob("node.copies.keys", 32)  # keys read from the snapshot at a time
+# The sender checks this often whether a slow client has caught up.
+_POLL_S: Final = 0.002
+# This many keys are read from the snapshot at a time.
+_KEYS: Final = knob("node.copies.keys", 32)
 
 
 class Copies:
@@ -101,7 +104,8 @@ class _Transfer:
             self._mark = node.env.random_bytes(20).hex().encode()
             self._push(head + b"$EOF:%b\r\n" % self._mark)
             self._encode_next()
-        else:  # the length comes first, so the file is encoded twice
+        else:
+            # The file's length must be sent first, so the file is encoded twice.
             self._work.do(lambda: head + b"$%d\r\n" % sum(map(len, file())), self._send_piece)
 
     def _push(self, data: bytes) -> None:

@@ -298,7 +298,8 @@ class Upkeep:
         timeout_ms: 0 for no limit.
         """
         if not timeout_ms or self._store.committed >= position:
-            self._node.depend_on(position)  # the listener then holds the reply until the commit
+            # The listener then holds the reply until the position is committed.
+            self._node.depend_on(position)
             return answer(True)
         store = self._store
         return self.wait_until(lambda: store.committed >= position, timeout_ms, answer)

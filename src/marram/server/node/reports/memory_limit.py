@@ -58,10 +58,11 @@ class MemoryLimit:
         self.fill_ratio: float = 0
         self._store = store
         self._trimmed_at_ns = self._trim_took_ns = self._free_after_trim_bytes = 0
-        self._peak_bytes = 1  # the store's largest size since memory has become scarce
+        # This is the store's largest size since memory has become scarce.
+        self._peak_bytes = 1
 
     def measure(self) -> None:
-        """Update the attributes."""
+        """Read the free memory, and update limit_bytes, spare_bytes, utmost_bytes, fill_ratio."""
         free_bytes, self.limit_bytes = min(self.read(), default=(sys.maxsize, 0))
         whole = max(self.limit_bytes // 10, min(self.limit_bytes // 5, _RESERVE_BYTES))
         runs_out = free_bytes < max(whole + whole // 8, self._free_after_trim_bytes - whole // 8)

@@ -100,7 +100,8 @@ _MAY_PASS: Final = (
     "no_majority",
     "not_joined",
 )
-_HANG_S: Final = 3  # a sync that takes longer is a problem
+# A sync that takes longer than this is reported as a problem.
+_HANG_S: Final = 3
 # The disk counts as full if it has no space for a batch of this size.
 _WRITE_BYTES: Final = 64 << 10
 # A refused connection or write is reported as a problem for this long.
@@ -193,7 +194,8 @@ class Problems:
         self._count_rejected = count_rejected
         self._no_room: Problem | None = None  # as of the last check
         self._checked_ns = self._rejected_ns = node.env.monotonic_ns() - _REJECTING_NS
-        self._rejected = 0  # the number of rejected connections at the last check
+        # This many connections had been rejected at the last check.
+        self._rejected = 0
         # The next three are keyed by a problem's (reason, node).
         self._since_ms: dict[tuple[str, bytes], int] = {}
         # How many consecutive checks have found each problem.
@@ -303,7 +305,8 @@ class Problems:
             return Problem("disk_hangs", text, "Check the disk: writes resume when it answers")
         try:
             self.spare_bytes = store.reserve.disk().spare_bytes()
-        except OSError:  # the directory is missing: the next write will report that
+        except OSError:
+            # The directory is missing, and the next write will report that.
             self.spare_bytes = 0
         if why := self._why_full():
             return Problem("disk_full", f"has no room for writes: {why}", _MAKE_ROOM)

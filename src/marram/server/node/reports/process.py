@@ -14,7 +14,8 @@ from typing import Final, NamedTuple
 
 from marram.foundation.env.api import Env
 
-_PAGE_BYTES: Final = mmap.PAGESIZE  # 16 or 64 KiB on some ARM machines
+# A page has 16 or 64 KiB on some ARM machines.
+_PAGE_BYTES: Final = mmap.PAGESIZE
 _TICKS_A_SECOND: Final = 100  # Linux's USER_HZ on every machine we know
 
 

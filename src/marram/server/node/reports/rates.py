@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, NamedTuple
 
-_SAMPLES: Final = 16  # as in Redis; at a sample per tick, they span 1.5 s
+# Redis keeps as many samples. At one sample a tick, they span 1.5 s.
+_SAMPLES: Final = 16
 
 
 class Counts(NamedTuple):

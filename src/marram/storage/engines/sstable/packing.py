@@ -272,9 +272,10 @@ class Packing:
         last_size: int,
         block_bytes: int,
     ) -> int:
-        """See stop_of(). With size 0 it starts a new block, which always takes the first row.
+        """Return the first row that does not fit the block, or `stop`; see stop_of().
 
-        It adds the rows that fit to key_bytes and value_bytes, and sets _size to the block's size.
+        A size of 0 starts a new block, which always takes the first row. The sizes of the rows that
+        fit are added to key_bytes and value_bytes, and _size is set to the block's size.
         """
         for at in range(start, stop):
             key_size, value_size = size_at(keys[at]), size_at(values[at])

@@ -47,7 +47,8 @@ BATCH_BYTES_MAX: Final = 2**32 - 1 - SHARED_BYTES
 # group sets `everything` instead.
 _MANY_KEYS = knob("store.group.many_keys", 16 * 1024)
 
-_WIDE = frozenset((DELETE_RANGE, SWAP))  # the kinds of change that affect many keys
+# These kinds of change affect many keys.
+_WIDE = frozenset((DELETE_RANGE, SWAP))
 
 
 def check_size(size_bytes: int) -> None:

@@ -21,7 +21,8 @@ class ReplicatingKeys:
         # Each entry has a group's last position and the hashes of its keys. The oldest group is
         # first.
         self._groups: deque[tuple[int, list[int]]] = deque()
-        self._everything = 0  # the newest position that changed a range or a whole keyspace
+        # This is the newest position that changed a range or a whole keyspace.
+        self._everything = 0
 
     def add(self, last: int, keys: Marks, everything: bool) -> None:
         """Add the newest group, which ends at position `last`."""

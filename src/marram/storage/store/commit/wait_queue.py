@@ -164,7 +164,8 @@ class WaitQueue:
         self.listeners: dict[CommitListener, None] = {}
         self._main = main_thread().ident
         # The next three fields decide whether a commit delay is worthwhile.
-        self._expected = 0  # how many threads were waiting when the last group became durable
+        # `_expected` threads were waiting when the last group became durable.
+        self._expected = 0
         # This is when the last group became durable. It is reset to 0 once `_expected` threads wait
         # again.
         self._served_ns = 0

@@ -61,7 +61,8 @@ class DiskReserve:
         self._size_bytes = 0
         self._largest_claim = 0
         self._steps = 0  # how many lent() blocks are running
-        self._lent_bytes = 0  # how much of the reserve the lent() blocks have borrowed
+        # The lent() blocks have borrowed this much of the reserve.
+        self._lent_bytes = 0
         # While the reserve is lent out, the log may grow by this much for new data.
         self._allowed_bytes = 0
 

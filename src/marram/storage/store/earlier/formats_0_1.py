@@ -182,7 +182,8 @@ class Frames(_Translated):
         self._place = place_start(header.number, header.store_id + kind.scope)
         self._pieces = self._translate()
         self._data = bytearray()  # the most recently translated bytes
-        self._start = 0  # the offset of `_data` in the translated file
+        # This is the offset of `_data` in the translated file.
+        self._start = 0
 
     def size(self) -> int:
         """Return an upper bound on the translated size. Reads past the real end return zeros."""

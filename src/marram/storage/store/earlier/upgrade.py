@@ -36,7 +36,8 @@ from marram.storage.store.earlier import formats_0_1
 _logger = logging.getLogger("marram.recovery")
 
 _READY: Final = "ready"
-_SPARE_BYTES: Final = 1024 * 1024  # a margin for the file system's own metadata
+# This margin is for the file system's own metadata.
+_SPARE_BYTES: Final = 1024 * 1024
 
 
 def readable(

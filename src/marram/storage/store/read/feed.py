@@ -190,8 +190,10 @@ class _Cursor:
         self.read_bytes = 0  # how much the current read() has examined
         self.position = "" if after is None else str(after)
         self.mark: Mark | str = "" if after is None else after.mark
-        self.examined = -1  # the last batch whose events were all generated
-        self.pinned = 0  # the sequence number of the latest initial copy's snapshot
+        # `examined` is the last batch whose events were all generated.
+        self.examined = -1
+        # `pinned` is the sequence number of the latest initial copy's snapshot.
+        self.pinned = 0
         self._store = store
         self._scope = scope
         self._name = f"feed-{id(self):x}"  # identifies this feed in History.hold()

@@ -36,7 +36,8 @@ from marram.storage.store.room.random_numbers import Random
 
 FEW: Final = knob("store.eviction.few", 1000)
 
-_POOL: Final = 16  # how many of the best candidates are kept between samples
+# This many of the best candidates are kept between samples.
+_POOL: Final = 16
 # The policy "ttl" examines up to _NEXT * (victims so far + _NEXT_AHEAD) keys in order of deadline,
 # and then falls back to sampling.
 _NEXT: Final = 4

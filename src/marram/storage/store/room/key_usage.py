@@ -41,8 +41,10 @@ _NEW = FREQUENCY_NEW
 _SLOTS_MIN: Final = 1 << 16
 _SLOTS_MAX: Final = 1 << 27
 _MINUTE_MS: Final = 60_000
-_SPAN_MS: Final = 1 << 35  # 398 days, half the time range of an LRU score
-_START = 1 << 34 + 12  # the LRU score of a key that was last used at `_start_ms`
+# This span is 398 days, which is half the time range of an LRU score.
+_SPAN_MS: Final = 1 << 35
+# A key that was last used at `_start_ms` has this LRU score.
+_START = 1 << 34 + 12
 
 
 class KeyUsage:

@@ -50,7 +50,8 @@ _TOMBSTONES_MS: Final = 10_000
 # free_memory() does not flush a memtable that is smaller than this.
 _MEMTABLE_BYTES: Final = 1 << 20
 _LATE_WAIT_S: Final = 0.001  # the longest delay of a throttled write
-_STALL_WAIT_S: Final = 0.05  # how long a blocked writer waits before it checks again
+# A blocked writer waits this long before it checks again.
+_STALL_WAIT_S: Final = 0.05
 
 
 class Pace:

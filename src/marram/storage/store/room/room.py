@@ -77,7 +77,8 @@ KEYS_MAX: Final = 1000
 
 # One call of shrink() evicts at most this many keys more than the last EXEC or script requires.
 _AT_ONCE: Final = knob("store.eviction.at_once", 100)
-_DUE: Final = 200  # how many expired keys are deleted per batch
+# One batch deletes at most this many expired keys.
+_DUE: Final = 200
 # note_unlogged() sets `has_grown` after this many bytes, an eighth of the smallest memtable.
 _UNLOGGED_BYTES: Final = 128 * 1024
 # While a checkpoint or compaction is freeing space, new data may use the log space that is reserved

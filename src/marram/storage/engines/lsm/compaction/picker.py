@@ -82,8 +82,8 @@ def pick(
 ) -> Job | None:
     """Return the next job, or None if nothing is due.
 
-    now_ms: deadlines up to this time have passed for every reader. The job must not be run with an
-        earlier time, or it could be picked again for ever.
+    now_ms: keys that expire up to this time have expired for every reader. The job must not be run
+        with an earlier time: it would keep those keys, and could be picked again for ever.
     deletions: the range deletions of the version's tables, or some of them.
     kept_after: see Job.
     """

@@ -48,7 +48,8 @@ class Tally:
         self.tombstone_bytes: int = 0
         self._map = entries
         self._deleted: set[bytes] = set()  # the keys that are DELETED in the map
-        self._more_keys = self._more_volatile = 0  # the sums of all calls of correct()
+        # correct() has added this much to the counts of keys and of volatile keys.
+        self._more_keys = self._more_volatile = 0
         self._bound: bytes | None = b""  # keys from here on are unsure; None is above all keys
         self._listed: set[bytes] = set()  # the unsure keys below _bound
         self._sure_count = 0
