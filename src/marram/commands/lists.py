@@ -205,7 +205,7 @@ def _trim_nothing(reader: KeyspaceReader, args: Args) -> Change:
 
 
 def lrem(reader: KeyspaceReader, args: Args) -> Reply | Batch:
-    """LREM key count element: from the tail for a count below 0, all of them for 0."""
+    """LREM key count element: a negative count begins at the tail, and 0 removes every match."""
     count = integer(args[2])
     list_ = _list_at(reader, args[1])
     if list_ is None:

@@ -369,7 +369,9 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
         if is_container and len(value) > len(read(through_json(written))):
             raise ValueError(f"{kind.__name__}'s items would be lost: keep them in a field")
         if is_number and complex(value) != complex(read(through_json(written))):
-            raise ValueError(f"{kind.__name__}'s number would be lost: keep it in a field")
+            raise ValueError(
+                f"the value of {kind.__name__} as a number would be lost: keep it in a field"
+            )
         return written
 
     def read(value: Any) -> Any:

@@ -1,7 +1,7 @@
 """Keeps the internal methods of handles out of dir(), and so out of completion and pydoc.
 
-Earlier releases gave them public names, so they stay callable under these. Editors and type
-checkers don't see the former names either, because those are added when a class is created.
+Earlier releases gave these methods public names, which remain as aliases. Editors and type checkers
+don't see the aliases either, because the aliases are added when a class is created.
 
 Threading: classes are changed only while they are created.
 """
@@ -47,7 +47,7 @@ class Hiding(metaclass=_HidingType):
 
 
 def add_former_names(cls: type) -> None:
-    """Give the internal methods that a class has their former names, too."""
+    """Add the former name of each internal method of `cls` as an alias."""
     for former, name in FORMER_NAMES.items():
         if hasattr(cls, name) and former not in vars(cls):
             setattr(cls, former, getattr(cls, name))

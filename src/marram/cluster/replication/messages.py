@@ -309,7 +309,11 @@ class Syncs:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """Why the sender ends the link; the last message. epoch: the sender's. text: for people."""
+    """The last message on a link. It says why the sender closes the link.
+
+    epoch: the sender's epoch.
+    text: the reason, for the log.
+    """
 
     code: Code
     epoch: int

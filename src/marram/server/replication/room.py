@@ -121,7 +121,10 @@ class ServerRoom:
         self.count_offers()
 
     def count_offers(self) -> None:
-        """Find how much a quorum has room for, and tell each replica whether it is needed."""
+        """Compute how many bytes of log a quorum has offered to accept.
+
+        Each replica is also notified whether the quorum needs that replica.
+        """
         reached, links = self._levels.rules.reached, [link for link in self._links if link.is_tail]
         for link in links:
             link.demand(not reached({each.feed.node_id: 1 for each in links if each is not link}))

@@ -1,9 +1,9 @@
-"""Health reports: which members could accept writes. A leader that cannot gives way to them.
+"""Health reports: a leader that cannot write hands over to a member that can.
 
 Once a second each member sends the others why it cannot write, if it cannot: a problem of its own
 store (node/reports/problems.py), or at a leader the lack of a majority. A node whose store has
-failed withdraws at once (membership.py). Any other stays a member, and recovers when its problem is
-over.
+failed withdraws at once (membership.py). A node with any other problem stays a member, and recovers
+when that problem is over.
 
 A member without such a problem reports whether it is *behind*: it has not caught up with a leader
 since its start, or in the last three seconds. So every node knows which followers to offer for
@@ -17,9 +17,9 @@ file hands over in the same way.
 
 Rule stalled-leader-gives-way: heartbeats need neither the disk nor the links for the log, so they
 do not show that a leader can commit. It steps down when batches wait, and for four election
-timeouts its own disk has synced none, or no majority has received any byte of its log. It cannot
-hand over then, because no member can get the rest of that log. It stays if no majority could do
-better without it: so disks that are all slow cause no election.
+timeouts its own disk has synced no batch, or no majority has received any byte of its log. It
+cannot hand over then, because no member can get the rest of that log. It stays if no majority could
+do better without it: so disks that are all slow cause no election.
 
 Not here: the transfer of leadership (transfer.py); how a store refuses writes (store/), also for
 its followers' sake (replication/room.py).

@@ -173,7 +173,7 @@ def read_file(stream: BinaryIO) -> Iterator[Item]:
     head = reader.peek(_HEAD_BYTES)
     # An append-only log begins with a command or a timestamp, and its manifest with "file ".
     if re.match(rb"\*[0-9]+\r\n|#TS:|file ", head):
-        raise InvalidArgument(f"it is not an RDB file, but of an append-only log: {FROM_A_LOG}")
+        raise InvalidArgument(f"it is part of an append-only log, not an RDB file: {FROM_A_LOG}")
     match = _HEAD.fullmatch(head)
     if match is None:
         raise InvalidArgument("it is not an RDB file: it does not begin with REDIS and a version")

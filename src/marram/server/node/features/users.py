@@ -293,9 +293,9 @@ class Users:
         self._by_name[DEFAULT] = self.default.set([f"#{self.own_digest}"], self._find)
         if not self.default.is_on:
             _logger.warning(
-                "the user default is off, so clients cannot log in with the server's password. To "
-                "regain access, run `ACL SETUSER default on` as another user, or start with a "
-                "--users-file that has no line for default: an empty one will do"
+                "the user `default` is disabled, so clients cannot log in with the server's "
+                "password. To regain access, run `ACL SETUSER default on` as another user, or "
+                "start with a --users-file that has no line for `default`: an empty file will do"
             )
 
     def _review(self, changed: Mapping[str, User | None]) -> None:

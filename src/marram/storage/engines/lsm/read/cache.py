@@ -249,10 +249,10 @@ class RowCache:
 
 
 class TableCache:
-    """Open tables, by their file number: their files, indexes and filters.
+    """Caches open tables by their file number. Each table holds its file, index and filter.
 
-    open_tables: the open tables, for lookups that save the call of get() and are not counted as
-    hits. Such a lookup marks the table as `recent`, and must not change the dict.
+    open_tables: a lookup may read this dict directly, to avoid a call of get(). Such a lookup is
+    not counted as a hit, marks the table as `recent`, and must not change the dict.
     """
 
     __slots__ = (
