@@ -609,7 +609,7 @@ def test_monitor_shows_commands_as_redis_does(world: World, client: Client) -> N
         f'{stamp} {where} "EXEC"',
     ], "administration and what is refused is not shown"
     spy.close()
-    assert not world.node.needs_checks
+    assert not world.node.is_observed
 
 
 # -- DEBUG -----------------------------------------------------------------------------------------

@@ -154,7 +154,7 @@ class Node(Pipeline):
         )
         self.slowlog = SlowLog(settings.slowlog_entries)
         self.latency = Latency(settings.latency_ms)
-        self.monitors = Monitors(on_change)
+        self.monitors = Monitors(self._update_is_observed)
         self.upkeep = Upkeep(self, Stalls(store, env, loop, self.clients))
         self.snapshots = Snapshots(store, settings, self.clients)
         self.feeds = Feeds(self, self.upkeep)
@@ -165,7 +165,7 @@ class Node(Pipeline):
         self.notices = Notices(self, self.channels)
         self.tracking = Tracking(self, self._tracking_changed)
         self.waiting = BlockedCommands(
-            self, self.notices, self.tracking, self.append, self.resume, on_change
+            self, self.notices, self.tracking, self.append, self.resume, self._update_is_observed
         )
         self.observers = Observers(self, self.watches, self.notices, self.tracking, self.waiting)
         self.large_values = LargeValues(self, self.tracking, self.resume, on_change)
@@ -190,7 +190,7 @@ class Node(Pipeline):
 
     def _tracking_changed(self) -> None:
         self.observers.listen()
-        self._update_needs_checks()
+        self._update_is_observed()
 
     # -- ticks, and closing ------------------------------------------------------------------------
 
@@ -257,6 +257,7 @@ class Node(Pipeline):
         self.latency.threshold_ms = settings.latency_ms
         self.notices.choose(settings.notify)
         self.observers.listen()
+        self._update_is_observed()
         if settings.password is not self._password:
             self._password = settings.password
             self.users.password_changed()

@@ -133,6 +133,9 @@ NODE_CHANGES: dict[str, tuple[NodeStep, NodeStep]] = {
         lambda c: c.world.node.clients.await_leader(True),
         lambda c: c.world.node.clients.await_leader(False),
     ),
+}
+
+OBSERVERS: dict[str, tuple[NodeStep, NodeStep]] = {
     "monitor": (
         lambda c: c.world.node.monitors.add(c.session),
         lambda c: c.world.node.monitors.drop(c.session),
@@ -143,8 +146,6 @@ NODE_CHANGES: dict[str, tuple[NodeStep, NodeStep]] = {
     ),
     "blocked": (lambda c: c("BLPOP", "l", 0), lambda c: c.world.node.waiting.drop(c.session)),
     "notifications": setting("notify-keyspace-events", "KA", ""),
-    "slow log": setting("slowlog-log-slower-than", "0", "10000"),
-    "latency": setting("latency-monitor-threshold", "1", "0"),
 }
 
 
@@ -160,14 +161,27 @@ def test_the_node_s_flag_follows_each_input(name: str) -> None:
     assert not world.node.needs_checks
 
 
+@pytest.mark.parametrize("name", OBSERVERS)
+def test_an_observer_leaves_the_fast_path_open(name: str) -> None:
+    world = World()
+    client = world.client()
+    begin, end = OBSERVERS[name]
+    assert not world.node.is_observed
+    begin(client)
+    world.node.tick()
+    assert world.node.is_observed and not world.node.needs_checks
+    end(client)
+    assert not world.node.is_observed
+
+
 @pytest.mark.parametrize("command", ["MONITOR", "CLIENT TRACKING ON", "BLPOP l 0"])
-def test_the_fast_path_opens_again_when_the_client_leaves(command: str) -> None:
+def test_a_client_that_has_left_observes_nothing(command: str) -> None:
     world = World()
     client = world.client()
     assert client(*command.split()) in (OK, PENDING)
-    assert world.node.needs_checks
+    assert world.node.is_observed
     client.close()
-    assert not world.node.needs_checks
+    assert not world.node.is_observed
 
 
 def test_a_busy_script_closes_the_fast_path() -> None:

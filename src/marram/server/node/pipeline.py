@@ -17,9 +17,10 @@ A command takes these steps, which _attempt() lists:
     4  run its handler, and write the batch that this returns (runner.py)
     5  serve the blocked commands that waited for that batch
 
-The fast path takes step 4 alone. It is for data commands and scripts whose arity and keys are
+The fast path takes only steps 4 and 5. It is for data commands and scripts whose arity and keys are
 right, while `needs_checks` is set neither on the session nor on the node. Compiled, a GET
-takes 0.25 us in execute() with it, and 0.7 us without.
+takes 0.25 us in execute() with it, and 0.7 us without. Clients that wait, track keys or monitor
+refuse no command, so they set only `is_observed`, and leave the fast path open.
 
 execute() never raises because of what a client sent; it returns an ErrorReply. A refused command
 changes nothing, and inside MULTI it makes EXEC fail.
@@ -162,6 +163,8 @@ class Pipeline(Runner):
             self.reply_position, self.session = 0, session
             reply = self.run(session, row, args)
             session.depends_on = max(session.depends_on, self.reply_position)
+            if self.is_observed and self.waiting.ready:
+                self.waiting.serve()
         else:
             if session.needs_checks and session.has_modifiers:
                 self._begin_request(session, args)
@@ -232,7 +235,8 @@ class Pipeline(Runner):
         else:
             reply = self.run(session, row, args)
         session.depends_on = max(session.depends_on, self.reply_position)
-        self.waiting.serve()
+        if self.waiting.ready:
+            self.waiting.serve()
         return reply
 
     def _is_held(self, session: Session, row: Row, args: list[bytes]) -> bool:
@@ -368,7 +372,7 @@ class Pipeline(Runner):
         else:
             self.settle(deferred, reply, self.reply_position)
 
-    # -- the fast path's flag ----------------------------------------------------------------------
+    # -- the flags ---------------------------------------------------------------------------------
 
     def roles_changed(self) -> None:
         """Called when the node's role changes whether it refuses reads or writes."""
@@ -387,17 +391,21 @@ class Pipeline(Runner):
         """
         self.needs_checks = (
             self.clients.paused
-            or bool(self.monitors.sessions)
-            or bool(self.notices.classes)
             or bool(self.role.read_refusal)
             or self.role.redirects_clients
-            or self._time_all
             or self.scripts.is_busy
-            or bool(self.waiting.by_key)
             or bool(self.large_values.moving)
-            or bool(self.tracking.by_session)
             or self.closed
             or self.store.room.is_stuck(self.store.engine)
+        )
+
+    def _update_is_observed(self) -> None:
+        """Recompute `is_observed`. The parts that own its inputs call this at each change."""
+        self.is_observed = bool(
+            self.waiting.by_key
+            or self.tracking.by_session
+            or self.notices.classes
+            or self.monitors.sessions
         )
 
 

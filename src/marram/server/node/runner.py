@@ -97,7 +97,7 @@ class Runner(NodeState):
         row.calls += 1
         session.last_row = row
         session.last_ms = self.now_ms
-        if self.needs_checks and row.is_script and self.monitors.sessions:
+        if self.is_observed and row.is_script and self.monitors.sessions:
             # Show a script to monitors now, so that it appears before the commands that it calls.
             self.monitors.show(session, args, self._clock.wall_ms())
         started_ns = ask(self._monotonic_ns) if row.timed or self._time_all else 0
@@ -109,7 +109,7 @@ class Runner(NodeState):
             reader.expired = []
         reply: Answer
         try:
-            if (row.control and not row.is_script) or (self.needs_checks and self.notices.classes):
+            if (row.control and not row.is_script) or (self.is_observed and self.notices.classes):
                 self.notices.begin(row, args)
             if row.control:
                 reply = row.run(self._context, args)
@@ -129,13 +129,13 @@ class Runner(NodeState):
         # Restore `last_row`, which the commands inside an EXEC or a script have overwritten.
         if row.control:
             session.last_row = row
-        if self.needs_checks and self.tracking.by_session:
+        if self.is_observed and self.tracking.by_session:
             self.tracking.note_read(session, row, args)
         if type(reply) is Deferred:
             self._block(session, row, args, reply, started_ns)
         elif started_ns:
             self._measure(session, row, args, started_ns)
-        if self.needs_checks and self.monitors.sessions and row.shown:
+        if self.is_observed and self.monitors.sessions and row.shown:
             self.monitors.show(session, args, self._clock.wall_ms())
         return reply
 
@@ -228,12 +228,13 @@ class Runner(NodeState):
         """Write a command's batch, preceded by the deletions of the expired keys that it found."""
         if self._on_clear is not None and clears(batch):
             batch = self._on_clear(batch)
-        if not (self.needs_checks or self._watched or self._check_values or reader.expired):
+        if not (self.is_observed or self._watched or self._check_values or reader.expired):
+            # HOT: no other client has to be notified.
             self.reply_position = max(self.reply_position, self._writer.write(batch))
-            return  # HOT: no other client has to be notified
-        notices = self.notices.of(batch) if self.needs_checks and self.notices.classes else ()
+            return
+        notices = self.notices.of(batch) if self.is_observed and self.notices.classes else ()
         touched: Iterable[Session] = ()
-        if self.needs_checks and self.waiting.by_key:
+        if self.is_observed and self.waiting.by_key:
             self.waiting.note(changes_of(batch))
         if self._watched or self._check_values or reader.expired:
             changes = changes_of(batch)
@@ -248,7 +249,7 @@ class Runner(NodeState):
         self.depend_on(position)
         if notices:
             self.notices.publish_events(notices, position)
-        if self.needs_checks and self.tracking.by_session:
+        if self.is_observed and self.tracking.by_session:
             self.tracking.note_changes(changes_of(batch), self.session, position)
         execution = self.execution if touched else None
         if execution is not None:

@@ -15,6 +15,7 @@ cdef class NodeState:
     cdef public long long reply_position
     cdef public long long now_ms
     cdef readonly bint needs_checks
+    cdef readonly bint is_observed
     cdef public bint is_member
     cdef public object store
     cdef public object settings

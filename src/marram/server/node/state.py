@@ -114,7 +114,10 @@ class NodeState:
     """The time of this turn, by the store's clock; begin_turn() sets it."""
 
     needs_checks: bool
-    """The fast path is closed: a command may be refused or held back, or must be reported."""
+    """The fast path is closed, because the node's state may refuse a command or hold it back."""
+
+    is_observed: bool
+    """Commands must be reported to monitors, blocked commands, client caches or notifications."""
 
     is_member: bool
     """The node belongs to a shard, so some slots may be served elsewhere."""
@@ -141,7 +144,7 @@ class NodeState:
         self.execution = self.script_caller = None
         self.reply_position = 0
         self.now_ms = store.now_ms()
-        self.needs_checks = self.is_member = False
+        self.needs_checks = self.is_observed = self.is_member = False
         self.closed: bool = False
         # This counts the error replies by their error code.
         self.errors: dict[str, int] = {}

@@ -91,7 +91,11 @@ _Queue = OrderedDict[_Waiter, None]
 
 
 class BlockedCommands:
-    """The blocked commands. by_key: the queues of each awaited key; empty if none is blocked."""
+    """The blocked commands.
+
+    by_key: the queues of each awaited key; empty if none is blocked.
+    ready: the keys whose commands serve() has yet to retry.
+    """
 
     def __init__(
         self,
@@ -115,7 +119,7 @@ class BlockedCommands:
         self._tracking = tracking
         self._append = append
         self._resume = resume
-        self._ready: OrderedDict[KeyId, None] = OrderedDict()
+        self.ready: OrderedDict[KeyId, None] = OrderedDict()
         self._is_serving = False
 
     def wait_for(self, awaited: Awaited, timeout: bytes) -> Answer:
@@ -154,25 +158,26 @@ class BlockedCommands:
         for change in changes:
             for key_id in affected_keys(change, self.by_key):
                 if key_id in self._alarms or self._may_unblock(change, key_id):
-                    self._ready[key_id] = None
+                    self.ready[key_id] = None
             key = key_to_wake(change[2]) if self._alarms and change[0] == PUT else None
             if key is not None and (change[1], key) in self._alarms:
-                self._ready[change[1], key] = None
+                self.ready[change[1], key] = None
 
     def note_all(self) -> None:
         """Mark every awaited key as ready."""
-        self._ready.update(dict.fromkeys(self.by_key))
+        self.ready.update(dict.fromkeys(self.by_key))
 
     def serve(self) -> None:
         """Retry the commands that are blocked on the ready keys."""
-        if not self._ready or self._is_serving or self._node.execution is not None:
+        if not self.ready or self._is_serving or self._node.execution is not None:
             return
         node = self._node
         before = node.session, node.reply_position
         self._is_serving = True
         try:
-            while self._ready:  # serving BLMOVE can make another key ready
-                key_id, _ = self._ready.popitem(last=False)
+            # Serving a BLMOVE can make another key ready.
+            while self.ready:
+                key_id, _ = self.ready.popitem(last=False)
                 for queue in list(self._by_key.get(key_id, {}).values()):
                     for waiter in _in_order(queue):
                         if not self._serve(waiter, key_id[1]):

@@ -150,7 +150,7 @@ class Transactions:
         if execution.writes:
             execution.writes = False
             self._node.depend_on(self._writer.end_unit())
-        if self._node.needs_checks:
+        if self._node.is_observed:
             self._node.tracking.broadcast()
         if not (execution.touched or execution.messages):
             self._spare = execution
