@@ -2,6 +2,7 @@ cimport cython
 from marram.server.node.rows cimport Row
 from marram.server.node.runner cimport Runner
 from marram.server.node.session cimport Session
+from marram.storage.store.room.room cimport Room
 
 
 cdef object Deferred  # HOT: as a C variable, it needs no lookup by name
@@ -29,6 +30,8 @@ cdef class Pipeline(Runner):
     cdef _attempt(self, Session session, list args)
 
     cdef bint _is_held(self, Session session, Row row, list args) except -1
+
+    @cython.locals(may_refuse=bint, room=Room)
     cdef _check(self, Session session, Row row, list args)
 
     cdef _reject(self, Session session, Row row, refusal)

@@ -181,13 +181,13 @@ class Pipeline(Runner):
         if session.needs_checks or self.needs_checks or not row.least <= len(args) <= row.most:
             return False
         if not row.fast_path:
-            return row.is_script and not self.is_member
+            return row.is_script and self.served is None
         if self._check_values and row.adds and self._check_elements(row, args) is not None:
             return False
         if row.many_keys:
-            return not self.is_member and self.check_keys(row, args) is None
+            return self.served is None and self.check_keys(row, args) is None
         return 0 < len(args[1]) <= self._max_key_bytes and (
-            self._served is None or (session.keyspace == 0 and self._served[slot_of(args[1])] > 0)
+            self.served is None or (session.keyspace == 0 and self.served[slot_of(args[1])] > 0)
         )
 
     # -- the steps ---------------------------------------------------------------------------------
@@ -241,8 +241,8 @@ class Pipeline(Runner):
 
     def _is_held(self, session: Session, row: Row, args: list[bytes]) -> bool:
         """Whether a command must wait: for a pause, a leader, or work on a large collection."""
-        return self.clients.holds(session, row, args) or (
-            self.needs_checks and self.large_values.holds(session, row, args)
+        return (self.needs_checks or self.served is not None) and (
+            self.clients.holds(session, row, args) or self.large_values.holds(session, row, args)
         )
 
     def _run_with_acks(self, session: Session, row: Row, args: list[bytes]) -> Answer:
@@ -270,9 +270,6 @@ class Pipeline(Runner):
             return CLOSED
         if row.name == "debug" and not self.settings.debug_commands:
             return _DEBUG_OFF
-        # HOT: scripts. If no checks are needed, nothing below refuses a command that doesn't write.
-        if not (session.needs_checks or self.needs_checks or row.writes or self.is_member):
-            return self.check_keys(row, args)
         if not session.authenticated and not row.no_auth:
             return _NOAUTH
         if session.queue is not None and row.no_multi:
@@ -283,6 +280,26 @@ class Pipeline(Runner):
                 session.last_row = row
                 self.users.note(session, denied, session.user.name)
                 return no_permission(denied)
+        # HOT: a server that works, and the leader of the only shard, skip _check_node().
+        may_refuse = (
+            self.needs_checks
+            or self.served is not None
+            or self.role.write_refusal
+            or self._writer.group_commit.failure is not None
+        )
+        if may_refuse and (refusal := self._check_node(session, row, args)):
+            return refusal
+        room = self._writer.room
+        if room.max_bytes and self._denies_oom(session, row) and room.is_stuck(self.store.engine):
+            return OUT_OF_MEMORY
+        if session.in_subscriber_mode and not row.subscriber_mode:
+            return _SUBSCRIBED.format(row.name)
+        if self._check_values and row.adds:
+            return self.check_keys(row, args) or self._check_elements(row, args)
+        return self.check_keys(row, args)
+
+    def _check_node(self, session: Session, row: Row, args: list[bytes]) -> str:
+        """Return why the node's role or state refuses a command; "" if it does not."""
         if self.scripts.is_busy and not _runs_during_script(row, args):
             return self.scripts.busy_refusal
         is_routed = self.is_member or self.needs_checks
@@ -290,20 +307,12 @@ class Pipeline(Runner):
         failure = self.store.failure
         if failure is not None and self.is_write(session, row) and not refusal.startswith("MOVED"):
             return f"MISCONF the store failed and must be reopened: {failure}"
-        if not refusal and not self.clients.is_leaderless:
-            if self.role.write_refusal and self.is_write(session, row):
-                refusal = self.role.write_refusal
-            elif self.role.read_refusal and reads_keys(row, session.queue or ()):
-                refusal = self.role.read_refusal
-        if refusal:
+        if refusal or self.clients.is_leaderless:
             return refusal
-        if self._denies_oom(session, row) and self.store.room.is_stuck(self.store.engine):
-            return OUT_OF_MEMORY
-        if session.in_subscriber_mode and not row.subscriber_mode:
-            return _SUBSCRIBED.format(row.name)
-        if self._check_values and row.adds:
-            return self.check_keys(row, args) or self._check_elements(row, args)
-        return self.check_keys(row, args)
+        if self.role.write_refusal and self.is_write(session, row):
+            return self.role.write_refusal
+        is_refused = self.role.read_refusal and reads_keys(row, session.queue or ())
+        return self.role.read_refusal if is_refused else ""
 
     def _check_elements(self, row: Row, args: list[bytes]) -> str | None:
         """Return why a collection element is too long, or None.

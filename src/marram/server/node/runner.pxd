@@ -23,7 +23,7 @@ cdef class Runner(NodeState):
     cdef readonly object watches
     cdef dict _watched
     cdef bint _check_values
-    cdef bytes _served
+    cdef readonly bytes served
     cdef object _on_clear
     cdef object _context
     cdef Writer _writer

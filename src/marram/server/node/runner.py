@@ -70,14 +70,17 @@ class Runner(NodeState):
         self._check_values = store.options.max_value_bytes < MAX_STRING_BYTES
         self._writer = store.writer
         self._monotonic_ns = env.monotonic_ns
-        self._time_all = False  # time the constant-time commands too
-        self._long_us = 0  # commands faster than this skip the slow log and the latency samples
-        self._served: bytes | None = None  # a flag for each slot that is served here; None: all
+        # Whether the constant-time commands are timed at every call, too.
+        self._time_all = False
+        # Commands that are faster than this skip the slow log and the latency samples.
+        self._long_us = 0
+        # A flag for each slot that is served here. None means all slots, so no key is routed.
+        self.served: bytes | None = None
         self._on_clear: Callable[[Batch], Batch] | None = None
 
     def show_slots(self, served: bytes | None, on_clear: Callable[[Batch], Batch] | None) -> None:
         """Serve only these slots. on_clear: rewrites each batch that deletes a key range."""
-        self._served, self._on_clear = served, on_clear
+        self.served, self._on_clear = served, on_clear
         for reader in self._readers:
             reader.served = self.store.served
 

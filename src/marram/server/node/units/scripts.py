@@ -352,7 +352,7 @@ class Scripts(Host):
         if row.no_script:
             return self._refuse(row, "ERR This Redis command is not allowed from script")
         refusal = node.check_keys(row, words)
-        if node.is_member and node.role.uses_foreign_key(row, words):
+        if node.served is not None and node.role.uses_foreign_key(row, words):
             refusal = _NOT_HERE
         if not self._is_unrestricted:
             denied = session.user.denies(row.command, words)
