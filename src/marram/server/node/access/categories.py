@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import cache
 from typing import Final
 
-from marram.commands.spec import Args, Command, with_access
+from marram.commands.spec import Command
 
 _GROUP_CATEGORIES: Final = {
     "generic": "keyspace",
@@ -63,15 +63,6 @@ WRITE: Final = 2
 """The rights that a command needs on a key, as bits."""
 
 
-def needs(row: Command, args: Args) -> list[tuple[int, int]]:
-    """For each key of a call: its index in args, and the rights (READ, WRITE) that it needs."""
-    indexes = row.key_indexes(args)
-    if not indexes:
-        return []
-    parts = row.access_parts() if row.find_access is None else row.find_access(args)
-    return [(index, _rights(part)) for index, part in with_access(indexes, parts)]
-
-
 def categories(row: Command) -> list[str]:
     """Return the ACL categories of a command, without their @."""
     found = row.categories.split()
@@ -85,7 +76,7 @@ def categories(row: Command) -> list[str]:
 
 
 @cache
-def _rights(access: str) -> int:
+def rights_for(access: str) -> int:
     """Return the READ and WRITE bits that a key spec's flags, such as "access update", require."""
     words = set(access.split())
     reads, writes = "access" in words, words & {"insert", "update", "delete"}

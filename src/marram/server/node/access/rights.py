@@ -22,7 +22,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
@@ -31,7 +31,7 @@ from marram.commands.spec import Args, Command, CommandError
 from marram.errors import Error
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.text import BYTE_ORDER_MARK
-from marram.server.node.access.categories import CATEGORIES, READ, WRITE, categories, needs
+from marram.server.node.access.categories import CATEGORIES, READ, WRITE, categories, rights_for
 
 _BOTH: Final = READ | WRITE
 
@@ -127,6 +127,11 @@ class Pattern(NamedTuple):
         return start >= prefix and (end is None or (stop is not None and stop <= end))
 
 
+_Permit = tuple[bool | frozenset[bytes], list[int]]
+"""What a selector caches of a command: whether it may run, or with which first arguments; and the
+rights that it needs on each key. The last of these rights holds for all further keys."""
+
+
 @dataclass(frozen=True, slots=True)
 class Selector:
     """A set of rules for commands, keys and channels.
@@ -139,7 +144,7 @@ class Selector:
     rules: tuple[str, ...] = ()
     keys: tuple[Pattern, ...] | None = ()
     channels: tuple[Pattern, ...] | None = ()
-    _known: dict[str, bool | frozenset[bytes]] = field(default_factory=dict, compare=False)
+    _known: dict[str, _Permit] = field(default_factory=dict, compare=False)
 
     @property
     def is_free(self) -> bool:
@@ -170,34 +175,46 @@ class Selector:
 
     def denies(self, row: Command, args: Args) -> Denied | None:
         """Return why this selector denies a call, or None if it allows it."""
-        if not (self._has_command(row, args) or "no_auth" in row.flags or row.is_for_all):
+        # HOT: every command of a restricted user. A helper or a generator would double the cost.
+        allowed, rights = self._known.get(row.name) or self._learn(row)
+        if allowed is not True and not (allowed and len(args) > 1 and args[1].lower() in allowed):
             return Denied("command", row.name.encode())
         if self.keys is not None:
-            keys = needs(row, args)
-            for passed, (index, access) in enumerate(keys):
-                if not self._has_key(args[index], access):
-                    return Denied("key", args[index], passed)
-            # SORT only reads the keys that its patterns name, even if it stores the result.
-            access = _BOTH if row.writes and row.find_patterns is None else READ
-            for start, stop in row.ranges(args):
-                if not any(
-                    p.access & access == access and p.covers(start, stop) for p in self.keys
-                ):
-                    patterns = row.find_patterns(args) if row.find_patterns else []
-                    option, name = next((p for p in patterns if b"*" in p[1]), ("", start))
-                    return Denied("key", name, len(keys), option)
-        for passed, (name, is_pattern) in enumerate(_channels(row, args)):
-            if not self.has_channel(name, is_pattern=is_pattern):
-                return Denied("channel", name, passed)
+            indexes = row.key_indexes(args)
+            if indexes and row.find_access is not None:
+                rights = list(map(rights_for, row.find_access(args)))
+            for passed, index in enumerate(indexes):
+                key, access = args[index], rights[passed if passed < len(rights) else -1]
+                for pattern in self.keys:
+                    if pattern.access & access == access and pattern.glob.matches(key):
+                        break
+                else:
+                    return Denied("key", key, passed)
+            if row.find_ranges is not None and (denied := self._denies_range(row, args)):
+                return denied
+        if (channels := row.channels) is not None and channels.is_checked:
+            for passed, name in enumerate(channels.named_in(args)):
+                if not self.has_channel(name, is_pattern=channels.are_patterns):
+                    return Denied("channel", name, passed)
         return None
 
-    def _has_command(self, row: Command, args: Args) -> bool:
-        allowed = self._known.get(row.name)
-        if allowed is None:
-            allowed = self._known[row.name] = self.allows(row)
-        if isinstance(allowed, bool):
-            return allowed
-        return len(args) > 1 and args[1].lower() in allowed
+    def _learn(self, row: Command) -> _Permit:
+        """Cache the part of a command's check that does not depend on its arguments."""
+        allowed = "no_auth" in row.flags or row.is_for_all or self.allows(row)
+        self._known[row.name] = allowed, list(map(rights_for, row.access_parts()))
+        return self._known[row.name]
+
+    def _denies_range(self, row: Command, args: Args) -> Denied | None:
+        """Return why the key patterns do not cover one of a call's key ranges, or None."""
+        # SORT only reads the keys that its patterns name, even if it stores the result.
+        access = _BOTH if row.writes and row.find_patterns is None else READ
+        usable = [pattern for pattern in self.keys or () if pattern.access & access == access]
+        for start, stop in row.ranges(args):
+            if not any(pattern.covers(start, stop) for pattern in usable):
+                patterns = row.find_patterns(args) if row.find_patterns else []
+                option, name = next((p for p in patterns if b"*" in p[1]), ("", start))
+                return Denied("key", name, len(row.key_indexes(args)), option)
+        return None
 
     def allows(self, row: Command) -> bool | frozenset[bytes]:
         """Return whether the rules allow a command, or the set of allowed first arguments."""
@@ -221,10 +238,6 @@ class Selector:
                 allowed, first = rule[0] == "+", []
         return allowed or frozenset(first) or False
 
-    def _has_key(self, key: bytes, access: int) -> bool:
-        assert self.keys is not None
-        return any(p.access & access == access and p.glob.matches(key) for p in self.keys)
-
     def has_channel(self, name: bytes, *, is_pattern: bool) -> bool:
         """Whether this selector allows a channel, or a channel pattern."""
         if self.channels is None:
@@ -237,7 +250,12 @@ class Selector:
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """A user. passwords: their SHA-256 in hex. selectors: the first is the root selector."""
+    """A user.
+
+    passwords: their SHA-256 in hex.
+    selectors: the first is the root selector.
+    is_free: the user may do everything. It is a field because every checked command reads it.
+    """
 
     name: str
     is_on: bool = False
@@ -245,11 +263,10 @@ class User:
     passwords: tuple[str, ...] = ()
     sanitizes: bool | None = None
     selectors: tuple[Selector, ...] = (Selector(),)
+    is_free: bool = field(init=False)
 
-    @property
-    def is_free(self) -> bool:
-        """Whether the user may do everything."""
-        return self.selectors[0].is_free
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "is_free", self.selectors[0].is_free)
 
     @property
     def has_key_patterns(self) -> bool:
@@ -554,11 +571,3 @@ def _check_command(rule: str, find: Find) -> None:
         raise RuleError(SYNTAX)
     if name not in subcommands and (subcommands or rule[0] == "-"):
         raise RuleError(UNKNOWN)
-
-
-def _channels(row: Command, args: Args) -> Iterable[tuple[bytes, bool]]:
-    """The channels of a call that the rules must allow, as (channel, whether it is a pattern)."""
-    channels = row.channels
-    if channels is None or not channels.is_checked:
-        return ()
-    return [(name, channels.are_patterns) for name in channels.named_in(args)]
