@@ -10,13 +10,14 @@ as the transport towards the protocol.
 * The protocol's writing is paused while there is a backlog, or the transport is full.
 * If the transport closes by itself, because the peer has left, the backlog is dropped.
 
-Not here: RESP without TLS on Linux, whose own transport does the same (listeners/resp.py).
+Not here: clients without TLS on Linux, whose own transport does the same (listeners/resp.py).
 Threading: the event loop's thread.
 """
 
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -31,10 +32,32 @@ LONG_WRITE_BYTES: Final = knob("sockets.paced.long_write_bytes", 4 << 20)
 # How much of a long write is sent in one turn of the loop.
 _PIECE_BYTES: Final = knob("sockets.paced.piece_bytes", 512 << 10)
 
+# Strong references to the tasks of adopt(), because the event loop keeps only weak ones.
+_adoptions: Final[set[asyncio.Task[Any]]] = set()
+
 
 def paced(factory: Callable[[], Receiver]) -> Callable[[], Paced]:
     """Return a protocol factory for the loop, which puts Paced before each protocol."""
     return lambda: Paced(factory())
+
+
+def adopt(sock: socket.socket, protocol: Receiver, then: Callable[[Paced], None]) -> None:
+    """Have the loop make a transport for a socket that is already in use, and call then(transport).
+
+    That call replaces the protocol's connection_made(). If the loop fails, the socket is closed,
+    and the protocol gets connection_lost().
+    """
+    loop = asyncio.get_running_loop()
+    task = loop.create_task(loop.connect_accepted_socket(lambda: _Adopted(protocol, then), sock))
+    _adoptions.add(task)
+
+    def over(task: asyncio.Task[Any]) -> None:
+        _adoptions.discard(task)
+        if task.cancelled() or task.exception() is not None:
+            sock.close()
+            protocol.connection_lost(None)
+
+    task.add_done_callback(over)
 
 
 class Paced(asyncio.Protocol):
@@ -202,3 +225,17 @@ class Paced(asyncio.Protocol):
             with suppress(OSError):
                 self._end()
         self._go_on()
+
+
+class _Adopted(Paced):
+    """The transport that adopt() makes."""
+
+    def __init__(self, protocol: Receiver, then: Callable[[Paced], None]) -> None:
+        super().__init__(protocol)
+        self._then: Callable[[Paced], None] | None = then
+
+    def _introduce(self) -> None:
+        # Drop the callback, which would keep a reference to the protocol.
+        then, self._then = self._then, None
+        assert then is not None
+        then(self)
