@@ -17,6 +17,7 @@ from marram.foundation.protocol.frames import (
     Status,
     encode_request,
 )
+from tests.e2e.cluster import until
 from tests.server.serving import Client, GatedEnv, Running, serving
 
 OK = FrameReply(Status.OK, b"")
@@ -92,6 +93,18 @@ def test_a_pipeline_is_answered_in_order_at_any_cut(running: Running) -> None:
             at += size
         assert [frames.reply() for _ in range(2000)] == [OK] * 2000
         assert [frames.reply().payload for _ in range(2000)] == [b"%d" % n for n in range(2000)]
+
+
+def test_an_op_that_had_to_wait_gets_its_own_kind_of_reply(running: Running) -> None:
+    with running.connect() as operator, Frames(running) as frames:
+        operator.ask(b"CLIENT", b"PAUSE", b"60000")
+        frames.client.send(encode_request(Op.STATS) + encode_request(Op.PING))
+        until(
+            lambda: running.call(lambda at: any(each.blocked for each in at.node.clients)), "Stats"
+        )
+        operator.ask(b"CLIENT", b"UNPAUSE")
+        assert "server" in json.loads(frames.reply().payload)
+        assert frames.reply() == OK
 
 
 def test_a_put_is_answered_once_it_is_on_disk(tmp_path: Path) -> None:

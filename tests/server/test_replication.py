@@ -35,6 +35,7 @@ from tests.server.serving import DEADLINE_S, Client, GatedEnv, Running, serving,
 from tests.server.test_frames import Frames
 from tests.server.test_http import Web
 from tests.simulated.faulty import Fault, FaultyEnv
+from tests.system import linux_only
 
 WAIT_MS = b"%d" % int(DEADLINE_S * 1000)
 
@@ -542,6 +543,27 @@ def test_replicate_has_to_be_the_first_and_only_request(servers: Servers) -> Non
                 assert replies[1 - refused].status is Status.OK
                 assert frames.ask(Op.GET, b"kept").payload == b"v", "it goes on"
         assert not primary.call(lambda s: s.node.replication.replica_connections)
+
+
+@linux_only("TCP_CORK, and the epoll set that a link leaves")
+def test_a_link_that_arrives_while_clients_are_dismissed_is_not_corked(servers: Servers) -> None:
+    primary = servers.start("p")
+
+    def dismiss_and_receive(server: Any) -> None:
+        (connection,) = server.clients.connections
+        connection.finish()
+        connection.data_received(encode_request(Op.REPLICATE, b"", HELLO))
+
+    def corks(server: Any) -> list[int]:
+        sockets = [link._transport.get_extra_info("socket") for link in server._links.links]
+        return [sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_CORK) for sock in sockets]
+
+    with Frames(primary) as frames:
+        until(lambda: primary.call(lambda server: len(server.clients.connections)) == 1)
+        primary.call(dismiss_and_receive)
+        assert frames.reply().status is Status.OK
+        assert primary.call(corks) == [0]
+        assert not primary.call(lambda server: server.clients.connections)
 
 
 def test_a_link_that_never_logs_in_is_ended_when_it_is_silent(servers: Servers) -> None:

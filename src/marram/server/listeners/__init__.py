@@ -5,7 +5,7 @@ RESP and the framed protocol have clients that stay connected:
     resp.py            RESP: the path of nearly all requests, from socket to socket
     connection.py      what both protocols share: reply order, back-pressure, limits, timeouts
     farewell.py        closes a handle's connection without leaving a write in doubt
-    frames.py          the framed protocol; replicas and cluster nodes also connect through it
+    frames.py          the framed protocol, on the turns of resp.py; other servers connect here too
     accepted_links.py  turns those connections into links
     links.py           the sockets between servers
     wrong_port.py      names the frame port to a server that has dialled another one

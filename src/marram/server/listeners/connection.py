@@ -230,7 +230,7 @@ class _Held:
 
 
 class Connection(PendingReplies):
-    """What RESP and the framed protocol have in common. Subclasses parse, run and encode.
+    """A client's buffers, stalls and limits. Subclasses parse, run and encode.
 
     It is a Receiver (transport.py), but a compiled class cannot inherit from that.
     """
@@ -342,7 +342,7 @@ class Connection(PendingReplies):
 
     def _limits(self) -> OutputLimit:
         """Return the limits on unread output, beyond which the client is disconnected."""
-        return self._node.settings.normal_output
+        raise AssertionError(_ABSTRACT)
 
     # -- as a Receiver -----------------------------------------------------------------------------
 
@@ -803,9 +803,8 @@ class Connection(PendingReplies):
         self._cancel_deadlock_check()
 
     def _run_rest(self, todo: list[Any]) -> None:
-        """Run the buffered requests. Subclasses also check their parser's state."""
-        self._run(todo)
-        self._close_if_done()
+        """Run the buffered requests, check the parser's state, and close if that is due."""
+        raise AssertionError(_ABSTRACT)
 
     def _defer(self, deferred: Deferred, answer: Callable[[Reply, int], None]) -> None:
         """Stall until a deferred command has its reply; then call answer(reply, position)."""

@@ -1,20 +1,21 @@
-"""A connection that speaks the framed protocol: the same node, reply order and limits as RESP.
+"""A connection that speaks the framed protocol: the same turns, reply order and limits as RESP.
 
-Each op becomes a command, and the command's reply becomes a frame. If a connection's first request
-is Replicate or Meet, the peer is another server, and accepted_links.py takes it over.
+Each op becomes a command, RespConnection runs it, and its reply becomes a frame. If a connection's
+first request is Replicate or Meet, the peer is another server, and accepted_links.py takes it over.
 
 A Ping with a key logs in: the key is the password. The protocol has no op of its own for that, and
 without one a server with a password could not be used through it (docs/protocols/frames.md).
 
-Not here: the framing (protocol/frames.py), and when replies are sent (connection.py).
+Not here: the framing (protocol/frames.py), the turns (resp.py), and when replies are sent
+(connection.py).
 Threading: the event loop's thread.
 """
 
 from __future__ import annotations
 
 import json
+import socket
 from collections.abc import Callable
-from functools import partial
 from typing import Any, Final
 
 from marram.foundation.protocol.frames import (
@@ -25,18 +26,13 @@ from marram.foundation.protocol.frames import (
     encode_not_found,
     encode_ok,
 )
-from marram.foundation.protocol.replies import ErrorReply, Reply, Simple
+from marram.foundation.protocol.replies import ErrorReply, Reply
+from marram.foundation.protocol.resp import RespLimits
 from marram.server.listeners.accepted_links import take_over
-from marram.server.listeners.connection import (
-    CLOSING,
-    LOG_FAILED,
-    OUT_HIGH_BYTES,
-    TURN_REQUESTS,
-    Connection,
-    ConnectionRegistry,
-)
-from marram.server.node.deferred import Deferred
-from marram.server.sockets.paced import Paced
+from marram.server.listeners.connection import LOG_FAILED, ConnectionRegistry
+from marram.server.listeners.resp import RespConnection
+from marram.server.sockets.paced import Paced, adopt
+from marram.server.sockets.socket_info import cork
 
 TOO_MANY: Final = encode_error("ERR max number of clients reached")
 NOT_FIRST: Final = encode_error(
@@ -49,14 +45,29 @@ _NO_PROOF: Final = encode_error(
 )
 _BEFORE_LOGIN_BYTES: Final = 16 << 10
 _OK: Final = encode_ok()
-_LINKS: Final = (Op.REPLICATE, Op.MEET)
-"""The ops that turn a connection into a link between servers."""
+_COMMANDS: Final = {Op.GET: (b"GET", 2), Op.PUT: (b"SET", 3), Op.DELETE: (b"DEL", 2)}
+"""The command of each op on data, and its number of words."""
+
+# The ops without a command of their own run as a PING, and _encode() recognizes these two lists by
+# their identity. So Stats requires a login like the other ops.
+_STATS: Final = [b"PING"]
+_LINK: Final = [b"PING"]
 
 
-class FrameConnection(Connection):
+class FrameConnection(RespConnection):
     """One client of the framed protocol. stats: returns the values for the reply to op Stats."""
 
-    __slots__ = ("_has_requests", "_is_logged_in", "_max_frame_bytes", "_parser", "_stats")
+    __slots__ = (
+        "_frames",
+        "_has_requests",
+        "_is_logged_in",
+        "_link_request",
+        "_max_frame_bytes",
+        "_stats",
+    )
+
+    # The newest request for which _parse() has returned _LINK.
+    _link_request: FrameRequest
 
     def __init__(
         self,
@@ -64,10 +75,11 @@ class FrameConnection(Connection):
         max_frame_bytes: int,
         stats: Callable[[], dict[str, Any]],
     ) -> None:
-        super().__init__(registry)
-        self._parser = FrameParser(min(max_frame_bytes, _BEFORE_LOGIN_BYTES))
+        super().__init__(registry, RespLimits())
+        self._frames = FrameParser(min(max_frame_bytes, _BEFORE_LOGIN_BYTES))
         self._max_frame_bytes = max_frame_bytes
-        self._is_logged_in = False  # True once the parser's pre-login size limit has been lifted
+        # True once the parser's size limit for clients without a login has been lifted.
+        self._is_logged_in = False
         self._has_requests = False
         self._stats = stats
 
@@ -75,128 +87,113 @@ class FrameConnection(Connection):
         """See Connection."""
         self._idle_s = 0
         self._traffic.received_bytes += len(data)
-        requests = self._parser.feed(data)
-        if not self._becomes_link(requests):
-            self._committer.note_client(self)
-            self._run_rest(requests)
-            if self._held and self._positions.bound is not None:
-                self._keep_pace(len(data))
+        self._committer.note_client(self)
+        self._run_rest(self._parse(data))
+        if self._held and self._positions.bound is not None:
+            self._keep_pace(len(data))
 
-    def _run(self, requests: list[FrameRequest]) -> None:
-        since = self._positions.last
-        self._node.begin_turn()
-        for index, request in enumerate(requests):
-            # Unlike resp.py, read the clock for every request: a request is far slower here anyway.
-            if index == TURN_REQUESTS or (index and self._is_turn_over()):
-                self._end_turn(requests[index:])
-                break
-            answer = self._answer(request)
-            if answer is not None:
-                data, position = answer
-                if position and not self._out_position:
-                    # Flush the earlier replies, which need no commit and must not fail with this
-                    # one.
-                    self.flush()
-                self._add(data, position, 1)
-                self._out_since = since
-                if self._out_bytes > OUT_HIGH_BYTES:
-                    self.flush()  # this stalls the connection if the transport is full
-            if self.stalled:
-                if not self.stalled & CLOSING:
-                    self._todo += requests[index + 1 :]
-                break
-        self.flush()
-        self._committer.wake()
+    def _parse(self, data: bytes) -> list[list[bytes]]:
+        """Return the commands for the frames that `data` completes."""
+        commands = []
+        for request in self._frames.feed(data):
+            op, key, value = request
+            if op in _COMMANDS:
+                name, count = _COMMANDS[op]
+                commands.append([name, key, value][:count])
+            elif op is Op.PING:
+                login = [key, value] if value else [key]
+                commands.append([b"AUTH", *login] if key else [b"PING"])
+            elif op is Op.STATS:
+                commands.append(_STATS)
+            else:
+                self._link_request = request
+                commands.append(_LINK)
+        return commands
 
-    def _becomes_link(self, requests: list[FrameRequest]) -> bool:
-        """Turn the connection into a link between servers, if its only request so far asks to."""
-        if not (
-            len(requests) == 1
-            and requests[0].op in _LINKS
-            and self._is_trusted
-            and not (self._has_requests or self._unread or self._parser.buffered_bytes)
-            and self._parser.error is None
-        ):
-            return False
-        transport = self.transport
-        if isinstance(transport, Paced):
-            self.leave()
-            take_over(self._node, transport, requests[0], self.session.address)
+    def _encode(self, pieces: list[bytes], request: list[bytes], reply: Reply) -> int:
+        if request is _LINK:
+            data = NOT_FIRST if self._is_trusted else _NO_PROOF
+        elif type(reply) is bytes:
+            data = encode_ok(reply)
+        elif type(reply) is ErrorReply:
+            data = encode_error(reply.text)
+        elif request is _STATS:
+            data = encode_ok(json.dumps(self._stats()).encode())
         else:
-            # A script is running (while_busy.py). Retry in a later turn, because a replica must not
-            # see half of the script's writes.
-            self._end_turn(requests)
-        return True
+            data = encode_not_found() if reply is None else _OK
+        pieces.append(data)
+        return len(data)
 
-    @property
-    def _is_trusted(self) -> bool:
-        """Whether links are allowed: the peer must prove the password, or access is open to all."""
-        return self._node.settings.password is not None or self._node.users.is_open_to_all()
+    def _run_rest(self, todo: list[list[bytes]]) -> None:
+        if not self._becomes_link(todo):
+            self._has_requests = self._has_requests or bool(todo)
+            RespConnection._run_rest(self, todo)
 
-    def _answer(self, request: FrameRequest) -> tuple[bytes, int] | None:
-        """Run one request; return its reply and the position it waits for, or None if deferred."""
-        op, key, value = request
-        if op in _LINKS:
-            return NOT_FIRST if self._is_trusted else _NO_PROOF, 0
-        if op is Op.STATS:
-            # Run a PING, so that Stats requires a login like the other ops.
-            args = [b"PING"]
-        elif op is Op.GET:
-            args = [b"GET", key]
-        elif op is Op.PUT:
-            args = [b"SET", key, value]
-        elif op is Op.DELETE:
-            args = [b"DEL", key]
-        else:
-            login = [key, value] if value else [key]
-            args = [b"AUTH", *login] if key else [b"PING"]
-        reply = self._node.execute(self.session, args)
-        if isinstance(reply, Deferred):
-            self._defer(reply, partial(self._reply, op))
-            return None
-        return self._encode(op, reply), self._node.reply_position
-
-    def _encode(self, op: Op, reply: Reply) -> bytes:
-        if isinstance(reply, ErrorReply):
-            return encode_error(reply.text)
-        if op is Op.GET:
-            assert reply is None or isinstance(reply, bytes)
-            return encode_not_found() if reply is None else encode_ok(reply)
-        if op is Op.STATS:
-            return encode_ok(json.dumps(self._stats()).encode())
-        assert isinstance(reply, Simple | int), f"{op.name} answered {reply!r}"
-        return _OK
-
-    def _reply(self, op: Op, reply: Reply, position: int) -> None:
-        """Send or hold one reply outside of _run()."""
-        self._add(self._encode(op, reply), position, 1)
-        self.flush()
-
-    def _run_rest(self, todo: list[FrameRequest]) -> None:
-        if self._becomes_link(todo):
-            return
-        self._has_requests = self._has_requests or bool(todo)
-        self._run(todo)
+    def _check_parser(self) -> None:
         if not self._is_logged_in and self.session.authenticated and not self.stalled:
             self._is_logged_in = True
-            self._parser.allow(self._max_frame_bytes)
-            self._run(self._parser.feed(b""))
-        if self._parser.error is not None and not self.stalled:
+            self._frames.allow(self._max_frame_bytes)
+            self._run(self._parse(b""))
+        if self._frames.error is not None and not self.stalled:
             self._registry.protocol_errors += 1
-            data = encode_error(f"ERR Protocol error: {self._parser.error}")
-            self._add(data, 0, 1)
-            self.flush()
+            self._reply([], ErrorReply(f"ERR Protocol error: {self._frames.error}"), 0)
             self.close_after_error()
-        self._close_if_done()
+
+    def _closes_instead(self, error: ErrorReply) -> bool:
+        """Return False: rule close-instead-of-redirect is only for the clients of Redis."""
+        return False
 
     def _push(self, reply: Reply, position: int) -> None:
         """Nothing is ever pushed: no op subscribes."""
 
     def _unparsed_bytes(self) -> int:
-        return self._parser.buffered_bytes
+        return self._frames.buffered_bytes
 
     def _unknown_outcome(self, replies: int, why: str = LOG_FAILED) -> bytes:
         return encode_error(f"OUTCOMEUNKNOWN {why}") * replies
 
     def _too_many(self) -> bytes:
         return TOO_MANY
+
+    # -- links between servers ---------------------------------------------------------------------
+
+    @property
+    def _is_trusted(self) -> bool:
+        """Whether links are allowed: the peer must prove the password, or access is open to all."""
+        return self._node.settings.password is not None or self._node.users.is_open_to_all()
+
+    def _becomes_link(self, requests: list[list[bytes]]) -> bool:
+        """Turn the connection into a link between servers, if its only request so far asks to."""
+        if not (
+            len(requests) == 1
+            and requests[0] is _LINK
+            and self._is_trusted
+            and not (self._has_requests or self._unread or self._frames.buffered_bytes)
+            and self._frames.error is None
+        ):
+            return False
+        transport = self.transport
+        if isinstance(transport, Paced):
+            self.leave()
+            take_over(self._node, transport, self._link_request, self.session.address)
+        elif self._epoll_transport is not None:
+            # A link needs one of the loop's transports. abort() takes the socket out of the epoll
+            # set, and later closes it, which has no effect once the descriptor is detached.
+            self.leave()
+            transport.abort()
+            sock = socket.socket(fileno=transport.get_extra_info("socket").detach())
+            adopt(sock, self, self._begin_link)
+        else:
+            # A script is running (while_busy.py). Retry in a later turn, because a replica must not
+            # see half of the script's writes.
+            self._end_turn(requests)
+        return True
+
+    def _begin_link(self, transport: Paced) -> None:
+        """Begin the link on the transport that the loop has made, unless the server is stopping."""
+        if self._registry.closing:
+            transport.close()
+        else:
+            # finish() may have corked the socket, which would delay each message of the link.
+            cork(transport, is_on=False)
+            take_over(self._node, transport, self._link_request, self.session.address)

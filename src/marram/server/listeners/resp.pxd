@@ -50,10 +50,11 @@ cdef class RespConnection(Connection):
     @cython.locals(
         node=Node, session=Session, positions=LogPositions, out=list, count=Py_ssize_t,
         at=Py_ssize_t, expected=Py_ssize_t, position="long long", transport=EpollTransport,
-        may_be_slow=bint,
+        may_be_slow=bint, request=list,
     )
     cpdef _run(self, list requests)
 
+    cdef Py_ssize_t _encode(self, list pieces, list request, reply) except -1
     cpdef bint _is_abandoned(self) except -1
     cdef _end_sure_replies(self)
     cdef answer(self)
@@ -62,7 +63,7 @@ cdef class RespConnection(Connection):
     cpdef flush(self)
 
     cdef _check_parser(self)
-    cpdef _reply(self, reply, long long position)
+    cpdef _reply(self, list request, reply, long long position)
 
 
 @cython.final

@@ -11,7 +11,8 @@ one sends all replies (SocketBatch).
     EpollListener    accepts clients, owns the epoll set, and runs the turns
 
 Without epoll, and under TLS, a RespConnection has one of asyncio's transports instead. There are no
-turns then, and replies are sent as soon as they may be.
+turns then, and replies are sent as soon as they may be. The framed protocol runs on the same code:
+its connection is a subclass with another parser and encoder (frames.py).
 
 * A client's requests run in order, and none runs after its connection was closed.
 * Nor does one run that a handle of marram's has given up (rule abandoned-means-reset). It may have
@@ -45,6 +46,7 @@ import socket
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 
@@ -187,27 +189,25 @@ class RespConnection(Connection):
         while at < count and at < _TURN_REQUESTS and not self.stalled:
             if at == expected:
                 expected = session.reader.expect(requests, at)
-            reply: Any = node.execute(session, requests[at])
+            request = requests[at]
+            reply: Any = node.execute(session, request)
             at += 1
             position = node.reply_position
             if type(reply) is Deferred:
-                self._defer(reply, self._reply)
+                self._defer(reply, partial(self._reply, request))
                 break
             if position > self._out_position:
                 if out and not self._out_position:
                     self._end_sure_replies()
                 self._out_position = position
             if reply is not _NO_REPLY:
-                if reply is _OK:  # HOT
-                    out.append(_OK_WIRE)
-                    self._out_bytes += 5
-                elif type(reply) is ErrorReply and self._closes_instead(reply):
+                if type(reply) is ErrorReply and self._closes_instead(reply):
                     break
-                else:
-                    self._out_bytes += encode_into(out, reply, session.protocol)
+                self._out_bytes += self._encode(out, request, reply)
                 self._out_replies += 1
                 if self._out_bytes > _OUT_HIGH_BYTES:
-                    self.flush()  # this stalls the connection if the transport is full
+                    # This stalls the connection if the transport is full.
+                    self.flush()
             # HOT: the clock is read after each command that may be slow, but rarely after others.
             may_be_slow = session.last_row is None or not session.last_row.fast
             if (may_be_slow or not at & _UNTIMED) and at < count and self._is_turn_over():
@@ -226,6 +226,13 @@ class RespConnection(Connection):
         self.answer()
         if positions.last != positions.committed:
             self._committer.wake()
+
+    def _encode(self, pieces: list[bytes], request: list[bytes], reply: Reply) -> int:
+        """Append the bytes of a request's reply to `pieces`, and return their size."""
+        if reply is _OK:  # HOT
+            pieces.append(_OK_WIRE)
+            return 5
+        return encode_into(pieces, reply, self.session.protocol)
 
     def _closes_instead(self, error: ErrorReply) -> bool:
         """Close and return True if rule close-instead-of-redirect replaces this error."""
@@ -295,7 +302,7 @@ class RespConnection(Connection):
                 client=self.session.address,
                 error=parser.error,
             )
-            self._reply(ErrorReply("ERR " + parser.error), 0)
+            self._reply([], ErrorReply("ERR " + parser.error), 0)
             self.close_after_error()
 
     def _run_rest(self, todo: list[list[bytes]]) -> None:
@@ -303,14 +310,14 @@ class RespConnection(Connection):
         self._check_parser()
         self._close_if_done()
 
-    def _reply(self, reply: Reply, position: int) -> None:
+    def _reply(self, request: list[bytes], reply: Reply, position: int) -> None:
         """Send or hold one reply outside of _run()."""
         if type(reply) is ErrorReply and self._closes_instead(reply):
             return
         if reply is not NO_REPLY:
             # The pieces are not joined, because that could copy a large value.
             pieces: list[bytes] = []
-            encode_into(pieces, reply, self.session.protocol)
+            self._encode(pieces, request, reply)
             for at, piece in enumerate(pieces):
                 self._add(piece, position, int(at == 0))
             self.flush()

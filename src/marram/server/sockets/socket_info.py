@@ -58,7 +58,7 @@ def _shows_no_end(sock: socket.socket) -> bool:
         return False
 
 
-def cork(transport: SocketInfo) -> None:
+def cork(transport: SocketInfo, *, is_on: bool = True) -> None:
     """Set TCP_CORK, so that the last reply and the FIN leave in one packet if they fit.
 
     A client that got the reply earlier might send another request before it sees the FIN.
@@ -69,7 +69,7 @@ def cork(transport: SocketInfo) -> None:
     is_tcp = sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6)
     if sock is not None and is_tcp and hasattr(socket, "TCP_CORK"):
         with suppress(OSError):
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, int(is_on))
 
 
 def address_of(transport: SocketInfo, which: str) -> str:
