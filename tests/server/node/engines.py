@@ -20,6 +20,7 @@ from tests.server.node.harness import Client, World
 MEMORY_ALONE = {
     # Say nothing of engines, and take long.
     "test_a_planted_mistake_is_found",
+    "test_both_paths_give_the_same_replies_and_pushes",
     "test_a_fault_at_any_step_of_a_move_loses_no_key",
     "test_many_keys_and_large_values_move",
     # Count generations, of which lsm makes one whenever background work runs here.

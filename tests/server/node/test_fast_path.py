@@ -202,6 +202,19 @@ def test_a_busy_script_closes_the_fast_path() -> None:
     assert (seen[0], seen[-1]) == (True, False)
 
 
+def test_a_failed_store_refuses_a_write_that_would_change_nothing() -> None:
+    world = World()
+    world.break_disk()
+    assert world.client().error("DEL", "absent").startswith("MISCONF the store failed")
+
+
+def test_a_transaction_that_exceeds_the_memory_limit_closes_the_fast_path() -> None:
+    client = World(max_bytes=100_000).client()
+    for words in ["MULTI"], ["SET", "k", bytes(200_000)], ["EXEC"]:
+        client(*words)
+    assert client.error("SETNX", "k", "v").startswith("OOM")
+
+
 def test_closing_the_node_closes_the_fast_path() -> None:
     world = World()
     world.node.close()

@@ -244,6 +244,10 @@ class Room:
             self._finish_scan(engine)
         self.eviction.keep_up(engine)
 
+    def has_credit(self) -> bool:
+        """Whether the batches so far are known to have left the store below max_bytes."""
+        return self._credit_bytes > 0
+
     def cancel_credit(self) -> None:
         """Make the next batch check the store's size, which may have changed outside admit()."""
         self._credit_bytes = 0
