@@ -19,17 +19,18 @@ from marram.server.control.context import Context
 _KEYSPACES: Final = {b"%d" % number: number for number in range(DATABASES)}
 
 
+# HOT: these handlers avoid `context.session`, which is an interpreted property.
 def _multi(context: Context, args: Args) -> Reply:
-    context.node.transactions.begin(context.session)
+    context.node.transactions.begin(context.node.session)
     return OK
 
 
 def _exec(context: Context, args: Args) -> Reply:
-    for queued, _ in context.session.queue or ():
+    for queued, _ in context.node.session.queue or ():
         if queued.name == "dbsize":
             _count_beforehand(context)
             break
-    return context.node.transactions.run(context.session)
+    return context.node.transactions.run(context.node.session)
 
 
 def _count_beforehand(context: Context) -> None:
@@ -43,18 +44,18 @@ def _count_beforehand(context: Context) -> None:
 
 
 def _discard(context: Context, args: Args) -> Reply:
-    context.node.transactions.discard(context.session)
+    context.node.transactions.discard(context.node.session)
     return OK
 
 
 def _watch(context: Context, args: Args) -> Reply:
     """WATCH key [key ...]."""
-    context.node.transactions.watch(context.session, args[1:])
+    context.node.transactions.watch(context.node.session, args[1:])
     return OK
 
 
 def _unwatch(context: Context, args: Args) -> Reply:
-    context.node.transactions.unwatch(context.session)
+    context.node.transactions.unwatch(context.node.session)
     return OK
 
 

@@ -2,6 +2,7 @@ cimport cython
 from marram.server.node.rows cimport Row
 from marram.server.node.runner cimport Runner
 from marram.server.node.session cimport Session
+from marram.server.node.units.transactions cimport Transactions
 from marram.storage.store.room.room cimport Room
 
 
@@ -15,11 +16,10 @@ cdef class Pipeline(Runner):
     cdef readonly object snapshots
     cdef readonly object feeds
     cdef readonly object observers
-    cdef readonly object transactions
+    cdef readonly Transactions transactions
     cdef readonly object scripts
     cdef readonly object libraries
     cdef readonly object upkeep
-    cdef dict _spellings
 
     @cython.locals(row=Row)
     cpdef execute(self, Session session, list args)

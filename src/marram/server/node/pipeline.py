@@ -41,7 +41,6 @@ from typing import Final
 from marram.commands.spec import CommandError, Support
 from marram.errors import Error
 from marram.foundation.coding.slots import slot_of
-from marram.foundation.env.api import Env
 from marram.foundation.protocol.replies import NO_REPLY, ErrorReply, Reply
 from marram.server.node.clients import CHANGE_USERS, reads_keys
 from marram.server.node.deferred import Answer, Deferred
@@ -50,18 +49,15 @@ from marram.server.node.features.logins import Logins
 from marram.server.node.features.observers import Observers
 from marram.server.node.features.snapshots import Snapshots
 from marram.server.node.features.users import no_permission
-from marram.server.node.loop import Loop
 from marram.server.node.maintenance.upkeep import Upkeep
 from marram.server.node.pubsub import Channels
-from marram.server.node.rows import Row, Rows, unknown_command, unknown_subcommand, wrong_arity
+from marram.server.node.rows import Row, unknown_command, unknown_subcommand, wrong_arity
 from marram.server.node.runner import Runner
 from marram.server.node.session import Push, Session
-from marram.server.node.settings import Settings
 from marram.server.node.state import CLOSED, OUT_OF_MEMORY
 from marram.server.node.units.libraries import Libraries
 from marram.server.node.units.scripts import Scripts
 from marram.server.node.units.transactions import Transactions, exec_abort
-from marram.storage.store.store import Store
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -96,11 +92,6 @@ class Pipeline(Runner):
     feeds: Feeds
     observers: Observers
     upkeep: Upkeep
-
-    def __init__(self, store: Store, settings: Settings, env: Env, loop: Loop, rows: Rows) -> None:
-        Runner.__init__(self, store, settings, env, loop, rows)
-        # HOT: this alias saves execute() an attribute lookup.
-        self._spellings = rows.spellings
 
     # -- sessions ----------------------------------------------------------------------------------
 
@@ -166,7 +157,7 @@ class Pipeline(Runner):
             if self.is_observed and self.waiting.ready:
                 self.waiting.serve()
         else:
-            if session.needs_checks and session.has_modifiers:
+            if session.has_modifiers:
                 self._begin_request(session, args)
             reply = self._attempt(session, args)
         if type(reply) is Deferred:
@@ -174,7 +165,7 @@ class Pipeline(Runner):
                 return self._silenced(session, reply)
             self.depend_on(reply.reply_position)
             reply = reply.reply
-        return NO_REPLY if session.needs_checks and session.is_silent else reply
+        return NO_REPLY if session.is_silent else reply
 
     def _takes_fast_path(self, session: Session, row: Row, args: list[bytes]) -> bool:
         """Whether no check could refuse this command, and nothing holds it back."""
@@ -236,7 +227,7 @@ class Pipeline(Runner):
             reply = self.clients.hold(session, row, args)
         elif session.queue is not None and not row.run_in_multi:
             reply = self.transactions.enqueue(session, row, args)
-        elif session.needs_checks and session.request.acks is not None:
+        elif session.has_modifiers and session.request.acks is not None:
             reply = self._run_with_acks(session, row, args)
         else:
             reply = self.run(session, row, args)

@@ -1,5 +1,6 @@
 cimport cython
 from marram.foundation.coding.batch cimport Batch
+from marram.server.node.features.watches cimport Watches
 from marram.server.node.rows cimport Row
 from marram.server.node.session cimport Session
 from marram.server.node.state cimport Execution, NodeState
@@ -20,7 +21,7 @@ cdef class Runner(NodeState):
     cdef readonly object latency
     cdef readonly object monitors
     cdef readonly object large_values
-    cdef readonly object watches
+    cdef readonly Watches watches
     cdef dict _watched
     cdef bint _check_values
     cdef readonly bytes served
@@ -30,6 +31,8 @@ cdef class Runner(NodeState):
     cdef object _monotonic_ns
     cdef bint _time_all
     cdef long long _long_us
+
+    cpdef run_queued(self, Session session, Row row, list args)
 
     @cython.locals(reader=KeyspaceReader, started_ns="long long")
     cpdef run(self, Session session, Row row, list args)

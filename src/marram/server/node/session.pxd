@@ -47,6 +47,9 @@ cdef class Session:
     cdef readonly object next_request
     cdef readonly object request
     cdef readonly bint needs_checks
+    cdef readonly bint has_modifiers
+    cdef readonly bint is_silent
+    cdef readonly bint in_subscriber_mode
 
     cpdef set_user(self, user)
     cpdef begin_multi(self)

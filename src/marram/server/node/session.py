@@ -12,9 +12,10 @@ they decide whether the session's commands may take the fast path, which skips l
                                           drop_modifiers()
     channels, patterns, shard_channels    add_subscription(), remove_subscription()
 
-Each of these methods recomputes `needs_checks`, so that flag is never stale. They are methods and
-not property setters because `needs_checks`, `authenticated` and `protocol` are read for every
-request, and must stay plain C fields. A test fails if another module assigns one of these fields.
+Each of these methods recomputes `needs_checks` and the flags that it is made of, so they are never
+stale. They are methods and not property setters because these flags, `authenticated` and `protocol`
+are read for every request, and must stay plain C fields. A test fails if another module assigns one
+of these fields.
 
 Rule modifiers-stay-with-the-request: ACKS, CLIENT CACHING and CLIENT REPLY SKIP modify a later
 request. That request takes them once, when it arrives, and keeps them until it has its reply. So
@@ -96,6 +97,9 @@ class Session:
     needs_checks: its commands can't take the fast path. It is not logged in, its user is
         restricted, it is in MULTI or in RESP2 subscriber mode, its replies are off, or it has
         modifiers.
+    has_modifiers: begin_request() would change something.
+    is_silent: the reply to its newest request is dropped.
+    in_subscriber_mode: it speaks RESP2 and is subscribed, so most commands are refused.
     next_request: the modifiers that no request has taken yet.
     request: the modifiers of its newest request, which may still be running or waiting.
     depends_on: the newest position that its replies have revealed, or that it has written.
@@ -115,10 +119,13 @@ class Session:
         "depends_on",
         "failed_logins",
         "first_with_acks",
+        "has_modifiers",
         "id",
+        "in_subscriber_mode",
         "is_connected",
         "is_readonly",
         "is_reply_off",
+        "is_silent",
         "keyspace",
         "last_ms",
         "last_row",
@@ -207,7 +214,7 @@ class Session:
         self.is_reply_off: bool = False
         self.next_request: Modifiers = UNMODIFIED
         self.request: Modifiers = UNMODIFIED
-        self.needs_checks: bool = True  # a new session is not logged in yet
+        self._update_needs_checks()
 
     # -- changes that affect `needs_checks` --------------------------------------------------------
 
@@ -281,6 +288,9 @@ class Session:
         self._update_needs_checks()
 
     def _update_needs_checks(self) -> None:
+        self.has_modifiers = self.next_request != UNMODIFIED or self.request != UNMODIFIED
+        self.is_silent = self.is_reply_off or self.request.skips_reply
+        self.in_subscriber_mode = self.protocol == 2 and self._is_subscribed
         self.needs_checks = (
             not (self.authenticated and self.user.is_free)
             or self.queue is not None
@@ -292,24 +302,9 @@ class Session:
     # -- the rest ----------------------------------------------------------------------------------
 
     @property
-    def has_modifiers(self) -> bool:
-        """Whether begin_request() would change anything."""
-        return self.next_request != UNMODIFIED or self.request != UNMODIFIED
-
-    @property
-    def is_silent(self) -> bool:
-        """Whether the reply to the session's newest request is dropped."""
-        return self.is_reply_off or self.request.skips_reply
-
-    @property
     def subscriptions(self) -> int:
         """The number of channels, patterns and shard channels together."""
         return len(self.channels) + len(self.patterns) + len(self.shard_channels)
-
-    @property
-    def in_subscriber_mode(self) -> bool:
-        """Whether the session speaks RESP2 and is subscribed, so that most commands are refused."""
-        return self.protocol == 2 and self._is_subscribed
 
     @property
     def kind(self) -> str:

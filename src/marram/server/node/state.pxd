@@ -32,6 +32,7 @@ cdef class NodeState:
     cdef list _readers
     cdef Py_ssize_t _max_key_bytes
     cdef StoreClock _clock
+    cdef dict _spellings
 
     cpdef begin_turn(self)
     cpdef select(self, Session session, Py_ssize_t keyspace)

@@ -153,6 +153,7 @@ class NodeState:
         # HOT: every command reads these, so they are copied here.
         self._max_key_bytes = store.options.max_key_bytes
         self._clock = store.clock
+        self._spellings = rows.spellings
 
     def begin_turn(self) -> None:
         """Read the clock. Every command until the next call runs at that time."""
@@ -176,7 +177,7 @@ class NodeState:
 
     def find(self, args: list[bytes]) -> Row | None:
         """The row of a command, or of its subcommand; None if there is no such one."""
-        row = self.rows.find(args[0])
+        row = self._spellings.get(args[0]) or self.rows.find(args[0])
         if row is not None and row.subs and len(args) > 1:
             return row.subs.get(args[1].lower())
         return row

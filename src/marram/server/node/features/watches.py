@@ -99,7 +99,7 @@ def affected_keys(change: Change, among: Mapping[KeyId, object]) -> Sequence[Key
     if kind == SWAP:
         return [key_id for key_id in among if key_id[0] in (keyspace, number)]
     if kind == DELETE_RANGE:
-        inside = (name for at, name in among if at == keyspace and name >= key)
+        inside = [name for at, name in among if at == keyspace and name >= key]
         return [(keyspace, name) for name in inside if end is None or name < end]
     return ((keyspace, key),) if (keyspace, key) in among else ()
 

@@ -26,7 +26,8 @@ from marram.server.node.runner import Runner
 from marram.server.node.session import Session
 from marram.server.node.state import Execution
 
-_ARG_OVERHEAD: Final = 64  # bytes of memory that an argument needs in addition to its contents
+# The bytes of memory that an argument needs in addition to its contents.
+_ARG_OVERHEAD: Final = 64
 
 ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
 
@@ -39,7 +40,7 @@ class Transactions:
         self._store = node.store
         self._writer = node.store.writer
         self.watches: Watches = node.watches
-        # HOT: an empty Execution is kept here, so that the next script need not allocate one.
+        # HOT: an empty Execution is kept here, so that the next EXEC or script can reuse it.
         self._spare: Execution | None = None
 
     # -- queueing ----------------------------------------------------------------------------------
@@ -54,7 +55,9 @@ class Transactions:
         """Queue a command for EXEC."""
         queue = session.queue
         assert queue is not None
-        size = sum(map(len, args)) + _ARG_OVERHEAD * len(args)
+        size = 0
+        for arg in args:
+            size += len(arg) + _ARG_OVERHEAD
         limit = self._node.settings.max_queue_bytes
         if session.queue_bytes + size > limit:
             session.queue_refused = True
@@ -114,10 +117,13 @@ class Transactions:
         self, session: Session, queue: list[tuple[Row, list[bytes]]], size_bytes: int
     ) -> Reply:
         node = self._node
-        execution = Execution()
-        if any(node.is_write(session, row) for row, _ in queue):
+        execution, self._spare = self._spare or Execution(), None
+        writes = adds = False
+        for row, _ in queue:
+            writes, adds = writes or row.writes, adds or row.adds
+        if writes:
             try:
-                self.begin_batch(execution, size_bytes, adds=any(row.adds for row, _ in queue))
+                self.begin_batch(execution, size_bytes, adds)
             except Error as error:
                 raise CommandError(exec_abort(node.refusal(error))) from error
         node.execution = execution
