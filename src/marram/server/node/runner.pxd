@@ -1,5 +1,6 @@
 cimport cython
 from marram.foundation.coding.batch cimport Batch
+from marram.server.node.features.blocked cimport BlockedCommands
 from marram.server.node.features.watches cimport Watches
 from marram.server.node.rows cimport Row
 from marram.server.node.session cimport Session
@@ -15,7 +16,7 @@ cdef object Deferred  # HOT: as a C variable, it needs no lookup by name
 cdef class Runner(NodeState):
     cdef readonly object users
     cdef readonly object notices
-    cdef readonly object waiting
+    cdef readonly BlockedCommands waiting
     cdef readonly object tracking
     cdef readonly object slowlog
     cdef readonly object latency

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
 from marram.foundation.coding.slots import SLOTS, Slots
@@ -146,7 +146,7 @@ class Replication(ServerRole):
 
     def level_of(self, session: Session) -> AbstractContextManager[None]:
         """Return a context that applies the session's ack level to writes. Raises CommandError."""
-        return self.waits.level_of(session)
+        return nullcontext() if session.request.acks is None else self.waits.level_of(session)
 
     def send_ahead(self) -> None:
         """Do nothing: only a shard's leader sends batches before their sync (rule send-ahead)."""

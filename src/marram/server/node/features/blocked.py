@@ -255,7 +255,8 @@ class BlockedCommands:
         reply: Reply | Wait
         if is_step or (stored is not None and entry_of(stored).type == awaited.type):
             if not waiter.session.is_connected():
-                return True  # the loop will report the disconnect, which ends the wait
+                # The loop will report the disconnect, which ends the wait.
+                return True
             try:
                 with node.role.level_of(waiter.session), node.store.lock:
                     reply = self._try(waiter.session, awaited, [key])

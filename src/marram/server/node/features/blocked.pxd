@@ -1,0 +1,49 @@
+cimport cython
+
+from marram.server.node.features.watches cimport affected_keys
+from marram.server.node.rows cimport Row
+from marram.server.node.session cimport Session
+from marram.server.node.state cimport NodeState
+from marram.storage.store.keyspace_reader cimport KeyspaceReader
+
+
+@cython.final
+cdef class _Waiter:
+    cdef readonly Session session
+    cdef readonly object awaited
+    cdef readonly tuple command
+    cdef readonly dict key_ids
+    cdef readonly object deferred
+    cdef public object timer
+
+
+@cython.final
+cdef class BlockedCommands:
+    cdef readonly dict by_key
+    cdef readonly object ready
+    cdef object _on_change
+    cdef dict _by_key
+    cdef dict _by_session
+    cdef dict _alarms
+    cdef NodeState _node
+    cdef object _notices
+    cdef object _tracking
+    cdef object _append
+    cdef object _resume
+    cdef bint _is_serving
+
+    cpdef note(self, changes)
+
+    @cython.locals(node=NodeState)
+    cpdef serve(self)
+
+    cdef bint _may_unblock(self, change, key_id) except -1
+
+    @cython.locals(node=NodeState, row=Row, reader=KeyspaceReader, is_step=bint)
+    cdef bint _serve(self, _Waiter waiter, bytes key) except -1
+
+    cdef _try(self, Session session, awaited, keys)
+    cdef _forget(self, _Waiter waiter)
+
+
+cdef bint _is_nothing(reply) except -1
