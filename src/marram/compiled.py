@@ -125,6 +125,7 @@ MODULES: Final = (
     "marram.server.listeners.frames",
     "marram.server.listeners.resp",
     "marram.server.lua.runtime",
+    "marram.server.node.access.rights",
     "marram.server.node.features.blocked",
     "marram.server.node.features.watches",
     "marram.server.node.pipeline",

@@ -236,6 +236,9 @@ class Command:
         first, last, step = self.keys
         if first == 0:
             return []
+        # HOT: the ACL check, routing and tracking. Most commands have one key.
+        if first == last < len(args):
+            return [first]
         stop = len(args) + last if last < 0 else last
         return list(range(first, min(stop, len(args) - 1) + 1, step))
 

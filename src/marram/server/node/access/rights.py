@@ -175,7 +175,7 @@ class Selector:
 
     def denies(self, row: Command, args: Args) -> Denied | None:
         """Return why this selector denies a call, or None if it allows it."""
-        # HOT: every command of a restricted user. A helper or a generator would double the cost.
+        # HOT: every command of a restricted user.
         allowed, rights = self._known.get(row.name) or self._learn(row)
         if allowed is not True and not (allowed and len(args) > 1 and args[1].lower() in allowed):
             return Denied("command", row.name.encode())
@@ -184,12 +184,8 @@ class Selector:
             if indexes and row.find_access is not None:
                 rights = list(map(rights_for, row.find_access(args)))
             for passed, index in enumerate(indexes):
-                key, access = args[index], rights[passed if passed < len(rights) else -1]
-                for pattern in self.keys:
-                    if pattern.access & access == access and pattern.glob.matches(key):
-                        break
-                else:
-                    return Denied("key", key, passed)
+                if not _has_key(self.keys, args[index], rights[min(passed, len(rights) - 1)]):
+                    return Denied("key", args[index], passed)
             if row.find_ranges is not None and (denied := self._denies_range(row, args)):
                 return denied
         if (channels := row.channels) is not None and channels.is_checked:
@@ -485,6 +481,14 @@ _FLAGS: Final[dict[str, dict[str, Any]]] = {
 
 
 # -- private ---------------------------------------------------------------------------------------
+
+
+def _has_key(patterns: tuple[Pattern, ...], key: bytes, access: int) -> bool:
+    """Whether one of the patterns grants this access to a key."""
+    for granted, _, glob in patterns:  # noqa: SIM110 - HOT
+        if granted & access == access and glob.matches(key):
+            return True
+    return False
 
 
 def _progress(denied: Denied) -> tuple[int, int]:
