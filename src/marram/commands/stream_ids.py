@@ -120,13 +120,9 @@ def trim_options(args: Args, at: int) -> tuple[Trim, int]:
         at += 1
     if at >= len(args):
         raise CommandError(SYNTAX)
-    if by_id:
-        trim = Trim(least=id_of(args[at]), is_rough=is_rough)
-    else:
-        length = integer(args[at])
-        if length < 0:
-            raise CommandError("ERR The MAXLEN argument must be >= 0.")
-        trim = Trim(length, is_rough=is_rough)
+    length, least = (0, id_of(args[at])) if by_id else (integer(args[at]), None)
+    if length < 0:
+        raise CommandError("ERR The MAXLEN argument must be >= 0.")
     at += 1
     if args[at : at + 1] and args[at].upper() == b"LIMIT" and at + 1 < len(args):
         limit = integer(args[at + 1])
@@ -136,8 +132,8 @@ def trim_options(args: Args, at: int) -> tuple[Trim, int]:
             raise CommandError(
                 "ERR syntax error, LIMIT cannot be used without the special ~ option"
             )
-        return trim._replace(limit=limit), at + 2
-    return trim._replace(limit=_ROUGH_LIMIT if is_rough else 0), at
+        return Trim(length, least, is_rough, limit), at + 2
+    return Trim(length, least, is_rough, _ROUGH_LIMIT if is_rough else 0), at
 
 
 # -- counting, as far as deleted entries allow it --------------------------------------------------
