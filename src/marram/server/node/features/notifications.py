@@ -42,6 +42,8 @@ CLASSES: Final = "g$lshzxetdn"
 _ALL: Final = CLASSES.rstrip("n")
 _BY_KEY, _BY_EVENT, _MISSES = "K", "E", "m"
 LETTERS: Final = frozenset(CLASSES + "AKEm")
+_NOT_OF_BATCHES: Final = frozenset("KEmxe")
+"""The letters that enable no event of a command's batch, such as those of the common value "Ex"."""
 
 _LETTERS: Final = {TYPE_STRING: "$", LIST: "l", SET: "s", HASH: "h", SORTED_SET: "z", STREAM: "t"}
 """The class of the events on a value, by the value's type."""
@@ -99,7 +101,7 @@ class Notices:
 
     def of(self, batch: Batch) -> list[Notice]:
         """The events of the running command's batch. Call this before the batch is applied."""
-        if self.command is None:
+        if self.command is None or self.classes <= _NOT_OF_BATCHES:
             return []
         row, args = self.command
         events = row.command.events_of(args)
