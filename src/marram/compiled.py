@@ -116,6 +116,7 @@ MODULES: Final = (
     "marram.foundation.native.requests",
     "marram.foundation.native.sockets",
     "marram.foundation.native.stack",
+    "marram.foundation.protocol.frames",
     "marram.foundation.protocol.resp",
     "marram.foundation.protocol.resp_client",
     "marram.server.assembly",
