@@ -89,10 +89,15 @@ def test_a_late_answer_to_an_older_heartbeat_does_not_undo_a_newer_one() -> None
 
 
 @pytest.mark.parametrize(
-    ("reader", "acked", "is_allowed"),
-    [("a", "2,72 - 2 72", True), ("a", "1,71 - 2 71", False), ("c", "2,72 - 2 72", False)],
+    ("reader", "then", "is_allowed"),
+    [
+        ("a", "b ack 2 2,72 - 2 72\na commit 2 2,72 - 72", True),
+        ("a", "b ack 2 2,72 - 2 72\na commit 2 2,72 - 71", False),  # a has not synced that batch
+        ("a", "b ack 2 1,71 - 2 71", False),
+        ("c", "b ack 2 2,72 - 2 72\na commit 2 2,72 - 72", False),
+    ],
 )
-def test_a_read_needs_a_leader_whose_first_batch_was_acked(tmp_path, reader, acked, is_allowed):
+def test_a_read_needs_a_leader_that_committed_its_first_batch(tmp_path, reader, then, is_allowed):
     elected_again = f"""a start 1 1,71 a 1
         a stand 2 1,71 -
         b vote 2 1,70 a
@@ -100,7 +105,7 @@ def test_a_read_needs_a_leader_whose_first_batch_was_acked(tmp_path, reader, ack
         a heartbeat 2 2,72 - 1
         b follow 2 1,70 a
         b answer 2 1,70 a 1
-        b ack 2 {acked}"""
+        {then}"""
     text = RIGHT[: RIGHT.index("a read")] + elected_again
     paths = [tmp_path / name / "trace" for name in "abc"]
     for path, trace in zip(paths, traces_of(text), strict=True):

@@ -101,15 +101,14 @@ def replay_shard(
 def _epochs(node: int, events: list[Event]) -> list[Event]:
     """Return a node's "win" events, newest first, followed by a fallback for earlier reads.
 
-    Each win has the time from which the leader may serve reads: when a follower acknowledged its
-    first batch. The commit's time is not usable, because it may be traced after the replies. So a
-    read that is served too early, between that ack and the leader's own sync, is not detected.
+    Each win has the time from which the leader may serve reads: when it committed its first batch,
+    which takes a follower's ack and the leader's own sync.
     """
     own = [event for event in events if event.node == node]
-    acks = [event for event in events if event.kind == "ack"]
+    commits = [event for event in own if event.kind == "commit"]
     epochs = []
     for win in [event for event in reversed(own) if event.kind == "win"]:
-        times = [ack.time for ack in acks if ack.epoch == win.epoch and ack.numbers[1] > win.tip[1]]
+        times = [it.time for it in commits if it.epoch == win.epoch and it.numbers[0] > win.tip[1]]
         if times:
             epochs.append(win._replace(time=min(times)))
     # An earlier read is replayed in the last epoch, where no heartbeat has confirmed it.
