@@ -35,6 +35,13 @@ BUGS = {
         "epoch, vote = ballot.epoch, ballot.vote",
         'epoch, vote = ballot.epoch, b""',
     ),
+    "votes overtake": Bug(
+        "persist-vote-before-reply",
+        "each write of the file `member` has a thread of its own",
+        _MEMBERSHIP,
+        "self._votes.do(",
+        'Work(store.env, self._votes._loop, "marram-vote").do(',
+    ),
     "follows on": Bug(
         "step-down-first",
         "a follower keeps its link when it adopts a higher epoch",

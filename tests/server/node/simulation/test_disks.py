@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
+from functools import partial
 
 import pytest
 
 from marram.errors import InvalidArgument
 from marram.foundation.protocol.replies import OK
 from marram.server.node.access import passwords
+from marram.server.replication.record import read_ballot
 from marram.server.shard import peers
 from marram.server.shard.recover import recover
 from tests.depth import SEED, deep
+from tests.server.node.simulation.events import isolate
 from tests.server.node.simulation.history import CONTRADICTIONS, calm
 from tests.server.node.simulation.hosts import Host
 from tests.server.node.simulation.rules import Rules
@@ -386,3 +389,15 @@ def test_a_moved_cluster_is_advised_to_recover_its_newest_node(shard: Shard) -> 
         host.start()
     assert shard.time.until(lambda: is_well(shard), 8000), shard.describe()
     assert shard.ask(newest, "GET", "k") == b"since the first node has stopped"
+
+
+def test_a_slow_write_of_the_file_member_is_not_overtaken_by_the_next(shard: Shard) -> None:
+    host = shard.hosts["c"]
+    isolate(shard, [host])
+    server, epoch = host.server, host.server.membership.epoch
+    for later, sync_ms in ((1, 200), (2, 1)):
+        host.sync_ms = lambda ms=sync_ms: ms
+        server.run(partial(server.membership.observe_epoch, epoch + later))
+    shard.time.advance(400)
+    host.power_off()
+    assert read_ballot(host.machine, "/data").epoch == epoch + 2
