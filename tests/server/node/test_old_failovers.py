@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from marram.foundation.coding.event import from_fields
 from marram.foundation.protocol.replies import OK
+from marram.server.node.deferred import Deferred
 from marram.storage.store import epochs
 from tests.server.node import harness
 from tests.server.node.replicas import Net, port_of, state, told
@@ -43,6 +45,44 @@ def test_only_discarded_writes_are_saved_and_no_read_takes_them_for_reached(engi
     for world in (old, new):
         waits = [world.client()("WAITPOS", f"1-{kept + more}", 100) for more in (0, 1)]
         assert (waits[0], waits[1].code) == (1, "NOPOSITION")
+    close(net)
+
+
+@pytest.mark.parametrize("padding", [0, 20])
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_a_feeds_copy_keeps_no_write_that_a_failover_has_discarded(has_begun, padding):
+    """The copy's snapshot either awaits its commit, or is being sent."""
+    net = Net()
+    old, new = net.world("a", min_acks=int(not has_begun)), net.world("b", of="a")
+    net.advance(1000)
+    old.client()("MSET", "a", "kept", "b", "kept", "c", "kept")
+    net.advance(1000)
+    net.cut(old, new)
+    for _ in range(5):
+        old.client()("SET", "a", "lost")
+    reader, copy = old.client(), {}
+
+    def read(cursor):
+        reply = reader("CHANGES", cursor, "SNAPSHOT", "COUNT", 2)
+        net.settle()
+        cursor, fields = reader.result() if isinstance(reply, Deferred) else reply
+        for event in from_fields(fields):
+            event.apply(copy)
+        return cursor
+
+    cursor = read("")
+    assert bool(copy) == has_begun
+    new.client()("REPLICAOF", "NO", "ONE")
+    net.settle()
+    for _ in range(padding):
+        new.client()("SET", "b", "kept")
+    net.heal()
+    old.client()("REPLICAOF", "b", port_of("b"))
+    net.advance(2000)
+    for _ in range(6):
+        cursor = read(cursor)
+        assert has_begun or b"lost" not in copy.values()
+    assert copy == dict.fromkeys((b"a", b"b", b"c"), b"kept")
     close(net)
 
 

@@ -197,7 +197,7 @@ class _Cursor:
         self._store = store
         self._scope = scope
         self._name = f"feed-{id(self):x}"  # identifies this feed in History.hold()
-        self._pinned_ms = 0
+        self._pinned_ms = self._pinned_epoch = 0
 
     def generate(self, after: FeedPosition | None) -> Events:
         """Generate all events, without end. Raises what Feed.read() raises."""
@@ -209,7 +209,7 @@ class _Cursor:
             # Feed.__init__() runs the generator up to here.
             yield None
             while True:
-                if after is None:
+                while after is None:
                     pin = pin or self._pin()
                     after = yield from self._copy(pin)
                     self._store.release(pin)
@@ -322,19 +322,25 @@ class _Cursor:
         # Read the time before taking the snapshot, and use the time of the oldest running command.
         # Then no later write can extend the deadline of a key that the copy skips as expired.
         self._pinned_ms = self._store.expiry.passed_ms()
+        self._pinned_epoch = self._store.positions.newest_epoch
         pin = self._store.snapshot()
         self.position, self.mark, self.examined, self.pinned = "", "", -1, pin.position
         self._store.history.hold(self._name, pin.position)
         return pin
 
-    def _copy(self, pin: Pin) -> Generator[Event | None, None, FeedPosition]:
-        """Generate the initial copy; return the position at which the changes continue."""
+    def _copy(self, pin: Pin) -> Generator[Event | None, None, FeedPosition | None]:
+        """Generate the initial copy; return the position at which the changes continue.
+
+        Returns None, without an event, if a failover may have discarded the snapshot.
+        """
         store, (keyspace, prefix, slots, _) = self._store, self._scope
         # An import of slots gets expired keys too, so that the new shard reports their deletion.
         now_ms = self._pinned_ms if slots is None else 0
         slots = slots or store.served
-        while store.committed < pin.position:
+        while store.committed < pin.position <= store.last:
             yield None
+        if store.last < pin.position or store.positions.newest_epoch != self._pinned_epoch:
+            return None
         ahead_ms = store.clock.ahead_ms
         stop = after_prefix(prefix)
         before = Event("delete_range", prefix, stop, 0, "", "")
@@ -356,7 +362,8 @@ class _Cursor:
                         self.read_bytes += len(event.value or b"")
                         if self.read_bytes >= _PIECE_BYTES:
                             yield None
-        place = FeedPosition(*store.position_at(pin.position))
+        # Name the snapshot's own epoch, so that _changes() notices a failover during the copy.
+        place = FeedPosition(self._pinned_epoch, pin.position)
         self.mark = store.history.mark(pin.position) or ""
         yield before._replace(position=str(place))
         return place
