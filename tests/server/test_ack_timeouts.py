@@ -10,7 +10,10 @@ from random import Random
 
 import pytest
 
+import marram
+from marram import Acks
 from marram.foundation.protocol.replies import OK
+from tests.api.client.faces import url_of_user
 from tests.depth import SEED, deep
 from tests.server.serving import Running
 from tests.server.test_replication import Servers, gated
@@ -82,3 +85,11 @@ def test_no_write_in_a_random_pipeline_is_acknowledged_without_its_level(primary
             client.send(b"\r\n".join([*lines, b""]))
             for before, reply in zip(lines, client.replies(len(lines))[1:], strict=False):
                 assert before != level or "OUTCOMEUNKNOWN" in str(reply), lines
+
+
+def test_a_transaction_stays_in_doubt_if_its_snapshot_cannot_be_closed(primary: Running) -> None:
+    """Any other error would say that nothing was written."""
+    with marram.connect(url_of_user(primary, ["+@all", "-snapshot|close"])) as db:
+        with pytest.raises(marram.OutcomeUnknown), db.transaction(acks=Acks(1, timeout=0.01)) as t:
+            t.put(b"k", t.get(b"k") or b"v")
+        assert db.get(b"k") == b"v"

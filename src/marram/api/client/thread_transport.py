@@ -20,12 +20,12 @@ from typing import Any, TypeVar
 from marram.api.client import calls
 from marram.api.client.calls import Call, LockWait, Opened
 from marram.api.client.connection import Connection, Unsent, answer_of, in_doubt, request_of
-from marram.api.client.leader import LOST, Route, Topology, part_of
+from marram.api.client.leader import Route, Topology, part_of
 from marram.api.client.patience import CHECK_S
 from marram.api.client.pool import Pool
 from marram.api.client.shards import Shards, with_slots
 from marram.api.client.target import Target
-from marram.errors import Closed, Conflict, ConnectionLost, Error, InvalidArgument
+from marram.errors import Conflict, ConnectionLost, Error, InvalidArgument
 from marram.foundation.coding.slots import Slots
 from marram.foundation.env import posix_env
 from marram.foundation.env.alarms import is_alarm
@@ -307,8 +307,10 @@ class PoolSnapshot(LeasedConnection):
                 return
             try:
                 self._run(calls.close_snapshot(self.opened))
-            except (*LOST, Closed):
-                connection.close()  # the server forgets the snapshot with the connection
+            except Error:
+                # The server forgets the snapshot with the connection. Raising here would replace
+                # the error of a failed commit, which says whether its writes may have happened.
+                connection.close()
                 self._connection = None
             else:
                 self._give_back()
