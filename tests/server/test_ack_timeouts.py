@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from itertools import product
 from pathlib import Path
@@ -15,7 +16,8 @@ from marram import Acks
 from marram.foundation.protocol.replies import OK
 from tests.api.client.faces import url_of_user
 from tests.depth import SEED, deep
-from tests.server.serving import Running
+from tests.server.serving import DEADLINE_S, Running
+from tests.server.test_http import Web
 from tests.server.test_replication import Servers, gated
 
 pytestmark = pytest.mark.slow
@@ -93,3 +95,15 @@ def test_a_transaction_stays_in_doubt_if_its_snapshot_cannot_be_closed(primary: 
         with pytest.raises(marram.OutcomeUnknown), db.transaction(acks=Acks(1, timeout=0.01)) as t:
             t.put(b"k", t.get(b"k") or b"v")
         assert db.get(b"k") == b"v"
+
+
+def test_an_http_write_that_a_stop_cuts_off_is_in_doubt(tmp_path: Path) -> None:
+    with closing(Servers(tmp_path)) as servers, ThreadPoolExecutor(1) as pool:
+        running, env = gated(servers, min_acks=1, ack_timeout_s=DEADLINE_S, shutdown_timeout_s=0.1)
+        env.close_gate()
+        with Web(running) as web:
+            answer = pool.submit(web.put, "k", b"v")
+            assert env.waiting.acquire(timeout=DEADLINE_S)
+            running.stop()
+            env.open_gate()
+            assert (answer.result().status, answer.result().code) == (500, "outcome_unknown")

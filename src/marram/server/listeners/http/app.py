@@ -14,6 +14,7 @@ Threading: the event loop's thread.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable
 from dataclasses import dataclass
 from typing import Final
@@ -108,6 +109,10 @@ class _Endpoint:
                 response.headers["WWW-Authenticate"] = 'Bearer realm="marram"'
         except ClientDisconnect:
             response = Response(status_code=400)  # no client is there to read it
+        except asyncio.CancelledError:
+            # uvicorn cancels the requests that outlast a stop's timeout, and would answer in text.
+            why = "the server stopped before this request had ended"
+            response = error_response(Refused(500, "outcome_unknown", why))
         except Exception:
             internal = Refused(500, "internal", "an internal error; the server's log says more")
             await error_response(internal)(scope, receive, send)
