@@ -40,6 +40,7 @@ ABOUT_ALL_PARTS = (  # so these pages have no status of their own
     "choosing.md",
     "errors.md",
     "glossary.md",
+    "guarantees.md",
     "handles.md",
     "how-it-works.md",
     "install.md",
