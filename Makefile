@@ -15,7 +15,7 @@ LOCK := tests/constraints.txt
 
 SUITES := test test-slow test-adapters test-benchmarks test-bucket test-console test-deploy test-hosts \
 	test-interpreted test-macos test-network test-sanitized test-upgrade test-wear test-windows \
-	test-oldest test-soak stress coverage
+	test-guarantees test-oldest test-soak stress coverage
 .PHONY: $(SUITES) demo serve lint lock install tools windows build check-c bench peers qualify wheels pages pictures docs clean
 .DEFAULT_GOAL := install
 
@@ -209,6 +209,10 @@ test-upgrade: install
 # Months of use in fast motion: nothing grows, and nothing slows down. TEST_DEPTH=0.2 is the short form.
 test-wear: install
 	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) -n 2 $(or $(ARGS),tests/wear)
+
+# Each guarantee through each interface, in each situation, on both engines. `make test-slow` has a part.
+test-guarantees: install
+	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) $(SPREAD) -rfEs $(or $(ARGS),tests/guarantees)
 
 # An hour of light use in real time. It needs what test-network needs.
 test-soak: install

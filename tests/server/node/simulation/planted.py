@@ -276,13 +276,16 @@ BUGS = {
 }
 
 
-def hunt(bug: Bug, folder: Path) -> str:
-    """Plant a bug in a copy below the folder. Return the first failure; "" if there is none."""
+def hunt(bug: Bug, folder: Path, tests: Path, chosen: str, **more: str) -> str:
+    """Plant a bug in a copy below the folder. Return the first failure; "" if there is none.
+
+    chosen: which of the tests to run, as for pytest's -k. more: variables for them.
+    """
     shutil.copytree(SOURCE, folder / "marram", ignore=shutil.ignore_patterns("*.so"))
     (folder / "marram" / bug.file).write_text(planted(bug))
     command = [sys.executable, "-m", "pytest", "-xq", "--tb=line", "--show-capture=no"]
-    command += ["-k", "not still_fits", str(Path(__file__).parent)]  # that fails with any bug
-    variables = os.environ | {"PYTHONPATH": str(folder), "MARRAM_PURE": "1"}
+    command += ["-k", chosen, str(tests)]
+    variables = os.environ | {"PYTHONPATH": str(folder), "MARRAM_PURE": "1"} | more
     done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
     assert done.returncode in (0, 1), done.stdout + done.stderr
     return next((line for line in done.stdout.splitlines() if line.startswith("E ")), "")
@@ -291,4 +294,6 @@ def hunt(bug: Bug, folder: Path) -> str:
 if __name__ == "__main__":
     for name in sys.argv[1:] or BUGS:
         with tempfile.TemporaryDirectory(prefix="planted-") as directory:
-            print(f"{name}: {hunt(BUGS[name], Path(directory)) or 'NOT FOUND'}", flush=True)
+            # The test that each bug still fits the code fails with any bug.
+            found = hunt(BUGS[name], Path(directory), Path(__file__).parent, "not still_fits")
+        print(f"{name}: {found or 'NOT FOUND'}", flush=True)
