@@ -7,6 +7,7 @@ import resource
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -120,6 +121,34 @@ def test_a_replica_refuses_every_write(reference: Reference, data: Path) -> None
             trial = Trial(db)
             trial.one_by_one()
     reference.check(trial, data, each((ADDS, FREES), marram.ReadOnly))
+
+
+def test_a_primary_whose_replica_is_silent_acknowledges_no_write(
+    reference: Reference, data: Path
+) -> None:
+    env, backups = GatedEnv(), str(data.parent / "backups")
+    writes = [call for call in CALLS if call.effect in (ADDS, FREES)]
+    options = {"frame_port": 0, "min_acks": 1, "ack_timeout_s": DEADLINE_S, "backup_dir": backups}
+    with (
+        serving(data.parent, **options) as primary,
+        serving(data.parent / "replica", env, replica_of=primary.server.addresses["frame"]),
+        marram.connect(faces.url_of(primary), max_connections=len(CALLS)) as db,
+    ):
+        until(lambda: primary.call(lambda server: server.why_not_ready()) is None)
+        trial, settings = Trial(db), primary.server.node.settings
+        trial.ready(call for call in CALLS if call not in writes)
+        trial.go()
+        trial.join()
+        settings.replication = replace(settings.replication, ack_timeout_ms=100)
+        env.close_gate()
+        try:
+            trial.ready(writes)
+            trial.go()
+            trial.join()
+        finally:
+            env.open_gate()
+    # The other errors are those of a read that comes before the write.
+    reference.check(trial, data, each((ADDS, FREES), OutcomeUnknown, ConnectionLost, Conflict))
 
 
 @on_a_disk_of_the_test
