@@ -95,6 +95,20 @@ def test_a_replica_parses_only_the_users_that_changed() -> None:
     assert replica.node.users.get("a") is kept
 
 
+def test_a_promoted_replica_has_the_newest_users_before_its_next_tick() -> None:
+    net = Net()
+    primary, replica = net.world("a"), net.world("b", "a")
+    client = primary.client()
+    client("ACL", "SETUSER", "former", "on", "nopass")
+    net.advance(1000)
+    client("ACL", "DELUSER", "former")
+    client("ACL", "SETUSER", "new", "on", "nopass")
+    net.settle()
+    replica.client()("REPLICAOF", "NO", "ONE")
+    net.settle()
+    assert [user.name for user in replica.node.users] == ["default", "new"]
+
+
 def test_rules_build_one_selector_however_many_they_are(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
