@@ -108,6 +108,9 @@ BUGS = {
         "except Error:\n                # The server forgets",
         "except KeyError:\n                # The server forgets",
     ),
+    "a new primary serves a revoked user": _bug(
+        "just_before_a_promotion", "server/replication/role.py", "self.node.users.look()", "pass"
+    ),
     "a stop answers HTTP in plain text": _bug(
         "primary_that_stops",
         "server/listeners/http/app.py",

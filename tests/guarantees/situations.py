@@ -311,21 +311,26 @@ def a_server_that_stops(trial: Trial) -> None:
 # -- users -----------------------------------------------------------------------------------------
 
 
-def _revoke(trial: Trial, *command: str) -> None:
-    server = _found(trial)
-    trial.fill(server)
-    trial.connect(server)
-    trial.call(FOLLOWS)
+def _call_without_access(trial: Trial, server: Running, *command: str) -> None:
     with trial.witness(server) as witness:
         # While `default` needs no password, HTTP takes an unknown user for that one.
         witness.ask("CONFIG", "SET", "requirepass", "the administrator's")
-        witness.ask(*command)
+        if command:
+            witness.ask(*command)
         with witness.db.batch() as batch:
             trial.write_change(witness.db, batch)
         trial.call(but=FOLLOWS)
         trial.finish_calls(witness)
         witness.ask("CONFIG", "SET", "requirepass", "")
     trial.end(server)
+
+
+def _revoke(trial: Trial, *command: str) -> None:
+    server = _found(trial)
+    trial.fill(server)
+    trial.connect(server)
+    trial.call(FOLLOWS)
+    _call_without_access(trial, server, *command)
 
 
 @situation(NO_ACCESS, NO_CONTROL)
@@ -341,6 +346,18 @@ def a_user_without_commands(trial: Trial) -> None:
 @situation(NO_ACCESS, Excuse("key patterns do not limit it", KEYLESS))
 def a_user_without_these_keys(trial: Trial) -> None:
     _revoke(trial, "ACL", "SETUSER", USER, "resetkeys", "~elsewhere:*")
+
+
+@situation(NO_CLUSTER, NO_ACCESS, Excuse("the other situations of users have the feeds", FOLLOWS))
+def a_user_who_was_revoked_just_before_a_promotion(trial: Trial) -> None:
+    primary, replica = _pair(trial)
+    trial.connect(replica)
+    replica.call(lambda it: it._tick_timer.cancel())  # so no periodic work comes in between
+    with trial.witness(primary) as witness:
+        witness.ask("ACL", "SETUSER", USER, "-@all")
+    caught_up(primary, replica)
+    _promote(replica)
+    _call_without_access(trial, replica)
 
 
 # -- a primary and its replica ---------------------------------------------------------------------

@@ -254,6 +254,7 @@ class Trial:
         if isinstance(place, Path):
             self.directory = place
         else:
+            until(lambda: place.call(lambda it: it.node.users.get(USER)), "the user to arrive")
             self.server, self._db = place, self.stack.enter_context(self.witness(place)).db
         for cell, caller in zip(self.cells, self._callers, strict=True):
             caller.connect()
@@ -361,7 +362,10 @@ def _begun(call: Callable[[Any], Any], caller: Caller) -> Callable[[], Any]:
     if not inspect.isgeneratorfunction(call):
         return lambda: call(caller)
     steps = caller.keep(closing(call(caller)))
-    next(steps)
+    try:
+        next(steps)
+    except (Failed, marram.Error) as error:  # as at a follower
+        return partial(steps.throw, error)
 
     def rest() -> Any:
         try:
