@@ -18,7 +18,9 @@ CODE = (".py", ".pyx", ".pxd", ".lua")
 PROSE = re.compile(r'(?<![\w"])r?"""(.*?)"""|(?:^|\s)# ([^\n]*)', re.DOTALL)
 FILE = re.compile(r"(?<![\w/.*-])((?:[\w-]+/)*[a-z0-9_]+\.(?:py|pyx|pxd|lua))\b")
 DOTTED = re.compile(r"(?<![\w/.:-])([A-Za-z_]\w*(?:\.[A-Za-z_]\w*)+)")
-RULE_CODE = re.compile(r"(?<![\w/.+%-])(?!P[1-9]\b|L[0-7]\b|S3\b)[A-Z][1-9][0-9]?\b(?![-.]\w)")
+RULE_CODE = re.compile(
+    r"(?<![\w/.+%-])(?!P(?:[1-9]|1[0-7])\b|L[0-7]\b|S3\b)[A-Z][1-9][0-9]?\b(?![-.]\w)"
+)
 RULE_STATED = re.compile(r"\bRule ([a-z]+(?:-[a-z]+)+):")
 RULE_CITED = re.compile(r"\brule\s+([a-z]+(?:-[a-z]+)+)")
 NO_NAMES = {
@@ -197,4 +199,4 @@ def test_the_checks_can_fail() -> None:
         and resolves("marram.open")
     )
     assert not any(map(resolves, ("engine.TRANSIENT_ERRORS", "Store.slices", "marram.doors")))
-    assert RULE_CODE.findall("as C4 says (P1)") == ["C4"]
+    assert RULE_CODE.findall("as C4 says (P1, P17, P18)") == ["C4", "P18"]
