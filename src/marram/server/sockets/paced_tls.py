@@ -75,11 +75,14 @@ class _Ended(asyncio.Transport):
         super().__init__({"sslcontext": context})
         self._on_closed = on_closed
 
-    def _ignore(self, *arguments: object, **options: object) -> bool:
+    def _ignore(self, *arguments: object, **options: object) -> None:
+        pass
+
+    def _say_no(self) -> bool:
         return False
 
-    write = writelines = pause_reading = resume_reading = _ignore  # type: ignore[assignment]
-    get_write_buffer_size = can_write_eof = is_reading = is_closing = _ignore
+    write = writelines = pause_reading = resume_reading = _ignore
+    get_write_buffer_size = can_write_eof = is_reading = is_closing = _say_no
 
     def close(self) -> None:
         asyncio.get_running_loop().call_soon(self._on_closed)
