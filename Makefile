@@ -15,8 +15,8 @@ LOCK := tests/constraints.txt
 
 SUITES := test test-slow test-adapters test-benchmarks test-bucket test-console test-deploy test-hosts \
 	test-interpreted test-macos test-network test-sanitized test-upgrade test-wear test-windows \
-	test-guarantees test-oldest test-soak stress coverage
-.PHONY: $(SUITES) demo serve lint lock install tools windows build check-c bench peers qualify wheels pages pictures docs clean
+	test-guarantees test-oldest test-programs test-soak stress coverage
+.PHONY: $(SUITES) demo serve lint lock install tools windows build check-c debian-programs bench peers qualify wheels pages pictures docs clean
 .DEFAULT_GOAL := install
 
 install: build $(VENV)/.has-test
@@ -39,7 +39,7 @@ $(VENV)/.has-%: pyproject.toml $(LOCK) | $(VENV)/.made
 	@touch $@
 
 # Two pips at once in one environment would be in each other's way.
-$(VENV)/.has-dev $(VENV)/.has-test-deploy $(VENV)/.has-test-hosts $(VENV)/.has-page-tests $(VENV)/.has-peers: | $(VENV)/.has-test
+$(VENV)/.has-dev $(VENV)/.has-test-programs $(VENV)/.has-test-hosts $(VENV)/.has-page-tests $(VENV)/.has-peers: | $(VENV)/.has-test
 $(VENV)/.has-test: | $(VENV)/.compiles
 
 $(VENV)/.compiles: | $(VENV)/.made
@@ -83,7 +83,7 @@ SPREAD := -n $(shell expr $$(nproc 2>/dev/null || echo 2) + 1) --dist worksteal
 PYTEST := -m pytest --durations=10
 
 # The folders that have a target of their own. WITHOUT: more to leave out, such as "crash server/node".
-APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console deploy hosts network soak upgrade wear $(WITHOUT))
+APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console deploy hosts network programs soak upgrade wear $(WITHOUT))
 
 # The quick tests (tests/quick.py); with ARGS, all that these select. It compiles nothing, and runs the
 # compiled modules only if they are built and current.
@@ -192,11 +192,28 @@ test-hosts: install $(VENV)/.has-test-hosts
 test-network: install
 	$(BIN)/python $(PYTEST) -n 6 --dist worksteal -rfEs --timeout 300 $(or $(ARGS),tests/network)
 
-# The files of deploy/ with their runbooks, and Celery and rq through failovers. CONTRIBUTING.md says
-# what it needs. PREPARED=1 keeps the image, and TEST_DEPTH=0.2 has fewer failovers.
+# Programs that were written for Redis, through 30 changes of the leader, in both cluster modes and on
+# Redis. It needs root, Debian 12, and conda or micromamba. TEST_DEPTH=0.2 has five changes.
+APPS := tests/programs/apps
+test-programs: install $(VENV)/.has-test-programs $(VENV)/seaweedfs/bin/weed $(VENV)/bullmq/.made $(BIN)/go-clients
+	@test -x $(VENV)/seaweedfs/bin/weed
+	TEST_DEPTH=$${TEST_DEPTH-1} TEST_PROGRAMS=required $(BIN)/python $(PYTEST) --timeout 3000 $(or $(ARGS),tests/programs)
+
+debian-programs:
+	@tests/programs/install.sh
+
+$(VENV)/bullmq/.made: $(APPS)/package.json | $(VENV)/.made debian-programs
+	mkdir -p $(@D) && cp $< $(@D)
+	cd $(@D) && npm install --silent --no-fund --no-audit --ignore-scripts --omit=optional
+	@touch $@
+
+$(BIN)/go-clients: $(APPS)/clients.go | $(VENV)/.made debian-programs
+	GO111MODULE=off GOPATH=/usr/share/gocode go build -o $@ $<
+
+# The files of deploy/ with their runbooks. CONTRIBUTING.md says what it needs. PREPARED=1 keeps the image.
 DEPLOYERS := $(addprefix $(VENV)/,kubernetes-server/bin/kube-apiserver kubernetes-client/bin/kubectl \
 	docker-compose/bin/docker-compose)
-test-deploy: install $(VENV)/.has-test-deploy $(DEPLOYERS)
+test-deploy: install $(DEPLOYERS)
 	$(if $(PREPARED),,unshare --mount tests/deploy/build.sh)
 	PATH=$$(printf %s: $(abspath $(dir $(DEPLOYERS))))$$PATH TEST_DEPTH=$${TEST_DEPTH-1} TEST_PROGRAMS=required \
 	    $(BIN)/python $(PYTEST) --timeout 1500 $(or $(ARGS),tests/deploy)
@@ -264,7 +281,7 @@ tools: $(VENV)/.has-dev,test-hosts,page-tests,peers
 	    $(VENV)/oldest/.made $(VENV)/clients/.made
 
 # Brings the lock in step with pyproject.toml. ARGS=--upgrade takes the newest version of everything.
-LOCKED := all dev docs page-tests peers test-deploy test-hosts wheels
+LOCKED := all dev docs page-tests peers test-hosts test-programs wheels
 lock: | $(VENV)/.made
 	$(PIP) uv
 	$(BIN)/uv pip compile --quiet --system-certs --universal --python-version 3.11 --no-annotate \

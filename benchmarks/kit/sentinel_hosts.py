@@ -1,4 +1,4 @@
-"""Redis with Sentinel on three test hosts, and a client that finds its primary by Sentinel.
+"""A client on the test hosts that finds its primary by Sentinel.
 
 Threading: the main thread; each client in one thread.
 """
@@ -6,15 +6,13 @@ Threading: the main thread; each client in one thread.
 from __future__ import annotations
 
 import socket
-import subprocess
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from tests.network.hosts import Host, Network, within
+from tests.network.hosts import Host
 from tests.network.servers import PASSWORD, RESP_PORT, exchange
 
-SENTINEL_PORT = 26379
 _TIMEOUT_S = 1
 
 
@@ -61,46 +59,3 @@ class Client:
         if self._socket is not None:
             self._socket.close()
         self._socket = None
-
-
-class SentinelCluster:
-    """Each host has a redis-server and a Sentinel. The first is the primary."""
-
-    def __init__(self, net: Network) -> None:
-        self._net = net
-        self.hosts = [net.boot() for _ in range(3)]
-        first, *others = self.hosts
-        server = [
-            f"port {RESP_PORT}",
-            f"masterauth {PASSWORD}",
-            "appendonly yes",
-            "appendfsync always",
-            "repl-diskless-sync-delay 0",
-        ]
-        sentinel = [
-            f"port {SENTINEL_PORT}",
-            f"sentinel monitor mymaster {first.address} {RESP_PORT} 2",
-            f"sentinel auth-pass mymaster {PASSWORD}",
-            "sentinel down-after-milliseconds mymaster 1000",
-            "sentinel failover-timeout mymaster 3000",
-        ]
-        self.primary = self._start(first, "server", server)
-        within(60, lambda: ask(first.address, RESP_PORT, "PING"), "Redis")
-        for host in others:
-            self._start(host, "server", [*server, f"replicaof {first.address} {RESP_PORT}"])
-        within(60, lambda: _info(first, RESP_PORT).count(b"state=online") == 2, "two replicas")
-        for host in self.hosts:
-            self._start(host, "sentinel", sentinel, "--sentinel")
-        complete = b"slaves=2,sentinels=3"
-        within(60, lambda: all(complete in _info(host, SENTINEL_PORT) for host in self.hosts))
-
-    def _start(
-        self, host: Host, name: str, lines: list[str], *flags: str
-    ) -> subprocess.Popen[bytes]:
-        (folder := self._net.disks / f"{host}-{name}").mkdir()
-        (path := folder / "redis.conf").write_text("\n".join([f"requirepass {PASSWORD}", *lines]))
-        return host.spawn("redis-server", str(path), *flags, cwd=folder, stdout=subprocess.DEVNULL)
-
-
-def _info(host: Host, port: int) -> bytes:
-    return ask(host.address, port, "INFO") or b""

@@ -17,17 +17,12 @@ from typing import NamedTuple
 
 from benchmarks.kit.report import Part, Row, Table
 from benchmarks.kit.rounds import Failed, Figures, Run
-from benchmarks.kit.sentinel_hosts import (
-    SENTINEL_PORT,
-    Client,
-    SentinelCluster,
-    ask,
-    primary_named_by,
-)
+from benchmarks.kit.sentinel_hosts import Client, ask, primary_named_by
 from marram.lab.bench.comparisons.peers import peers
 from tests.network.hosts import Host, Network, lacking, within
 from tests.network.outages import Writers
 from tests.network.proxy import WITH_HTTP, Proxy
+from tests.network.redis_servers import SENTINEL_PORT, SentinelCluster
 from tests.network.servers import RESP_PORT, Shard
 
 _TEXT = """\

@@ -8,6 +8,7 @@ Not here: the nodes (servers.py).
 
 from __future__ import annotations
 
+import re
 import shutil
 import socket
 from collections.abc import Sequence
@@ -30,15 +31,21 @@ needs_haproxy = pytest.mark.skipif(
 
 
 class Proxy:
-    """The file is changed only as its header says: for the addresses of three nodes, and TLS."""
+    """The file is changed only as its header says: for the addresses of three nodes, and TLS.
 
-    def __init__(self, net: Network, nodes: Sequence[Server]) -> None:
+    check: for other servers than marram's, the lines that check port 7379 in place of /readyz.
+    """
+
+    def __init__(self, net: Network, nodes: Sequence[Server], check: Sequence[str] = ()) -> None:
         self.host = net.boot()
         self.url = f"marram://:{PASSWORD}@{self.host.address}"
         text = CONFIGURATION.read_text()
         for number, node in enumerate(nodes, 1):
             text = text.replace(f" node{number}\n", f" {node.host.address}\n")
-        if ca := nodes[0].ca:
+        if check:
+            text = re.sub("option httpchk .*", lambda _: "\n".join(check), text)
+            text = text.replace(f" check port {HTTP_PORT} ", f" check port {RESP_PORT} ")
+        elif ca := nodes[0].ca:
             text = text.replace(" check port ", f" check check-ssl ca-file {ca} port ")
             self.url = f"marrams://:{PASSWORD}@{self.host.address}?ca={ca}"
         self._path = net.folder / "haproxy.cfg"

@@ -57,6 +57,7 @@ class Server:
         tls: bool = False,
         faulty_disk: bool = False,
         own_clock: bool = False,
+        has_password: bool = True,
         release: Release = NEW,
     ) -> None:
         self.net, self.host, self.release = net, net.boot(), release
@@ -70,7 +71,9 @@ class Server:
             "human",
             *options,
         ]
-        self.variables = {"MARRAM_PASSWORD": PASSWORD}
+        self.variables = {"MARRAM_PASSWORD": PASSWORD} if has_password else {}
+        if not has_password:
+            self.options.append("--allow-network-without-password")
         self.ca = ""
         self._is_named = named
         self._log = net.folder / f"{self.host}.log"
