@@ -153,11 +153,10 @@ class Running:
         """A slow worker gets no backlog, because the wait for its end would look like a hang."""
         if not self.program.has_jobs:
             return False
-        recent = [*self._accepted["worked"].items()][-2:]
-        if len(recent) < 2 or self._newest_done() >= recent[0][0]:
-            return True
-        # The worker may be down, or may have lost both jobs.
-        return time.monotonic() - recent[1][1] > 3
+        newest = self._newest_done()
+        waiting = [at for number, at in self._accepted["worked"].items() if number > newest]
+        # The worker may be down, or may have lost those jobs, so it still gets one now and then.
+        return len(waiting) < 2 or time.monotonic() - waiting[-1] > 2 * len(waiting)
 
     def _newest_done(self):
         return max(self._done, default=(0,))[0]

@@ -54,10 +54,6 @@ def fields(reply):
     }
 
 
-def changes_of(setup):
-    return setup.hand_over, setup.restart_all, setup.kill_leader
-
-
 def named_leader(setup, library):
     """Wait until each sentinel names the leader, and return that address."""
     leader = setup.leader().host.address
@@ -112,21 +108,18 @@ def test_a_transaction_of_juicefs_is_acknowledged_only_if_it_is_stored(setup):
         return connection
 
     expected = set()
-    for change in changes_of(setup):
-        for way in "proxy", "sentinel":
-            within(30, lambda: setup.proxy.write("ready"))
-            address = (
-                setup.proxy.host.address if way == "proxy" else named_leader(setup, "go-redis")
-            )
-            done, interrupted = (
-                f"{change.__name__}-{way}-{each}" for each in ("done", "interrupted")
-            )
-            with ExitStack() as stack:
+    for change in setup.hand_over, setup.restart_all, setup.kill_leader:
+        within(30, lambda: setup.proxy.write("ready"))
+        with ExitStack() as stack:
+            interrupted = {}
+            for address in setup.proxy.host.address, named_leader(setup, "go-redis"):
+                done, begun = (f"{change.__name__} at {address}, {each}" for each in (1, 2))
                 assert rename(begin(address, done), done)
-                connection = begin(address, interrupted)
-                change()
-                assert not rename(connection, interrupted)
-            expected |= {done, f"{interrupted}.new"}
+                interrupted[begun] = begin(address, begun)
+                expected |= {done, f"{begun}.new"}
+            change()
+            for name, connection in interrupted.items():
+                assert not rename(connection, name)
     with setup.client(0) as client:
         assert set(client.hkeys("d1")) == expected
 
