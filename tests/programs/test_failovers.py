@@ -1,7 +1,7 @@
 """Programs that were written for Redis carry on through changes of the leader, and lose no write.
 
-All programs of catalog.py run at once on each setup. The tests print the tables from which
-docs/internals/test-rigs.md takes its figures. TEST_DEPTH=1 has 30 changes of the leader.
+All programs of catalog.py run at once on each setup. Each test prints a table of what became of
+them. TEST_DEPTH=1 has 30 changes of the leader.
 """
 
 import os
