@@ -119,12 +119,7 @@ SIDEKIQ = Program(
     interval_s=0.2,
 )
 PHPREDIS = Program("PHP's sessions, phpredis", _in_sessions, ("php", f"{APPS}/sessions.php"))
-PREDIS = Program(
-    "PHP's sessions, Predis",
-    _in_sessions,
-    ("php", f"{APPS}/sessions.php", "predis"),
-    is_open_only=True,
-)
+PREDIS = Program("PHP's sessions, Predis", _in_sessions, (*PHPREDIS.sender, "predis"))
 SEAWEEDFS = Program(
     "SeaweedFS",
     _in_seaweedfs,
@@ -148,6 +143,9 @@ def ways(*, has_password):
     """Pairs of a program and its way. Each pair runs once: with a password, wherever that works."""
     if not has_password:
         return [(program, "sentinel") for program in _ALL if program.is_open_only]
-    # The session handler of phpredis has no support for Sentinel.
-    by_sentinel = [each for each in _ALL if not each.is_open_only and each is not PHPREDIS]
+    # The session handler of phpredis has no support for Sentinel. Predis reads from a replica, and
+    # refuses the leader's address, at which the sentinels list the followers.
+    by_sentinel = [
+        each for each in _ALL if not each.is_open_only and each not in (PHPREDIS, PREDIS)
+    ]
     return [(each, "proxy") for each in _ALL] + [(each, "sentinel") for each in by_sentinel]

@@ -2,8 +2,7 @@
 // Saves a session for each number, by the handler of phpredis, or with `predis` by that of Predis.
 // running.py describes the input and output.
 
-$servers = explode(" ", getenv("SERVERS"));
-[$password, $db] = [getenv("PASSWORD"), getenv("DB")];
+[$server, $password, $db] = [getenv("SERVERS"), getenv("PASSWORD"), getenv("DB")];
 $usesPredis = ($argv[1] ?? "") == "predis";
 
 // PHP reports a session that it could not save only by a warning.
@@ -18,18 +17,7 @@ if ($usesPredis) {
     Predis\Autoloader::register();
 } else {
     ini_set("session.save_handler", "redis");
-    ini_set("session.save_path", "tcp://$servers[0]?auth=$password&database=$db");
-}
-
-// Each request of a web server has a new client, and so does each call here.
-function new_predis_client() {
-    global $servers, $password, $db;
-    $urls = array_map(fn($address) => "tcp://$address", $servers);
-    $options = ["parameters" => array_filter(["password" => $password, "database" => $db])];
-    if (count($urls) == 1) {
-        return new Predis\Client($urls[0], $options);
-    }
-    return new Predis\Client($urls, $options + ["replication" => "sentinel", "service" => "mymaster"]);
+    ini_set("session.save_path", "tcp://$server?auth=$password&database=$db");
 }
 
 while ($line = fgets(STDIN)) {
@@ -37,7 +25,9 @@ while ($line = fgets(STDIN)) {
     try {
         session_abort();
         if ($usesPredis) {
-            (new Predis\Session\Handler(new_predis_client()))->register();
+            // Each request of a web server has a new client, and so does each call here.
+            $client = new Predis\Client("tcp://$server?password=$password&database=$db");
+            (new Predis\Session\Handler($client))->register();
         }
         session_id("visitor$number");
         session_start();
