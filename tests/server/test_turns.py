@@ -33,7 +33,7 @@ class SlowWrites(GatedEnv):
     [
         ("resp", wire(b"SET", b"k", b"v"), b"+OK\r\n", 16),
         ("resp", wire(b"MSET", b"k", b"v"), b"+OK\r\n", 1),
-        ("frame", encode_request(Op.PUT, b"k", b"v"), encode_ok(), 1),
+        ("frame", encode_request(Op.PUT, b"k", b"v"), encode_ok(), 16),
     ],
     ids=["quick", "slow", "frames"],
 )

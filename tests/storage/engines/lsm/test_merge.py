@@ -472,7 +472,7 @@ def test_an_older_file_in_a_tables_place_is_refused() -> None:
     table = write_table(env, 1, [row(b"%04d" % n, 6, b"old" * 9) for n in range(60)])
     env.put_file("/db/tables/1.sst", yesterday)
 
-    with pytest.raises(Corruption, match="sequence 5, listed 6"):
+    with pytest.raises(Corruption, match="sequence is 5, not 6"):
         run(env, task_of(merge_job(table)))
 
 
@@ -501,7 +501,7 @@ def test_a_table_without_a_stamp_is_refused() -> None:
     writer.add_many([row(b"a", 5)[:5]], [5])
     size_bytes = writer.finish({}).size_bytes
 
-    with pytest.raises(Corruption, match="stamp None"):
+    with pytest.raises(Corruption, match="stamp is None"):
         run(env, task_of(merge_job(replace(table, size_bytes=size_bytes, stamp=0))))
 
 
