@@ -286,3 +286,11 @@ def test_a_read_that_close_overtakes_raises_closed(tmp_path, monkeypatch):
         monkeypatch.setattr("marram.storage.store.read.feed._Cursor._checked_mark", close_first)
         with pytest.raises(Closed):
             feed.read(1)
+
+
+def test_a_feed_keeps_the_empty_snapshot_of_a_new_store() -> None:
+    """The first write begins an epoch, as a failover does, and an empty snapshot is false."""
+    with marram.open("/db", env=MemoryEnv()) as db, db.watch(snapshot=True, timeout=0) as changes:
+        db.put(b"a", b"1")
+        db.delete(b"a")
+        assert [event.kind for event in changes] == ["delete_range", "put", "delete"]

@@ -210,7 +210,7 @@ class _Cursor:
             yield None
             while True:
                 while after is None:
-                    pin = pin or self._pin()
+                    pin = self._pin() if pin is None else pin
                     after = yield from self._copy(pin)
                     self._store.release(pin)
                     pin = None
@@ -339,7 +339,10 @@ class _Cursor:
         slots = slots or store.served
         while store.committed < pin.position <= store.last:
             yield None
-        if store.last < pin.position or store.positions.newest_epoch != self._pinned_epoch:
+        # A new epoch need not have discarded anything: a new or restored store begins one, too.
+        mark = store.history.mark(pin.position)
+        is_kept = self._pinned_epoch in (store.positions.newest_epoch, mark and mark.epoch)
+        if store.last < pin.position or (pin.position and not is_kept):
             return None
         ahead_ms = store.clock.ahead_ms
         stop = after_prefix(prefix)
