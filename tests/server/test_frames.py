@@ -17,8 +17,9 @@ from marram.foundation.protocol.frames import (
     Status,
     encode_request,
 )
+from marram.foundation.protocol.replies import Simple
 from tests.e2e.cluster import until
-from tests.server.serving import Client, GatedEnv, Running, serving
+from tests.server.serving import Client, GatedEnv, Running, serving, wire
 
 OK = FrameReply(Status.OK, b"")
 NOT_FOUND = FrameReply(Status.NOT_FOUND, b"")
@@ -239,3 +240,33 @@ def test_with_users_and_no_password_no_client_becomes_a_replica(tmp_path: Path) 
             with Frames(running) as frames:
                 answer = frames.ask(op)
             assert answer.message.startswith("NOAUTH")
+
+
+def test_a_client_is_answered_if_another_listeners_turn_resumes_it(tmp_path: Path) -> None:
+    value = bytes(400_000)
+
+    def stalled(server) -> int:
+        return sum(bool(each.stalled) for each in server.clients.connections)
+
+    with (
+        serving(tmp_path, **ON) as running,
+        running.connect() as operator,
+        running.connect() as waiter,
+        Frames(running) as frames,
+    ):
+        assert operator.ask(b"SET", b"x", b"1") == Simple("OK")
+        waiter_id = b"%d" % waiter.ask(b"CLIENT", b"ID")
+        waiter.send(wire(b"WAIT", b"1", b"0"))
+        until(lambda: running.call(stalled) == 1, "the WAIT")
+
+        # Hold the commits, as a lagging replica does. The end of the WAIT releases them.
+        store = running.server.store
+        running.call(lambda _: store.group_commit.set_bound(store.last))
+        frames.send(Op.PUT, b"k", value)
+        until(lambda: store.last > store.committed, "the put")
+        frames.client.send(
+            encode_request(Op.GET, b"k", b"") * 3 + encode_request(Op.PING, b"", b"")
+        )
+        until(lambda: running.call(stalled) == 2, "the held replies to fill the buffer")
+        assert operator.ask(b"CLIENT", b"UNBLOCK", waiter_id) == 1
+        assert [frames.reply() for _ in range(5)] == [OK, *[FrameReply(Status.OK, value)] * 3, OK]

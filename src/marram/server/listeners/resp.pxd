@@ -115,6 +115,7 @@ cdef class EpollTransport(Polled):
 cdef class EpollListener:
     cdef readonly tuple sockets
     cdef readonly object loop
+    cdef bint in_turn
     cdef list to_answer
     cdef SocketBatch batch
     cdef object _factory

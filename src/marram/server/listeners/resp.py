@@ -217,7 +217,7 @@ class RespConnection(Connection):
         elif at < count and not self.stalled & _CLOSING:
             self._todo += requests[at:]
         transport = self._epoll_transport
-        if transport is not None and self._committer.in_turn:
+        if transport is not None and transport.listener.in_turn:
             if out:
                 if not self._out_position:
                     self._committer.has_answered = True
@@ -646,6 +646,7 @@ class EpollListener:
         "_round_ns",
         "_skips",
         "batch",
+        "in_turn",
         "loop",
         "sockets",
         "to_answer",
@@ -669,6 +670,9 @@ class EpollListener:
         self._committer = committer
         self._by_fd: dict[int, EpollTransport] = {}
         self._is_open = True
+        # A command can resume another listener's connection, which this turn would not answer.
+        # So Committer.in_turn, which all listeners share, cannot stand in for this flag.
+        self.in_turn = False
         # A round ends when one of its clients sends again; see _FEW.
         self._round = 0
         self._round_ns = 0  # when the current round began
@@ -693,11 +697,13 @@ class EpollListener:
         """Run the requests of all ready sockets, have the log written, and send the replies."""
         committer = self._committer
         committer.in_turn, committer.turn_ends_ns = True, 0
+        self.in_turn = True
         try:
             if not self._serve_only_client():
                 self._serve_all()
         finally:
             committer.in_turn, committer.turn_ends_ns = False, 0
+            self.in_turn = False
             to_answer, self.to_answer = self.to_answer, []
             positions = committer.positions
             try:
