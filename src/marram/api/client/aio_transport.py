@@ -30,7 +30,7 @@ from marram.api.client import calls
 from marram.api.client.aio_connection import Held, Stream
 from marram.api.client.calls import Call, LockWait, Opened
 from marram.api.client.connection import Unsent, answer_of, in_doubt, request_of
-from marram.api.client.leader import LOST, Route, part_of
+from marram.api.client.leader import Route, part_of
 from marram.api.client.near_cache import NearCache
 from marram.api.client.shards import Part, Shards, with_slots
 from marram.api.client.target import Target
@@ -39,6 +39,7 @@ from marram.errors import (
     Closed,
     Conflict,
     ConnectionLost,
+    Error,
     InvalidArgument,
     OutcomeUnknown,
     ReadOnly,
@@ -484,7 +485,9 @@ class StreamSnapshot:
             self._forget()
             return
         self._ended()
-        with suppress(*LOST, Closed):  # the server forgets the snapshot with the connection
+        # Raising here would replace a commit's error. The server forgets the snapshot with the
+        # connection, or at its age limit.
+        with suppress(Error):
             await run_on(self._stream, calls.close_snapshot(self.opened))
 
     def __del__(self) -> None:
