@@ -263,7 +263,7 @@ def test_a_client_is_answered_if_another_listeners_turn_resumes_it(tmp_path: Pat
         store = running.server.store
         running.call(lambda _: store.group_commit.set_bound(store.last))
         frames.send(Op.PUT, b"k", value)
-        until(lambda: store.last > store.committed, "the put")
+        until(lambda: store.positions.durable > store.committed, "the put to be synced")
         frames.client.send(
             encode_request(Op.GET, b"k", b"") * 3 + encode_request(Op.PING, b"", b"")
         )
