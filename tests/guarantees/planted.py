@@ -99,8 +99,8 @@ BUGS = {
     "a feed's copy keeps discarded writes": _bug(
         "rolls_back",
         _FEED,
-        "self._pinned_epoch:\n            return None",
-        "self._pinned_epoch:\n            pass",
+        "not is_kept):\n            return None",
+        "not is_kept):\n            pass",
     ),
     "a snapshot's close hides a commit's doubt": _bug(
         "keeps_the_writes",
