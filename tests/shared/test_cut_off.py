@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
 import socket
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
@@ -138,3 +141,31 @@ def test_a_last_request_that_has_to_wait_is_answered(tmp_path, monkeypatch):
             assert await write == [1]
 
     asyncio.run(wait_past_the_limit())
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not system.DRAINS_AFTER_SHUTDOWN, reason="there the owner runs held writes")
+@pytest.mark.parametrize("call", ["put", "done", "retry", "release"])
+def test_a_step_that_a_stopping_owner_has_not_run_is_sent_again(data, call):
+    """A pause holds the step here, as a write stall does."""
+    with (
+        marram.open(data, shared=True) as db,
+        marram.redis(data) as operator,
+        ThreadPoolExecutor() as threads,
+    ):
+        queue = db.queue("jobs", "bytes")
+        queue.put(b"first")
+        job = queue.take(timeout=0)
+        calls = {
+            "put": (lambda: queue.put(b"second", unique="one"), (1, 0, 1, 0)),
+            "done": (job.done, (0, 0, 0, 0)),
+            "retry": (lambda: job.retry(delay=0), (1, 0, 0, 0)),
+            "release": (job.release, (1, 0, 0, 0)),
+        }
+        function, counts = calls[call]
+        operator.client_pause(60_000, all=False)
+        held = threads.submit(function)
+        until(lambda: operator.info("clients")["blocked_clients"], "the step to be held")
+        os.kill(operator.info("server")["process_id"], signal.SIGTERM)
+        held.result(60)
+        assert queue.counts() == counts

@@ -28,7 +28,7 @@ OF_FAULTS = (
     60517,  # a range deletion was acknowledged by a shard that had just given its slot away
     63102,  # a watch missed a deletion while the slot moved
     80232,  # a follower that stopped could not upload the committed part of a frame
-    810173,  # an owner that was stopping dropped a write, because the command before it had waited
+    810173,  # an owner that was stopping dropped a write after a wait, and a job's stalled retry()
     810236,  # close() reported a full disk that had room again, and did not retry the copy
 )
 """Those that have found a fault."""

@@ -84,10 +84,15 @@ def _read(replies: list[Reply]) -> Result | None:
         words = [word for word in reply if isinstance(word, bytes)]
         if len(words) == len(reply):
             return words
-    elif reply is None or (isinstance(reply, ErrorReply) and reply.code == "UNBLOCKED"):
-        return Wait(b"", 0)  # the server has waited, or no longer leads
+    elif reply is None:
+        return Wait(b"", 0)
     elif isinstance(reply, ErrorReply):
-        raise InvalidArgument(reply.text[8:]) if reply.code == "INVALID" else refusal(reply)
+        error = InvalidArgument(reply.text[8:]) if reply.code == "INVALID" else refusal(reply)
+        # UNBLOCKED ends a parked step's wait, as when the server no longer leads. But a stopping
+        # owner also sends it for a step that has not run, which must be sent again.
+        if reply.code == "UNBLOCKED" and not isinstance(error, Redirected):
+            return Wait(b"", 0)
+        raise error
     elif reply == 0:
         return None
     raise ProtocolError(f"STEP was answered with {reply!r:.60}")
