@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import operator
 import tracemalloc
 from collections.abc import Iterator
 from pathlib import Path
@@ -31,9 +32,11 @@ def collected_bytes() -> int:
     gc.freeze()
     gc.collect()
     gc.unfreeze()
-    before = tracemalloc.get_traced_memory()[0]
-    gc.collect()
-    return before - tracemalloc.get_traced_memory()[0]
+    # No bytecode runs between these calls, so no other thread can. A flush that ended there would
+    # free its memtable, and that would count as garbage.
+    measure = tracemalloc.get_traced_memory
+    before, _, after = map(operator.call, (measure, gc.collect, measure))
+    return before[0] - after[0]
 
 
 def held_bytes() -> int:
