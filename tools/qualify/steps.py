@@ -193,6 +193,14 @@ STAGES: Final[tuple[tuple[Step, ...], ...]] = (
     ),
     (
         Step(
+            "benchmarks",
+            "Each published benchmark still runs, in its tiny form",
+            "make test-benchmarks",
+            needs=(*_HOSTS, "redis-server", "etcd"),
+        ),
+    ),
+    (
+        Step(
             "adapters",
             "The adapters, with the newest and the oldest versions of their libraries",
             "make test-adapters && make test-adapters VERSIONS=oldest",
