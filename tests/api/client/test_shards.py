@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any
@@ -13,7 +14,7 @@ import pytest
 
 import marram
 from marram.api.client.calls import Slice, Slices
-from marram.api.client.leader import Member, OtherCluster, SlotRange, Topology, check_cluster
+from marram.api.client.leader import Member, OtherCluster, Route, SlotRange, Topology, check_cluster
 from marram.api.client.readers import RemoteTransactionReader
 from marram.api.client.shards import Merge, Part, Shards, cover_all_slots
 from marram.api.client.url import Target
@@ -272,6 +273,31 @@ def test_a_feed_does_not_replace_a_lost_node_with_one_of_another_shard(
             named[0].stop()
             with pytest.raises(marram.ConnectionLost):
                 list(feed)
+
+
+@pytest.mark.slow
+def test_a_scan_has_each_key_once_while_another_thread_learns_of_a_second_shard(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The redirect has led the first shard's route to the second shard, until meet() mends it."""
+    meet, scans = Route.meet, []
+
+    def scan_and_meet(route: Route, members: Any, *, only: bool) -> None:
+        if only:
+            monkeypatch.undo()
+            scans.append(other_thread.submit(lambda: list(db.scan(b"{a}"))).result(DEADLINE_S))
+        meet(route, members, only=only)
+
+    with group(tmp_path / "one") as first, group(tmp_path / "two", first) as second:
+        await_groups(first, 2)
+        url = f"marram://{address_of(first)},{address_of(second)}"
+        with marram.connect(url, timeout=DEADLINE_S) as db, ThreadPoolExecutor(1) as other_thread:
+            db.put(b"{a}", b"moves")
+            take(second, range(SLOTS // 2, SLOTS))
+            await_rest(first, second)
+            monkeypatch.setattr(Route, "meet", scan_and_meet)
+            assert db.get(b"{a}") == b"moves"
+            assert scans == [[(b"{a}", b"moves")]]
 
 
 @pytest.mark.slow
