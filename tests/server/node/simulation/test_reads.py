@@ -53,6 +53,21 @@ def test_a_read_is_not_confirmed_by_the_heartbeat_of_the_read_before_it() -> Non
         )
 
 
+def test_a_pipeline_that_resumes_while_its_leader_withdraws_is_not_served() -> None:
+    """Giving up a connection's held replies lets the rest of its pipeline run at once."""
+    with Shard(1, election_timeout_ms=1000) as shard:
+        shard.found(3)
+        assert shard.leader is not None and shard.leader.server is not None
+        server = shard.leader.server
+        assert shard.ask(shard.leader, "SET", "k", "v") == OK
+        client, hooks, replies = server.world.client(), server.replication.hooks, []
+        hooks.give_up = lambda *_: replies.append(
+            server.world.node.execute(client.session, [b"GET", b"k"])
+        )
+        server.run(lambda: server.replication.membership._withdraw("it was removed"))
+        assert replies == [ErrorReply("CLUSTERDOWN it was removed")]
+
+
 def test_a_restarted_voter_helps_to_elect_no_leader_while_a_lease_runs() -> None:
     with Shard(1, election_timeout_ms=1000, read_lease_ms=500) as shard:
         shard.found(3)
