@@ -65,6 +65,9 @@ def _enqueue_and_run(port: int, jobs: int) -> int:
         for number in range(jobs):
             queue.enqueue("math.sqrt", number)
         worker = rq.SimpleWorker([queue], connection=connection)
+        # A worker that ends its subscription can miss its own stop flag, and then idles for a
+        # minute, in which its count of jobs expires. No job needs the subscription.
+        worker.subscribe = lambda: None
         worker.work(burst=True, logging_level="ERROR")
         worker.refresh()
         return int(worker.successful_job_count)
