@@ -27,7 +27,8 @@ have two replicas, for which they do not wait.
 
 The first table has the median of each group, with its number of workloads. The second has the
 workloads in which marram is furthest behind. The third has a real program: four processes of the
-job queue rq enqueue 1,000 jobs, and run them."""
+job queue rq enqueue 1,000 jobs, and run them. On every server, rq's subscription to its control
+channel is turned off, because a worker can idle for a minute when it ends that subscription."""
 
 _WORKERS = 4
 _MEDIANS = {
@@ -65,8 +66,8 @@ def _enqueue_and_run(port: int, jobs: int) -> int:
         for number in range(jobs):
             queue.enqueue("math.sqrt", number)
         worker = rq.SimpleWorker([queue], connection=connection)
-        # A worker that ends its subscription can miss its own stop flag, and then idles for a
-        # minute, in which its count of jobs expires. No job needs the subscription.
+        # At the worker's end, the subscription's thread can miss the stop flag and wait for a
+        # minute. The worker's count of jobs would expire meanwhile.
         worker.subscribe = lambda: None
         worker.work(burst=True, logging_level="ERROR")
         worker.refresh()
