@@ -300,6 +300,22 @@ def test_a_scan_has_each_key_once_while_another_thread_learns_of_a_second_shard(
             assert scans == [[(b"{a}", b"moves")]]
 
 
+@pytest.mark.parametrize("call", [("stats",), ("verify",), ("backup", "copy")])
+def test_a_call_for_one_shard_is_refused_although_another_thread_has_shrunk_the_map(
+    groups: Two, monkeypatch: pytest.MonkeyPatch, call: tuple[str, ...]
+) -> None:
+    """That thread has begun to learn the map while the cluster had one shard."""
+    check = Shards.check_single
+
+    def shrink_and_check(shards: Shards, *given: Any) -> None:
+        shards.routes, shards.slots = [shards.home], None
+        check(shards, *given)
+
+    monkeypatch.setattr(Shards, "check_single", shrink_and_check)
+    with marram.connect(url_of(groups[0])) as db, pytest.raises(marram.CrossSlot):
+        getattr(db, call[0])(*call[1:])
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("other", ["put", "commit", "snapshot"])
 def test_a_redirect_of_one_task_does_not_fail_the_calls_of_another(
