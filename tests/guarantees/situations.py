@@ -360,6 +360,21 @@ def a_user_who_was_revoked_just_before_a_promotion(trial: Trial) -> None:
     _call_without_access(trial, replica)
 
 
+@situation(NO_CLUSTER, NO_ACCESS)
+def a_replica_that_never_sees_a_deleted_user_absent(trial: Trial) -> None:
+    """The user is created again at once, with another password."""
+    primary, replica = _pair(trial)
+    trial.connect(replica)
+    trial.call(FOLLOWS)
+    replica.call(lambda it: it._tick_timer.cancel())
+    with trial.witness(primary) as witness:
+        witness.ask("ACL", "DELUSER", USER)
+        witness.ask("ACL", "SETUSER", USER, "on", ">another", "~*", "&*", "+@all")
+    caught_up(primary, replica)
+    _promote(replica)
+    _call_without_access(trial, replica)
+
+
 # -- a primary and its replica ---------------------------------------------------------------------
 
 

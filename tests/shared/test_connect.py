@@ -17,6 +17,7 @@ import marram
 from marram.cli.app import describe
 from marram.foundation.env import processes
 from marram.foundation.env.polling import wait_readable
+from marram.foundation.protocol.replies import OK
 from marram.server.app import Server
 from marram.server.listeners import local
 from marram.shared import connect as place
@@ -45,6 +46,16 @@ def test_a_directory_that_is_in_use_raises_an_error_with_the_remedy(tmp_path: Pa
         assert describe(e.value).endswith(f"redis-cli -s {tmp_path}/data/owner.sock")
     with serving(tmp_path), pytest.raises(marram.Locked, match=r"serves it at resp=.*connect\(\)"):
         shared(tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rules", [b">secret", b"off -@all", b"resetkeys ~elsewhere:*"])
+def test_a_former_servers_users_keep_no_process_out(tmp_path: Path, rules: bytes) -> None:
+    with serving(tmp_path) as running, running.connect() as client:
+        assert client.ask(b"ACL", b"SETUSER", b"default", *rules.split()) == OK
+    with open_shared(tmp_path) as db:
+        db.put(b"key", b"value")
+        assert db.get(b"key") == b"value"
 
 
 @pytest.mark.slow

@@ -129,6 +129,8 @@ class Users:
         self._default = User(DEFAULT).set(EVERYTHING, self._find)
         self.member: User = User("(member)").set(EVERYTHING, self._find)
         """The user for requests from other shards. No real user can have this name."""
+        self.local: User = User(DEFAULT).set(EVERYTHING, self._find)
+        """The user for the processes that share the directory. They could open its files anyway."""
         self.load()
         if self.own_digest:
             self._restore_own_password()
@@ -175,7 +177,7 @@ class Users:
         users[DEFAULT] = decide(users.get(DEFAULT, self._default), self.own_digest, presented)
         self.unconfined.intersection_update(users)
         self._review({n: user for n, user in users.items() if user is not self._by_name.get(n)})
-        self._adopt(users)
+        self._adopt(users, may_have_skipped=not self._path)
 
     def reload(self) -> None:
         """ACL LOAD. Raises CommandError if the file is missing or invalid, and changes nothing."""
@@ -307,14 +309,17 @@ class Users:
         rows = filter(None, map(self._find, _BEYOND_KEYS))
         return user.has_key_patterns and any(user.denies(row, [b""]) is None for row in rows)
 
-    def _adopt(self, users: dict[str, User]) -> None:
-        """Switch to these users, and apply them to the sessions that are logged in."""
+    def _adopt(self, users: dict[str, User], *, may_have_skipped: bool = False) -> None:
+        """Switch to these users, and apply them to the sessions that are logged in.
+
+        may_have_skipped: a user may have been deleted and created again since the last call.
+        """
         self._by_name = users
         for session in self._node.clients:
-            if session.user is self.member:
+            if session.user is self.member or session.user is self.local:
                 continue
             user = users.get(session.user.name)
-            if user is None:
+            if user is None or (may_have_skipped and _may_be_namesake(user, session.user)):
                 self._disconnect(session)
             elif user is not session.user:
                 session.set_user(user)
@@ -458,6 +463,12 @@ def no_permission_in_script(denied: Denied) -> str:
         "channel": "publish to the channel mentioned in the command",
     }
     return f"ERR The user executing the script can't {what[denied.kind]}"
+
+
+def _may_be_namesake(user: User, earlier: User) -> bool:
+    """Whether `user` may have replaced a deleted `earlier`, whose clients it would not let in."""
+    has_lost_login = not (earlier.needs_password and {*earlier.passwords} <= {*user.passwords})
+    return user.name != DEFAULT and user.needs_password and has_lost_login
 
 
 def _may_hear(session: Session) -> bool:
