@@ -18,7 +18,7 @@ import pytest
 
 import marram
 from marram.cli.cluster.local_cluster import LocalCluster
-from marram.foundation.coding.batch import PUT, Batch
+from marram.foundation.coding.batch import PUT, Batch, expire_delete
 from marram.foundation.coding.entry import entry_of
 from marram.foundation.env import posix_env
 from marram.foundation.options import Options
@@ -284,6 +284,20 @@ def test_a_replay_writes_the_whole_values_and_fails_for_the_others(
         assert sorted(client.ask(b"KEYS", b"*")) == [b"plain", b"replaced", b"timed"]
         assert 900 < client.ask(b"TTL", b"timed") <= 1000
         assert client.ask(b"INFO", b"keyspace").count(b"keys=") == 1
+
+
+def test_a_replay_deletes_no_key_that_had_only_expired(cli: Cli, tmp_path: Path) -> None:
+    path = tmp_path / "old"
+    store = open_store(str(path), posix_env(), Options())
+    store.write(Batch(None, [(PUT, 0, b"session", b"old", 0, 0)]))
+    store.write(Batch(None, [expire_delete(0, b"session")]))
+    truncate(store, 1)
+    store.close()
+    (each,) = json.loads(cli.ok("diverged", path, "--json"))
+    with serving(tmp_path / "new") as server, server.connect() as client:
+        client.ask(b"SET", b"session", b"renewed")
+        cli.ok("diverged", path, each["file"], "--replay", "{}:{}".format(*server.address()))
+        assert client.ask(b"GET", b"session") == b"renewed"
 
 
 def test_diverged_writes_are_replayed_unchanged(cli: Cli, tmp_path: Path) -> None:

@@ -25,6 +25,8 @@ SHARED = b"{g}shared:"
 FIRST, SECOND = SHARED + b"a", SHARED + b"b"
 FENCE = SHARED + b"z"
 """The key that is written last, so that a feed knows when it has had all changes."""
+EXPIRED = b"{g}brief"
+"""A key that has expired, or was never set. Its deletion is not in the log."""
 USER, PASSWORD = "app", "secret"
 
 

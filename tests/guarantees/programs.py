@@ -25,6 +25,7 @@ from tests.guarantees.cells import (
     DIRECTORY,
     EARLY,
     ELEMENT,
+    EXPIRED,
     FIRST,
     FOLLOWS,
     FREES,
@@ -145,6 +146,12 @@ def _read_in_transaction(it: Remote) -> list[bytes]:
         return values_in([transaction.get(FIRST), transaction.get(SECOND)])
 
 
+def _read_expired(it: Remote) -> list[bytes]:
+    answers = [it.db.get(EXPIRED), it.db.get_many([EXPIRED]), list(it.db.list(EXPIRED))]
+    assert answers == [None, [None], []]
+    return []
+
+
 def _snapshot(it: Remote) -> Iterator[None]:
     with it.db.snapshot() as snapshot:
         first = snapshot.get(FIRST)
@@ -177,6 +184,7 @@ _METHODS = [
         READS | POSITION | SCANS,
         lambda it: values_in(list(it.db.scan(SHARED, at_least=it.at_least))),
     ),
+    _row("reads of an expired key", READS, _read_expired),
     _row("transaction that reads", READS | SCANS, _read_in_transaction),
     _row("counts", READS | SCANS, lambda it: state_of_queue(it.queue(QUEUE).counts().ready)),
     _row("backup", _COPY | KEYLESS, _back_up),
@@ -396,6 +404,7 @@ _AT_BOTH = [
         "scan", READS | SCANS | KEEPS_LOG, lambda it: values_in(it.run("scan", "--prefix", SHARED))
     ),
     _row("shell, MGET", READS, lambda it: values_in(_shell(it, b"MGET %b %b" % (FIRST, SECOND)))),
+    _row("shell, an expired key", READS, lambda it: values_in(_shell(it, b"MGET " + EXPIRED), 0)),
     _row("shell, SCAN", READS | SCANS, lambda it: values_in(_shell(it, b"SCAN %b" % SHARED))),
     _row("queue list", READS | SCANS, _list_queues),
     _row(

@@ -18,9 +18,11 @@ from tests.api.client.faces import url_of
 from tests.e2e.cluster import until
 from tests.guarantees.cells import (
     ALL,
+    BEFORE,
     CHECKS,
     COPIES,
     DIRECTORY,
+    EXPIRED,
     FIRST,
     FOLLOWS,
     FREES,
@@ -109,6 +111,7 @@ def situation(*terms: Guarantee | Excuse) -> Callable[[Callable[[Trial], None]],
 NO_SERVER = Excuse("no server runs", but=DIRECTORY)
 NO_CLUSTER = Excuse("there is no cluster", RELAYS)
 NO_NOTIFICATIONS = Excuse("notifications are not replicated", NOTIFIES)
+ONLY_FEEDS = Excuse("it does not read the log", but=FOLLOWS)
 ONLY_POSITIONS = Excuse("it cannot ask for a position", but=POSITION)
 
 
@@ -534,7 +537,46 @@ def a_replica_that_takes_a_full_copy(trial: Trial) -> None:
     trial.end(primary)
 
 
-@situation(Excuse("it does not read the log", but=FOLLOWS), NO_NOTIFICATIONS)
+@situation(ONLY_FEEDS, NO_NOTIFICATIONS)
+def a_failover_to_a_shorter_history(trial: Trial) -> None:
+    """Without an ack level, the feeds have passed the writes that are then rolled back."""
+    primary, replica = _pair(trial)
+    trial.connect(primary)
+    trial.call()
+    with trial.cut_off(primary):
+        _pad(primary, 300)
+        _promote(replica)
+        trial.change(replica)
+    _follow(primary, replica)
+    trial.end(replica)
+
+
+@situation(NO_CLUSTER, ONLY_POSITIONS, AT_POSITION)
+def a_former_primary_that_takes_a_full_copy(trial: Trial) -> None:
+    """It knows of two later epochs, and still has its own longer log."""
+    primary, replica = _pair(trial, sync_rate=1 << 20)
+    with trial.cut_off(primary):
+        _pad(primary, 30)
+        with trial.witness(primary) as witness:
+            witness.db.put(FIRST, BEFORE)
+            witness.db.checkpoint()
+        _promote(replica)
+        trial.position = trial.change(replica)
+        with trial.witness(replica) as witness:
+            witness.db.put(b"ballast", bytes(1 << 20))
+            witness.db.follow(*primary.address("frame"))
+            witness.db.promote()
+        replica.server.env.pause_clock()  # so that the rate admits only the start of the copy
+    with marram.connect(url_of(primary)) as db:
+        db.follow(*replica.address("frame"))
+    until(lambda: info(primary)["master_sync_in_progress"] == "1", "the copy to begin")
+    trial.connect(primary)
+    trial.call(wait=False)
+    replica.server.env.resume_clock()
+    trial.end(replica)
+
+
+@situation(ONLY_FEEDS, NO_NOTIFICATIONS)
 def a_log_that_only_the_replica_has_kept(trial: Trial) -> None:
     primary = trial.serve("primary", replica_log_bytes=0)
     trial.spare = _replica_of(trial, primary)
@@ -713,7 +755,7 @@ def _stop_with_expired_key(trial: Trial, primary: Running, stopped: Running) -> 
     for running in {primary, stopped}:
         running.server.env.pause_clock()
     with trial.witness(primary) as witness:
-        witness.db.put(b"{g}brief", b"", ttl=0.001)
+        witness.db.put(EXPIRED, b"", ttl=0.001)
     caught_up(primary, stopped)
     stopped.stop()
     trial.connect(Path(stopped.server.directory))

@@ -132,12 +132,10 @@ class Handlers:
         """Delete the keys that a handler found expired, before its own changes are written.
 
         A key that was seen as expired must stay expired. A store that can't write at present just
-        hides the key. So does a read of a backup (rule backup-rests), or of a stopped replica (rule
-        only-leader-sweeps).
+        hides the key.
         """
         found, store = dict.fromkeys(reader.expired), self._store
-        may_sweep = store.expiry.is_leading and not store.checkpointer.is_resting()
-        if found and not store.read_only and (writes or may_sweep):
+        if found and not store.read_only and (writes or store.may_sweep()):
             with suppress(StoreFull, StoreFailed):
                 self.append(store.expiry.expire_deletes(store.engine.spaces, found, reader.now_ms))
 

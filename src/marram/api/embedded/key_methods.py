@@ -244,7 +244,8 @@ class KeyMethods:
         # A key that was seen as expired must stay expired, so its deletion is logged. A store that
         # can't write at present just hides the key.
         with suppress(StoreFull, StoreFailed, Reentered, Moved):
-            self._wait(self._store.expire_key(self._keyspace, key))
+            if self._store.may_sweep():
+                self._wait(self._store.expire_key(self._keyspace, key))
         return default
 
 

@@ -130,15 +130,16 @@ def _outcome(
 ) -> tuple[dict[_KeyId, Change], dict[str, SkippedKeys]]:
     """Return a PUT or DELETE for each key whose final state is known, and the skipped changes.
 
-    The server's internal keyspace, which holds its users for example, is left out.
+    The server's internal keyspace, which holds its users for example, is left out. So are deletions
+    by expiry or eviction, which no client has asked for.
     """
     # None means that the key's final state depends on a value that the file lacks.
     known: dict[_KeyId, Change | None] = {}
     skipped: dict[str, SkippedKeys] = defaultdict(SkippedKeys)
     for change in (change for _, changes in batches for change in changes):
-        kind, keyspace, key, stop, number, _ = change
+        kind, keyspace, key, stop, number, cause = change
         before = known.get((keyspace, key))
-        if keyspace == OWN_KEYSPACE:
+        if keyspace == OWN_KEYSPACE or (kind == DELETE and cause):
             continue
         if kind in (PUT, DELETE):
             known[keyspace, key] = change

@@ -168,10 +168,8 @@ class NodeState:
     def allows_own_writes(self) -> bool:
         """Whether the node may write on its own initiative, for example to delete expired keys."""
         store = self.store
-        refused = self.role.write_refusal or store.read_only or store.failure is not None
-        return not (
-            self.clients.paused or self.closed or refused or store.checkpointer.is_resting()
-        )
+        refused = self.role.write_refusal or store.failure is not None
+        return not (self.clients.paused or self.closed or refused) and store.may_sweep()
 
     # -- commands ----------------------------------------------------------------------------------
 

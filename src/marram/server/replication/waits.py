@@ -168,16 +168,18 @@ class Waits:
             elif sequence > end or (mark is not None and mark.epoch > epoch):
                 text = f"NOPOSITION {epoch}-{sequence} was discarded by a failover"
                 reply_with(ErrorReply(text))
-            elif epoch < store.epoch or (mark is not None and mark.epoch == epoch):
+            elif epoch < store.positions.newest_epoch or (mark is not None and mark.epoch == epoch):
                 reply_with(answer(True))
             else:
-                # Our batch at `sequence` is from an older epoch. Wait until our log is known to
-                # match the history of the current epoch.
+                # Our batch at `sequence` may be from an older epoch. Wait until our log is known to
+                # match the history of the current epoch, which may end that of the position.
                 reply_with(
                     node.upkeep.wait_until(
                         lambda: self._replication.is_verified and sequence <= store.committed,
                         timeout_ms,
-                        answer,
+                        lambda is_met: answer(
+                            is_met and sequence <= epochs.ends(store.engine).get(epoch, sequence)
+                        ),
                     )
                 )
 

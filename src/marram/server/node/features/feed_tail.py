@@ -74,7 +74,8 @@ class RecentChanges:
         """Read and return the changes committed since the last call. Raises LogGone, Corruption."""
         found: list[Change] = []
         tail = self._tail
-        while tail is not None and self.end.sequence < self._store.committed:
+        # Read even if nothing seems new, because only the tail can tell that the log was replaced.
+        while tail is not None:
             frames = tail.read(_PIECE_BYTES, self._store.committed)
             if not frames:
                 break

@@ -306,9 +306,10 @@ class Feeds:
         it is a standalone primary, or its history has reached a later epoch.
         """
         store = self._node.store
-        if position.epoch <= store.epoch and position.sequence <= store.committed:
-            return True
+        # A replica learns of an epoch before it discards the batches that this epoch lacks.
         epoch = store.positions.newest_epoch if store.read_only else store.epoch
+        if position.epoch <= epoch and position.sequence <= store.committed:
+            return True
         if position.sequence > store.last and position.epoch < epoch:
             return True
         follows = store.read_only or self._node.is_member
