@@ -6,6 +6,7 @@ import json
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from unittest.mock import patch
 from typing import Any
 
 import pytest
@@ -150,6 +151,20 @@ def test_the_node_that_connect_names_is_asked_although_it_announces_another_addr
         for data in (copy_of(first, tmp_path / "backup"), tmp_path / "c/data"):
             done = cli("cluster", "recover", "--dir", data, "--connect", address_of(first), "--yes")
             assert "is not lost" in done.error
+
+
+def test_a_survivor_is_not_recovered_unchecked(cli: Cli, tmp_path: Path) -> None:
+    recover = "cluster", "recover", "--dir", tmp_path / "c/data", "--yes"
+    with ExitStack() as stack:
+        first = stack.enter_context(group(tmp_path / "a"))
+        second, last = (stack.enter_context(group(tmp_path / n, first, joins=True)) for n in "bc")
+        await_voters(last, 3)
+        last.stop()
+        for node in (first, second):
+            ask(node, "CONFIG", "SET", "requirepass", "secret")
+        assert "cannot be asked" in cli(*recover).error
+    with patch.object(lost_shards, "_addresses", lambda at: [f"0.0.0.0:{first.address()[1]}"]):
+        assert b"nothing could be checked" in cli(*recover).err
 
 
 def test_a_backup_with_moves_that_a_recovery_has_undone_takes_no_live_slots(

@@ -19,6 +19,7 @@ from marram.foundation.protocol.frames import (
 )
 from marram.foundation.protocol.replies import Simple
 from tests.e2e.cluster import until
+from tests.api.client.spread import await_voters, group
 from tests.server.serving import Client, GatedEnv, Running, serving, wire
 
 OK = FrameReply(Status.OK, b"")
@@ -192,8 +193,16 @@ def test_maxclients_counts_frames_too(running: Running) -> None:
         resp.ask(b"CONFIG", b"SET", b"maxclients", b"2")
         assert first.ask(Op.PING) == OK
         with Frames(running) as second:
-            assert second.reply().message == "ERR max number of clients reached"
+            assert second.ask(Op.PING).message == "ERR max number of clients reached"
             assert second.client.rest() == b""
+
+
+@pytest.mark.slow
+def test_clients_at_maxclients_keep_no_node_out(tmp_path: Path) -> None:
+    with group(tmp_path / "a") as leader, leader.connect() as client:
+        client.ask(b"CONFIG", b"SET", b"maxclients", b"1")
+        with group(tmp_path / "b", leader, joins=True), group(tmp_path / "c", leader, joins=True):
+            await_voters(leader, 3)
 
 
 def test_a_slow_reader_is_not_run_and_then_gets_all(running: Running) -> None:

@@ -546,6 +546,26 @@ def test_a_field_that_init_does_not_take_warns_once_if_it_would_come_back_change
 
 
 @dataclasses.dataclass
+class Revoked:
+    user: str
+    kind: Literal["revoked"] = dataclasses.field(default="revoked", init=False)
+
+
+def test_a_tag_that_is_not_stored_warns_in_a_union_of_classes():
+    value_codec(Revoked | None)
+    with pytest.warns(RuntimeWarning, match=r"Revoked.kind .*kw_only"):
+        value_codec(Order | Revoked)
+
+
+def test_a_model_that_lacks_a_field_is_not_stored_with_its_default():
+    """SQLAlchemy removes the fields of a row at each commit."""
+    row = Message(text="set")
+    del vars(row)["text"]
+    with pytest.raises(marram.InvalidType, match="has no text"):
+        encoded(marram.PlainCodec([Message]), row, "value")
+
+
+@dataclasses.dataclass
 class Basket:
     owner: str
 

@@ -14,6 +14,7 @@ from marram.foundation.protocol.replies import OK
 from marram.server.replication.upstream_connection import UpstreamConnection
 from tests.server.node.replicas import Net
 from tests.server.node.test_health import fill, membership
+from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault
 
 pytestmark = pytest.mark.slow
@@ -102,6 +103,17 @@ def test_a_voter_is_ready_once_it_has_what_the_leader_had_at_its_login(
     assert net.worlds["a"].node.replication.full_syncs == 2 + needs_copy
     assert net.worlds["c"].store.last < net.worlds["a"].store.last
     assert not any(reasons(net, name) for name in "abc")
+
+
+def test_a_wiped_node_is_ready_once_it_has_its_vote_again(net: Net) -> None:
+    """Otherwise a rollout would go on to wipe the next node, and lose the majority."""
+    net.stop("c")
+    net.world("c", cluster="a", machine=MemoryEnv(seed=1))
+    for _ in range(30):
+        net.advance(500)
+        own = membership(net, "c")
+        assert unready(net) == "c" or own.node_id in own.roster.members.voting
+    assert not unready(net)
 
 
 def test_a_leader_needs_no_report_to_see_that_a_voter_catches_up(

@@ -87,6 +87,26 @@ def test_a_feed_does_not_wait_for_changes_that_a_recovery_has_lost(net: Net) -> 
     assert counts(watcher) == [1, 32]
 
 
+@pytest.mark.parametrize("elections", [0, 1, 2, 3])
+def test_a_feed_ends_at_a_position_that_the_survivor_never_had(net: Net, elections: int) -> None:
+    watcher = Watcher(net, "a")
+    watcher.read()
+    move_and_write(net, "b")
+    survivor = net.worlds["b"].machine.crash_clone(1.0, 1)
+    for _ in range(elections):
+        net.restart("b")
+        net.advance(VOTE_MS)
+    assert net.worlds["b"].client()("INCR", "k") == 2
+    net.advance(100)
+    assert counts(watcher) == [1, 2]
+    recover_shard(net, "b", survivor)
+    for _ in range(30):
+        net.worlds["b"].client()("INCR", "k")
+    net.advance(100)
+    with pytest.raises(LogGone):
+        Watcher(net, "a", watcher.position).read()
+
+
 def test_a_feed_goes_on_without_a_recovered_shard_that_was_removed(net: Net) -> None:
     watcher = Watcher(net, "a")
     watcher.read()

@@ -228,8 +228,10 @@ def _restore_behind_setter(made: object, name: str, value: object) -> None:
 
 
 def _model_state(model: Any) -> tuple[Any, ...]:
-    stored = vars(model)
-    fields = {name: stored[name] for name in type(model).model_fields if name in stored}
+    stored, names = vars(model), type(model).model_fields
+    for name in names.keys() - stored.keys():
+        raise ValueError(f"{type(model).__name__} has no {name}: set it, or refresh the row")
+    fields = {name: stored[name] for name in names}
     return fields, model.model_fields_set, model.__pydantic_extra__, model.__pydantic_private__
 
 

@@ -68,6 +68,7 @@ from marram.api.codecs.leaves import (
     wrong_type,
 )
 from marram.api.codecs.signatures import signature_of
+from marram.api.handles.warning import warn_once
 from marram.errors import InvalidType
 from marram.foundation.native.json_text import member_columns
 
@@ -131,6 +132,7 @@ def _container(kind: Any, known: dict[Any, Shape]) -> Shape | None:
     # In `float | int`, the float's shape must refuse an int, so that it comes back as an int.
     if int in parts:
         shapes = [ONLY_FLOAT if shape is FLOAT else shape for shape in shapes]
+    _check_tags([part for part in parts if dataclasses.is_dataclass(part)])
     union = _union(parts, shapes)
     return _optional(union, shapes[0]) if parts[1:] == (types.NoneType,) else union
 
@@ -271,6 +273,17 @@ def _typed_dict(kind: Any, known: dict[Any, Shape]) -> Shape:
         if typing.get_origin(hint) is typing.NotRequired:
             required.discard(name)
     return known[kind]
+
+
+def _check_tags(classes: list[Any]) -> None:
+    """Warn of a Literal field that seems to tell the classes of a union apart, but is not read."""
+    for kind in classes if len(classes) > 1 else ():
+        for name in unread_fields(kind):
+            if typing.get_origin(_hints(kind)[name]) is typing.Literal:
+                warn_once(
+                    f"{kind.__qualname__}.{name} is not stored, because it has init=False. So a "
+                    "value may later be read as another class of its union: use kw_only=True"
+                )
 
 
 def _union(parts: Sequence[Any], shapes: list[Shape]) -> Shape:

@@ -14,7 +14,6 @@ Threading: the main thread.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from marram.api.client import tcp
@@ -22,7 +21,7 @@ from marram.api.client.target import address_of
 from marram.api.client.url import Target
 from marram.cli.cluster.status import Json, leaders, map_in, slots_of, status_of, target_at
 from marram.errors import Error, InvalidArgument
-from marram.server.replication.address import read_addresses
+from marram.server.replication.address import WILDCARDS, read_addresses
 
 if TYPE_CHECKING:
     from marram.server.shard.recover import Survivor
@@ -35,6 +34,7 @@ def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[
 
     peers: HOST:PORT of running nodes. replaces: the ids of further shards to be replaced.
     Returns False for a backup whose shard no reachable node knows: it may run at other addresses.
+    So may a survivor's shard, if its data has only addresses such as 0.0.0.0.
     """
     if peers and not any(_reports(login, peers)):
         raise InvalidArgument(
@@ -49,7 +49,7 @@ def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[
     others = _addresses(at for info in found.known.present.values() for _, at in info.members)
     if not found.is_backup and not replaces:
         _check_leaderless(login, roster.shard_id.hex(), [*peers, *nodes, *others])
-        return True
+        return bool(peers) or not any(at.rpartition(":")[0] in WILDCARDS for at in nodes)
     shards = []
     for _, report in _reports(login, [*peers, *others]):
         _check_has_place(report, ids)
@@ -148,13 +148,11 @@ def _check_leaderless(login: Target, shard_id: str, nodes: list[str]) -> None:
     """Raise InvalidArgument if the shard has a leader or an heir. Other survivors may run.
 
     nodes: where the search begins. The members that they name are asked too.
+    Raises as _report_at(), too.
     """
     nodes = list(dict.fromkeys(nodes))
     for address in nodes:  # the loop appends to `nodes`
-        report = None
-        with suppress(InvalidArgument):
-            report = _report_at(login, address)
-        if report is None:
+        if (report := _report_at(login, address)) is None:
             continue
         _check_has_place(report, {shard_id})
         if _leads(report, shard_id):

@@ -54,6 +54,7 @@ _LIMITS: Final = (
     b"max-value-bytes",
     b"max-request-bytes",
     b"cluster-mode",
+    b"cluster-node-timeout",
 )
 _CORRECT_CERTIFICATE: Final = (
     "Correct its certificate, or this command's `ca`: a failover needs new connections"

@@ -336,6 +336,10 @@ class Connection(PendingReplies):
         """Return the encoded error for a client that exceeds maxclients."""
         raise AssertionError(_ABSTRACT)
 
+    def _reserve(self) -> int:
+        """Return how many connections of this kind are accepted beyond maxclients."""
+        return 0
+
     def _push(self, reply: Reply, position: int) -> None:
         """Encode a push, such as a pub/sub message, and pass it to _queue_push()."""
         raise AssertionError(_ABSTRACT)
@@ -351,8 +355,9 @@ class Connection(PendingReplies):
         self.transport = transport
         registry = self._registry
         registry.accepted += 1
-        is_full = len(registry.connections) >= self._node.settings.maxclients
-        if registry.closing or (is_full and not registry.evict_unauthenticated()):
+        excess = len(registry.connections) - self._node.settings.maxclients
+        is_full = excess >= 0 and not registry.evict_unauthenticated() and excess >= self._reserve()
+        if registry.closing or is_full:
             self._traffic.rejected_connections += 1
             self.stalled = CLOSING
             if not registry.closing:

@@ -125,9 +125,15 @@ class FrameConnection(RespConnection):
         return len(data)
 
     def _run_rest(self, todo: list[list[bytes]]) -> None:
-        if not self._becomes_link(todo):
-            self._has_requests = self._has_requests or bool(todo)
-            RespConnection._run_rest(self, todo)
+        if self._becomes_link(todo):
+            return
+        if todo and not self._has_requests:
+            self._has_requests = True
+            if len(self._registry.connections) > self._node.settings.maxclients:
+                self.transport.write(TOO_MANY)
+                self.close_after_error()
+                return
+        RespConnection._run_rest(self, todo)
 
     def _check_parser(self) -> None:
         if not self._is_logged_in and self.session.authenticated and not self.stalled:
@@ -154,6 +160,10 @@ class FrameConnection(RespConnection):
 
     def _too_many(self) -> bytes:
         return TOO_MANY
+
+    def _reserve(self) -> int:
+        """Clients must not keep other servers out. A client in the reserve gets TOO_MANY later."""
+        return 32
 
     # -- links between servers ---------------------------------------------------------------------
 

@@ -169,6 +169,18 @@ def _has_caught_up(membership: Membership, node: bytes) -> bool:
     return link is not None and link.feed.has_caught_up and not membership.health.is_behind(node)
 
 
+def _is_awaited(membership: Membership) -> bool:
+    """At a follower: whether it is a voter that is behind, or a learner at a voter's address.
+
+    Such a learner has lost its disk, and its shard lacks a vote until it replaces its former self.
+    """
+    me, voting = membership.node_id, membership.roster.members.voting
+    if me in voting:
+        return not membership.has_caught_up
+    at = membership.address_of(me).get("frame")
+    return any(membership.address_of(voter).get("frame") == at for voter in voting)
+
+
 def _advice_for_absent(membership: Membership, node: bytes) -> str:
     name, at = node.hex()[:8], membership.address_of(node).get("frame")
     for other in sorted(membership.roster.members.all_nodes - {node}):
@@ -197,8 +209,7 @@ def _of_leadership(membership: Membership) -> Iterator[Problem]:
         yield from of_replica(membership.replication, advice, membership.name_of(me), me)
         # Don't report a full store as catching up: it cannot, and the problem would block the
         # rolling restart that gives it more space.
-        is_awaited = me in membership.roster.members.voting and not membership.problems.of_store()
-        if is_awaited and not membership.has_caught_up:
+        if _is_awaited(membership) and not membership.problems.of_store():
             text = f"{membership.name_of(me)} {NOT_FOLLOWING}"
             yield CatchingUp("node_not_following", text, AWAIT_FOLLOWER, me)
     else:
