@@ -18,14 +18,17 @@ import pytest
 import marram
 from marram.errors import InvalidArgument, NotAStore
 from marram.foundation.env import posix_env
+from marram.foundation.protocol.replies import OK
+from marram.server.app import restore_if_empty
 from marram.server.config import ServerConfig
 from marram.storage.bucket import archive, continuous
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.continuous import ContinuousBackup
 from marram.storage.bucket.uploader import upload_once
+from marram.storage.tools.backup import extend
 from marram.storage.tools.series import backups_in
 from tests.cli.running import Cli
-from tests.server.serving import DEADLINE_S, Running, serving
+from tests.server.serving import DEADLINE_S, Running, config_for, serving
 from tests.storage.bucket.unreliable import Unreliable
 
 pytestmark = pytest.mark.slow
@@ -377,6 +380,52 @@ def test_a_cluster_keeps_one_series_and_its_nodes_are_seeded(
         until(lambda: founder.server.node.replication.is_leading)
         assert [ask(founder, b"GET", key) for key in (b"a", b"b", b"c")] == [b"1", b"2", b"3"]
     assert len(Archive.open(posix_env(), URL).series()[0]) == 1
+
+
+def test_a_wiped_founder_does_not_take_the_bucket_from_its_shard(
+    tmp_path: Path, objects: Unreliable
+) -> None:
+    options = {"backup_to": URL, "restore_from": URL, "frame_port": 0}
+    with serving(tmp_path / "1", cluster="new", **options) as leader:
+        until(lambda: ask(leader, b"SET", b"a", b"1") == OK)
+        wait_uploaded(leader)
+        config = config_for(tmp_path / "wiped", cluster="new", **options)
+        restore_if_empty(config, posix_env(), config.dir)
+        ask(leader, b"SET", b"b", b"2")
+        assert leader.server.node.upkeep.backups.continuous.upload_now() == ""
+
+
+@pytest.mark.parametrize("place", ["backup_dir", "backup_to"])
+def test_a_served_backup_does_not_become_the_newest(tmp_path: Path, place: str) -> None:
+    """The server has the options of production, as from marram.toml."""
+    (root := tmp_path / "backups").mkdir()
+    options = {place: str(root), "backup_every": "1h"}
+    with marram.open(tmp_path / "data") as db:
+        db.backup(tmp_path / "old/data")
+        db.put(b"k", b"old")
+        extend(db._store, str(tmp_path / "old/data"))
+        db.put(b"k", b"new")
+    with serving(tmp_path, **options) as running:
+        wait_uploaded(running)
+    before = sorted(root.rglob("*"))
+    with serving(tmp_path / "old", **options) as running:
+        running.call(lambda server: server.node.upkeep.backups.tick())
+        assert ask(running, b"GET", b"k") == b"old"
+        assert not any(figures(running)["backup"][name] for name in ("running", "count"))
+    assert sorted(root.rglob("*")) == before
+
+
+def test_an_upload_erases_no_points_in_time_of_a_backup(
+    tmp_path: Path, monkeypatch: Any, capfdbinary: Any
+) -> None:
+    cli, folder = Cli(monkeypatch, capfdbinary), tmp_path / "backups"
+    (tmp_path / "bucket").mkdir()
+    for value in "123":
+        cli.ok("put", "--dir", tmp_path / "data", "a", value)
+        cli.ok("backup", "--dir", tmp_path / "data", "--add", folder)
+    (backup,) = backups_in(posix_env(), str(folder))
+    assert "restore it" in cli("backup", "--dir", backup.path, f"file://{tmp_path}/bucket").error
+    assert backups_in(posix_env(), str(folder)) == [backup]
 
 
 def test_the_commands_take_a_url(tmp_path: Path, monkeypatch: Any, capfdbinary: Any) -> None:

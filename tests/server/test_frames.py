@@ -18,8 +18,8 @@ from marram.foundation.protocol.frames import (
     encode_request,
 )
 from marram.foundation.protocol.replies import Simple
-from tests.e2e.cluster import until
 from tests.api.client.spread import await_voters, group
+from tests.e2e.cluster import until
 from tests.server.serving import Client, GatedEnv, Running, serving, wire
 
 OK = FrameReply(Status.OK, b"")

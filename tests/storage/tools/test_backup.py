@@ -398,19 +398,46 @@ def test_the_newest_backup_is_the_one_that_came_last_whatever_the_clock_said(
         assert written.restored(newest.path, None) == written.state
 
 
-@pytest.mark.parametrize("step_ms", [-5000, 5000])
+@pytest.mark.parametrize("step_ms", [-5000, -800, 800, 5000])
 def test_setting_the_clock_does_not_move_earlier_times(written: Written, step_ms: int) -> None:
     machine, series = written.machine, BackupSeries(written.store, "/backups", 3600)
     series.run()
-    written.write(4, every_ms=4000)
+    written.write(40, every_ms=400)
     series.run()
     time_ms, sequence = list(written.times.items())[1]
     machine.set_wall_ms(machine.wall_ms() + step_ms)
     written.store.watch_clocks()
     written.write(1)
     series.run()
-    for to, state in [(RestorePoint(time_ms), written.states[sequence]), (None, written.state)]:
-        assert written.restored(choose(machine, "/backups", to).path, to) == state
+    between = written.store.last - 1
+    written.write(3, every_ms=400)
+    series.run()
+    later_ms, later = list(written.times.items())[-2]
+    for to, at in [
+        (RestorePoint(time_ms), sequence),
+        (RestorePoint(sequence=between), between),
+        (RestorePoint(later_ms), later),
+        (None, written.store.last),
+    ]:
+        assert written.restored(choose(machine, "/backups", to).path, to) == written.states[at]
+
+
+def test_a_stopped_store_adds_its_last_writes_long_after_the_clock_was_set_back(
+    written: Written,
+) -> None:
+    """The opening drops the offset between the clocks, which is no further step."""
+    machine = written.machine
+    machine.set_wall_ms(machine.wall_ms() - 2000)
+    written.store.watch_clocks()
+    BackupSeries(written.store, "/backups", 3600).run()
+    written.write(3, every_ms=400)
+    time_ms, sequence = list(written.times.items())[1]
+    written.store.close()
+    machine.advance(60_000)
+    written.store = open_store("/data", machine, written.store.options)
+    BackupSeries(written.store, "/backups", 3600).run()
+    to = RestorePoint(time_ms)
+    assert written.restored(choose(machine, "/backups", to).path, to) == written.states[sequence]
 
 
 @pytest.mark.parametrize("wrong_ms", [-400 * DAY_MS, 2 * DAY_MS])
@@ -422,7 +449,8 @@ def test_a_run_with_a_wrong_clock_costs_no_earlier_backup(written: Written, wron
         written.store.watch_clocks()
         written.write(1)
         right = series.run()
-    assert backups_in(machine, "/backups")[0] == first
+    kept = backups_in(machine, "/backups")[0]
+    assert (kept.path, kept.start_ms, kept.stop) == (first.path, first.start_ms, 3)
     for _ in range(6):
         written.write(1, every_ms=DAY_MS)
         series.run()

@@ -33,6 +33,8 @@ from marram.storage.store.store import Store
 from marram.storage.tools.backup import TableFile, check_room, make_folder, table_files
 
 PART_BYTES: Final = knob("bucket.copies.part_bytes", 4 << 20)
+CLOCK_STEP_MS: Final = 1000
+"""A step of the wall clock above this size requires a new copy. Smaller ones may be frequent."""
 
 
 class Stored(NamedTuple):

@@ -28,6 +28,7 @@ from marram.foundation.env.lock import DirectoryLock
 from marram.foundation.options import Options
 from marram.storage.bucket.archive import STALE_NS, Archive, Copy, Series, check_follows
 from marram.storage.bucket.copies import (
+    CLOCK_STEP_MS,
     Contents,
     check_copy,
     download_files,
@@ -43,7 +44,6 @@ from marram.storage.store.clock import write_ahead
 from marram.storage.store.compression import write_compression
 from marram.storage.store.directory import new_directory, remove_store
 from marram.storage.store.recovery import header_at, is_store
-from marram.storage.tools.backup import CLOCK_STEP_MS
 from marram.storage.tools.convert import convert_generation
 from marram.storage.tools.restore import (
     NEWEST_STATE,

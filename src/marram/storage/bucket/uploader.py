@@ -37,6 +37,7 @@ from marram.foundation.coding.position import Position
 from marram.foundation.knobs import knob
 from marram.storage.bucket.archive import STALE_NS, Archive, Copy
 from marram.storage.bucket.copies import (
+    CLOCK_STEP_MS,
     Contents,
     Stored,
     check_copy,
@@ -53,7 +54,6 @@ from marram.storage.log.reader import end_of
 from marram.storage.log.tail import Frame
 from marram.storage.store.history import Mark
 from marram.storage.store.store import Store
-from marram.storage.tools.backup import CLOCK_STEP_MS
 from marram.storage.tools.series import LONG_LOG, PROBE, RENEW_MS
 
 _logger = logging.getLogger("marram.backup")
@@ -519,6 +519,11 @@ def upload_once(
     store.check_open()
     if store.options.read_only:
         raise ReadOnly(f"{store.read_only}, and a backup to a URL needs a checkpoint")
+    if store.checkpointer.is_resting() and store.history.oldest < store.last:
+        raise InvalidArgument(
+            f"{store.directory} is a backup, whose earlier points in time an upload would erase: "
+            "restore it, and upload the restored store"
+        )
     check_apart(archive.url, store.directory, "the store's directory")
     upkeep = Upkeep(archive, keep_s, report=report)
     with (

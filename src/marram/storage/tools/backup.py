@@ -54,12 +54,6 @@ _logger = logging.getLogger("marram.backup")
 
 # A backup leaves this much disk space free, so that a store can still start two logs.
 _RESERVE_BYTES = 4 * GROW_MAX
-CLOCK_STEP_MS = 1000
-"""A step of the wall clock above this size requires a new full copy.
-
-A backup records only one offset between the store's clock and the wall clock. Smaller steps are
-ignored, because they may be frequent.
-"""
 
 
 _Stamp = tuple[int, int]
@@ -108,15 +102,14 @@ def extend(store: Store, target: str) -> Position:
     """Append to the backup in `target` what has been written to `store` since its end.
 
     Returns the backup's new position. Raises LogGone if the store's log no longer reaches back that
-    far, or the backup is of another history, or was changed, or the wall clock was set. After
-    Locked, Corruption or OSError the backup has all that it had.
+    far, or the backup is of another history, or was changed. After Locked, Corruption or OSError
+    the backup has all that it had.
     """
     with _locked(store, target) as env:
         reach = reach_of(env, target)
         mark, header, end = _continuation(env, store, target, reach), reach.headers[-1], reach.last
         file = env.open(layout.log_path(target, header.number), write=True)
         try:
-            write_ahead(env, target, store.clock.ahead_ms)
             # Read the time before the position, so that the backup has every write that was
             # acknowledged before that time.
             time_ms = store.now_ms()
@@ -140,7 +133,9 @@ def extend(store: Store, target: str) -> Position:
                 raise
         finally:
             file.close()
-        write_record(env, target, Record(newest.sequence, log.chain, time_ms, store.clock.ahead_ms))
+        # Keep the offset between the clocks, because another one would move all earlier times.
+        ahead_ms = reach.record.ahead_ms
+        write_record(env, target, Record(newest.sequence, log.chain, time_ms, ahead_ms))
     return store.position_at(newest.sequence)
 
 
@@ -159,8 +154,6 @@ def _continuation(env: Env, store: Store, target: str, reach: Reach) -> Mark:
         why = "the store was put back to an earlier state, and lacks writes that this backup has"
     elif reach.damage or header.number or reach.last.sequence != record.sequence:
         why = reach.damage or "the backup was changed, or cut short"
-    elif abs(store.clock.ahead_ms - record.ahead_ms) > CLOCK_STEP_MS:
-        why = "the wall clock was set, which would move all times of that backup"
     elif header.time_ms > store.now_ms() and header.epoch < store.epoch:
         why = "that was begun by a clock that was ahead of the present primary's"
     elif mark is not None and mark.chain == reach.last.chain:

@@ -66,6 +66,9 @@ RENEW_MS: Final = 24 * 3600 * 1000
 _LONG_PAUSE_MS: Final = RENEW_MS * 3 // 2
 # A backup's log is limited to this size, because opening a store reads its log into memory.
 LONG_LOG: Final = knob("tools.series.long_log", 256 * 1024 * 1024)
+# A backup has one offset between the store's clock and the wall clock, so a step above this size
+# starts a new one.
+_CLOCK_STEP_MS: Final = 100
 DEFAULT_KEEP_S: Final = 7 * 24 * 3600
 # The file that records a retention is hidden, because scripts may treat every name that `ls` shows
 # as a backup.
@@ -514,7 +517,7 @@ class BackupSeries:
                 last = None
         else:
             self._warn_of_replacement()
-        if last is None or self._is_long(last):
+        if last is None or self._is_due(last):
             new = f"{self._root}/{_name_of(env.wall_ms())}"
             # Retain the log of the writes that arrive during the full backup. The next run adds
             # them.
@@ -543,9 +546,11 @@ class BackupSeries:
                 self._root,
             )
 
-    def _is_long(self, last: Backup) -> bool:
-        """Return whether `last` is so old, or its log so long, that a new backup should start."""
-        if self._store.now_ms() - last.begun_ms >= min(RENEW_MS, self._keep_ms()):
+    def _is_due(self, last: Backup) -> bool:
+        """Return whether a new backup should start: `last` is old or long, or the clock was set."""
+        step_ms = abs(last.begun_ms - last.start_ms - self._store.clock.ahead_ms)
+        is_old = self._store.now_ms() - last.begun_ms >= min(RENEW_MS, self._keep_ms())
+        if is_old or step_ms > _CLOCK_STEP_MS:
             return True
         if last.log_bytes <= LONG_LOG or self._store.engine.name == LSM:
             # A new lsm backup is cheap, because it links the old tables. So only the size of the

@@ -154,9 +154,11 @@ class Backups:
                 self._replication.note_replaced(self.continuous.replaced)
             return
         is_due = self.every_s and self._env.monotonic_ns() >= self._due_ns
-        # A new replica has no data to back up until its first full sync.
-        is_new_replica = self._store.read_only and not self._store.last
-        if is_due and not (self._is_running or is_new_replica) and self._store.failure is None:
+        # A new replica has no data to back up until its first full sync. The data of a backup that
+        # is only read would pass for the newest.
+        store = self._store
+        has_none = (store.read_only and not store.last) or store.checkpointer.is_resting()
+        if is_due and not (self._is_running or has_none) and store.failure is None:
             self._began_ns, self._is_running = self._env.monotonic_ns(), True
             try:
                 self._env.start("marram-backup", self._run)
