@@ -32,7 +32,7 @@ from tests.e2e.cluster import until
 from tests.e2e.process import ServerProcess
 from tests.ports import free_port, free_ports
 from tests.repo.test_documents import ROOT
-from tests.server.serving import serving
+from tests.server.serving import Client, serving
 
 
 @pytest.fixture
@@ -136,6 +136,23 @@ def test_serve_with_processes_refuses_a_directory_of_another_layout(
     for name, why in (("one", "holds the store of one server"), ("three", "more than 2 servers")):
         done = cli("serve", "--dir", tmp_path / name, "--processes", "2")
         assert (done.code, done.error.endswith(why)) == (1, True), done.error
+
+
+@pytest.mark.slow
+def test_a_further_process_gets_no_keys_whose_users_it_lacks(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+    port = free_ports(2, apart=10)[0]
+    cluster = LocalCluster(tmp_path, port, groups=1, nodes=1, closed=("http", "grpc"))
+    with cluster.run():
+        assert cluster.await_ready() == ""
+        with Client(("127.0.0.1", port)) as client:
+            assert client.ask(b"ACL", b"SETUSER", b"app") == OK
+            cluster.add_shard()
+            assert cluster.await_ready() == ""
+            assert len(client.ask(b"CLUSTER", b"SLOTS")) == 1
+    assert "marram cluster rebalance" in capfd.readouterr().err
 
 
 def test_cluster_commands_refuse_a_server_that_is_not_in_a_cluster(

@@ -17,6 +17,7 @@ from marram.api.locks.keys import FLOOR, counter_of
 from marram.cli.cluster import lost_shards, rebalance, status
 from marram.cli.cluster.lost_shards import check_drained
 from marram.foundation.coding.slots import slot_of
+from marram.server.shard import slot_migration
 from marram.storage.tools.backup import backup
 from tests.api.client.spread import (
     address_of,
@@ -493,6 +494,22 @@ def test_no_move_from_a_shard_that_is_down_begins_and_all_others_are_cancelled(
         done = cli("cluster", "rebalance", *at, "--cancel")
         assert "the moves to that shard are not cancelled" in done.error
         assert "arriving" not in json.loads(ask(last, "CLUSTER", "STATUS"))["groups"][0]
+
+
+def test_a_dump_of_a_shards_backup_lacks_the_keys_that_it_has_given_away(
+    cli: Cli, tmp_path: Path
+) -> None:
+    with group(tmp_path / "a") as first, group(tmp_path / "b", first) as second:
+        await_groups(first, 2)
+        for key in (LOW, HIGH):
+            ask(first, "SET", key.decode(), "v")
+        with patch.object(slot_migration.OrphanSweeper, "_slice"):
+            take(second, range(8192))
+            until(lambda: b"swept" in ask(first, "CLUSTER", "STATUS"), "the move to end")
+            copy = copy_of(first, tmp_path / "backup")
+    assert [json.loads(line)["key"] for line in cli.ok("dump", "--dir", copy).splitlines()] == [
+        "k1"
+    ]
 
 
 def test_a_rebalance_plans_after_the_moves_that_are_in_flight(cli: Cli, tmp_path: Path) -> None:

@@ -32,6 +32,7 @@ from marram.cli.progress import Callback
 from marram.errors import ConnectionLost, ServerError
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.live import TYPE_NUMBERS
+from marram.foundation.coding.slots import slot_of
 from marram.foundation.env import posix_env
 from marram.foundation.env.current import system
 from marram.foundation.knobs import knob
@@ -104,7 +105,9 @@ def all_rows(db: DB | RemoteDB, only: int | None, on_progress: Callback | None) 
 
 
 def _store_rows(db: DB, only: int | None, on_progress: Callback | None) -> Rows:
-    store = db.store
+    from marram.server.replication.shard_copy import orphaned_slots
+
+    store, orphaned = db.store, orphaned_slots(db.store)
     wanted = range(KEYSPACES) if only is None else (only,)  # not the server's internal keyspace
     snapshot = store.snapshot()
     try:
@@ -112,7 +115,8 @@ def _store_rows(db: DB, only: int | None, on_progress: Callback | None) -> Rows:
         ahead_ms = store.clock.ahead_ms
         for rows in store.rows(snapshot, store.now_ms(), on_progress):
             if rows[0][0] in wanted:  # all rows of a slice are in the same keyspace
-                yield [_by_wall_clock(row, ahead_ms) for row in rows] if ahead_ms else rows
+                own = [row for row in rows if slot_of(row[1]) not in orphaned] if orphaned else rows
+                yield [_by_wall_clock(row, ahead_ms) for row in own] if ahead_ms else own
     finally:
         store.release(snapshot)
 

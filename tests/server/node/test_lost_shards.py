@@ -234,7 +234,8 @@ def test_a_recovered_shard_serves_nothing_until_all_others_have_answered(net: Ne
     disk = vanish(net, "c")
     b = bring_back(net, backup, "d")
     net.advance(VOTE_MS)
-    for words in (("GET", LOW), ("SET", LOW, "new"), ("FLUSHALL",)):
+    keyless = ("FLUSHALL",), ("DBSIZE",), ("SCAN", "0"), ("CHANGES", "", "SNAPSHOT")
+    for words in (("GET", LOW), ("SET", LOW, "new"), *keyless):
         assert b.error(*words).startswith("CLUSTERDOWN this shard serves nothing")
     assert f"waits for {silent}" in problems(net, "d")
     net.world("c", machine=disk)

@@ -24,8 +24,9 @@ from typing import Any, Final
 from marram.api.client.tls import Tls
 from marram.api.client.url import Target
 from marram.cli.cluster.notes import status_with_notes
-from marram.cli.cluster.rebalance import spread
-from marram.errors import Error
+from marram.cli.cluster.rebalance import check_definitions, moves_of, spread
+from marram.cli.cluster.status import Json
+from marram.errors import Error, InvalidArgument
 from marram.foundation.env import posix_env
 from marram.foundation.env.layout import VERSION
 from marram.foundation.env.processes import pipe
@@ -170,10 +171,18 @@ class LocalCluster:
                         # Check the processes once more: the replies may have come from an earlier
                         # run's servers on the same ports.
                         return self._ended()
-                    spread(self.first, found, {})
+                    self._spread(found)
                     is_spread = True
             env.wait(_POLL_S)
         return f"the servers did not find each other in time: see their logs in {self._directory}"
+
+    def _spread(self, found: Json) -> None:
+        try:
+            check_definitions(self.first, found, moves_of(found, {}))
+        except InvalidArgument as error:
+            print(f"Warning: `marram cluster rebalance` is still due: {error}", file=sys.stderr)
+        else:
+            spread(self.first, found, {})
 
     def _is_listening(self, number: int) -> bool:
         port = self._port + number * PORTS_APART + _LISTENERS.index("frame")

@@ -13,7 +13,7 @@ from typing import Final
 
 from marram.foundation.coding.batch import OWN_KEYSPACE
 from marram.foundation.coding.entry import entry_of
-from marram.foundation.coding.slots import ALL_SLOTS, SLOTS, Slots
+from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, SLOTS, Slots
 from marram.server.node.key_slots import OWN_CLIENT, slots_of_command
 from marram.server.node.rows import Row
 from marram.server.node.session import Session
@@ -21,6 +21,7 @@ from marram.storage.store.store import Store
 
 MEMBERS_KEY: Final = b"members"
 SLOT_MAP_KEY: Final = b"atlas"
+MOVES_KEY: Final = b"moves"
 
 
 def read_row(store: Store, key: bytes) -> bytes | None:
@@ -32,6 +33,14 @@ def read_row(store: Store, key: bytes) -> bytes | None:
 def part_held(store: Store) -> Slots | None:
     """The slots of a store that is a copy of one of several shards; None for any other store."""
     return _part(read_row(store, MEMBERS_KEY), read_row(store, SLOT_MAP_KEY))
+
+
+def orphaned_slots(store: Store) -> Slots:
+    """The slots whose keys a shard's store has yet to delete, because another shard has them."""
+    from marram.cluster.sharding import moves
+
+    row = read_row(store, MOVES_KEY)
+    return NO_SLOTS if row is None else moves.decode(row).orphaned
 
 
 # The result is cached because a replica needs it before each command.

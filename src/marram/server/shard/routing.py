@@ -46,7 +46,12 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
         return ""
     served = membership.shard.served
     if served is not None:
-        if writes and not slots and membership.shard.is_idle:
+        # A removed shard still serves its log, so that the feeds can read it to its end.
+        if (
+            not slots
+            and membership.shard.is_idle
+            and (writes or not membership.shard.moves.ended_by)
+        ):
             return IDLE
         elsewhere = [slot for slot in sorted(slots) if not served[slot]]
         if elsewhere:
