@@ -496,20 +496,20 @@ def test_no_move_from_a_shard_that_is_down_begins_and_all_others_are_cancelled(
         assert "arriving" not in json.loads(ask(last, "CLUSTER", "STATUS"))["groups"][0]
 
 
+@pytest.mark.parametrize("kept", [[], [HIGH]])
 def test_a_dump_of_a_shards_backup_lacks_the_keys_that_it_has_given_away(
-    cli: Cli, tmp_path: Path
+    cli: Cli, tmp_path: Path, kept: list[bytes]
 ) -> None:
     with group(tmp_path / "a") as first, group(tmp_path / "b", first) as second:
         await_groups(first, 2)
-        for key in (LOW, HIGH):
+        for key in (LOW, *kept):
             ask(first, "SET", key.decode(), "v")
         with patch.object(slot_migration.OrphanSweeper, "_slice"):
             take(second, range(8192))
             until(lambda: b"swept" in ask(first, "CLUSTER", "STATUS"), "the move to end")
             copy = copy_of(first, tmp_path / "backup")
-    assert [json.loads(line)["key"] for line in cli.ok("dump", "--dir", copy).splitlines()] == [
-        "k1"
-    ]
+    lines = cli.ok("dump", "--dir", copy).splitlines()
+    assert [json.loads(line)["key"].encode() for line in lines] == kept
 
 
 def test_a_rebalance_plans_after_the_moves_that_are_in_flight(cli: Cli, tmp_path: Path) -> None:

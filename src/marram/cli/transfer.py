@@ -168,7 +168,7 @@ def _server_rows(server: RemoteDB, only: int | None, on_progress: Callback | Non
 
 
 def _write(target: BinaryIO, slices: Iterable[list[Row]]) -> None:
-    for rows in slices:
+    for rows in filter(None, slices):
         if survey(rows)[2] <= _JOINED_BYTES:
             target.write(dump_lines(rows))
         else:

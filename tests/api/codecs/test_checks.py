@@ -14,6 +14,7 @@ from decimal import Decimal
 from fractions import Fraction
 from pathlib import PurePath, PurePosixPath, PureWindowsPath
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypedDict, TypeVar
+from unittest.mock import patch
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -27,6 +28,7 @@ from typing_extensions import TypeAliasType
 from typing_extensions import TypedDict as CheckedDict
 
 import marram
+from marram.api.codecs import shapes
 from marram.api.codecs.values import encoded, value_codec
 from marram.api.handles.warning import warn_once
 from tests.depth import SEED, deep
@@ -555,6 +557,39 @@ def test_a_tag_that_is_not_stored_warns_in_a_union_of_classes():
     value_codec(Revoked | None)
     with pytest.warns(RuntimeWarning, match=r"Revoked.kind .*kw_only"):
         value_codec(Order | Revoked)
+
+
+@dataclasses.dataclass
+class Plus:
+    inner: "Plus | Minus | None"
+    kind: Literal["plus"] = "plus"
+
+
+@dataclasses.dataclass
+class Minus:
+    inner: "Plus | Minus | None"
+    kind: Literal["minus"] = "minus"
+
+
+class PlusDict(TypedDict):
+    inner: "PlusDict | MinusDict | None"
+    kind: Literal["plus"]
+
+
+class MinusDict(TypedDict):
+    inner: "PlusDict | MinusDict | None"
+    kind: Literal["minus"]
+
+
+@pytest.mark.parametrize(("plus", "minus"), [(Plus, Minus), (PlusDict, MinusDict)])
+def test_a_tree_of_tagged_classes_costs_no_exponential_time(plus, minus):
+    """Each level would double the work, if a class read its children before its tag."""
+    codec, tree = value_codec(plus | minus), None
+    for _ in range(14):
+        tree = minus(inner=tree, kind="minus")
+    with patch.object(shapes, "_at", wraps=shapes._at) as steps:
+        assert codec.decode(encoded(codec, tree, "value")) == tree
+    assert steps.call_count < 2000
 
 
 def test_a_model_that_lacks_a_field_is_not_stored_with_its_default():

@@ -249,7 +249,7 @@ def _digits(key: Any) -> str:
 
 def _typed_dict(kind: Any, known: dict[Any, Shape]) -> Shape:
     shapes: dict[str, Shape] = {}
-    required = set(kind.__required_keys__)
+    required, tags = set(kind.__required_keys__), _tags_of(kind)
 
     def checked(value: Any) -> Any:
         if missing := required - instance(value, dict).keys():
@@ -259,12 +259,14 @@ def _typed_dict(kind: Any, known: dict[Any, Shape]) -> Shape:
     def write(value: Any) -> dict[str, Any]:
         for name in checked(value).keys() - shapes.keys():
             raise ValueError(f"{kind.__name__} has no key {name!r}: add it, or drop the key")
+        for name in tags & value.keys():
+            _at(name, shapes[name].write, value[name])
         return {n: _at(n, shapes[n].write, part) for n, part in value.items()}
 
     def read(value: Any) -> dict[str, Any]:
-        return {
-            n: _at(n, shapes[n].read, part) for n, part in checked(value).items() if n in shapes
-        }
+        for name in tags & checked(value).keys():
+            _at(name, shapes[name].read, value[name])
+        return {n: _at(n, shapes[n].read, part) for n, part in value.items() if n in shapes}
 
     known[kind] = Shape(write, read, ignored=lambda value: value.keys() - shapes)
     shapes.update({name: _shape(hint, known) for name, hint in _hints(kind).items()})
@@ -275,15 +277,23 @@ def _typed_dict(kind: Any, known: dict[Any, Shape]) -> Shape:
     return known[kind]
 
 
+def _tags_of(kind: type) -> set[str]:
+    """Return a class's Literal fields.
+
+    They are checked first. Otherwise each member of a union would convert all of a tree's branches
+    before it finds that it does not fit, which takes exponential time.
+    """
+    return {n for n, hint in _hints(kind).items() if typing.get_origin(hint) is typing.Literal}
+
+
 def _check_tags(classes: list[Any]) -> None:
     """Warn of a Literal field that seems to tell the classes of a union apart, but is not read."""
     for kind in classes if len(classes) > 1 else ():
-        for name in unread_fields(kind):
-            if typing.get_origin(_hints(kind)[name]) is typing.Literal:
-                warn_once(
-                    f"{kind.__qualname__}.{name} is not stored, because it has init=False. So a "
-                    "value may later be read as another class of its union: use kw_only=True"
-                )
+        for name in _tags_of(kind).intersection(unread_fields(kind)):
+            warn_once(
+                f"{kind.__qualname__}.{name} is not stored, because it has init=False. So a value "
+                "may later be read as another class of its union: use kw_only=True"
+            )
 
 
 def _union(parts: Sequence[Any], shapes: list[Shape]) -> Shape:
@@ -389,7 +399,7 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
 
     def read(value: Any) -> Any:
         found = instance(value, dict)
-        given = {n: _at(n, shape.read, found[n]) for n, shape in shapes.items() if n in found}
+        given = {n: _at(n, shapes[n].read, found[n]) for n in tags_first if n in found}
         try:
             return kind(**given)
         except TypeError as error:  # a field is missing and has no default
@@ -412,6 +422,7 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
     def create(given: list[list[Any]]) -> list[Any]:
         return list(map(kind, *map(Shape.read_all, shapes.values(), given)))
 
+    tags_first = sorted(fields, key=_tags_of(kind).__contains__, reverse=True)
     names = [name.encode() for name in fields]
     parameters = signature_of(kind).parameters.values()
     places = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
