@@ -7,6 +7,7 @@ import http.client
 import json
 import logging
 import random
+import socket
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -922,6 +923,16 @@ def test_who_offers_another_protocol_is_answered_in_this_one(quick: Web) -> None
             answers = client.rest()
         assert answers.count(b"HTTP/1.1 200 OK") == 3
         assert answers.endswith(b'"value": "MQ==", "encoding": "base64"}')
+
+
+def test_a_feed_ends_when_its_client_closes(quick: Web) -> None:
+    """Otherwise only the second keep-alive, after 20 seconds, would free its connection."""
+    with socket.create_connection(quick.running.address("http"), timeout=8) as client:
+        client.sendall(b"GET /v1/watch HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert client.recv(12) == b"HTTP/1.1 200"
+        client.shutdown(socket.SHUT_WR)
+        while client.recv(4096):
+            pass
 
 
 def test_head_of_a_feed_ends(quick: Web) -> None:

@@ -14,6 +14,7 @@ import marram
 from marram.api.client import calls
 from marram.api.client.ack_levels import acked, checked_acks, reached
 from marram.api.client.shards import Shards
+from tests.ports import free_port
 from tests.server.serving import DEADLINE_S, GatedEnv, Running, serving
 
 Pair = tuple[Running, Running, GatedEnv]
@@ -309,3 +310,30 @@ def test_a_replica_takes_what_is_larger_than_any_request(tmp_path: Path) -> None
             assert client.ask(b"WAIT", b"1", b"10000") == 1, "as a row of the full copy"
             client.ask(b"RENAME", b"list", b"renamed")
             assert client.ask(b"WAIT", b"1", b"10000") == 1, "as a batch"
+
+
+def test_a_replica_without_its_first_copy_keeps_no_user_from_the_primary(tmp_path: Path) -> None:
+    with (
+        serving(tmp_path / "p") as primary,
+        serving(tmp_path / "r", replica_of=f"127.0.0.1:{free_port()}") as empty,
+        primary.connect() as client,
+    ):
+        client.ask(*b"ACL SETUSER app on >secret ~* +@all".split())
+        both = ",".join("{}:{}".format(*each.address()) for each in (empty, primary))
+        with marram.connect(f"marram://app:secret@{both}") as db:
+            db.put(b"k", b"v")
+
+
+def test_a_new_replica_keeps_no_connection_of_a_user_who_is_off(tmp_path: Path) -> None:
+    nowhere = f"127.0.0.1:{free_port()}"
+    with (
+        serving(tmp_path / "p", frame_port=0, password="secret") as primary,
+        serving(tmp_path / "r", replica_of=nowhere, password="secret") as replica,
+        primary.connect() as admin,
+        replica.connect() as early,
+    ):
+        for client in (admin, early):
+            client.ask(b"AUTH", b"secret")
+        admin.ask(b"ACL", b"SETUSER", b"default", b"off")
+        early.ask(b"REPLICAOF", b"127.0.0.1", b"%d" % primary.address("frame")[1])
+        assert early.rest() == b""

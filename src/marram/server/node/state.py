@@ -63,7 +63,7 @@ class NodeRole(Protocol):
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether this node is in a cluster, and does not have its leader's history yet."""
+        """Whether this node does not have its leader's or its primary's history yet."""
 
     @property
     def has_peers(self) -> bool:

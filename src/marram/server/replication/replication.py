@@ -123,8 +123,8 @@ class Replication(ServerRole):
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether this node is in a cluster, and does not have its leader's history yet."""
-        return False
+        """Whether this is a replica that does not have its first copy yet."""
+        return self.is_replica and not self._store.last
 
     @property
     def has_peers(self) -> bool:

@@ -193,11 +193,11 @@ class _Connection(HttpToolsProtocol):
             self.send_400_response("")
 
     def eof_received(self) -> bool:  # type: ignore[override]
-        """The client sends no more. Stay open if a response is still due."""
+        """The client sends no more. Stay open if a response is still due, unless it is a feed."""
         self._eof.set()
-        if self.tls is not None:  # TLS has no half-closed connections
+        if self.tls is not None or self.cycle is None:  # TLS has no half-closed connections
             return False
-        return self.cycle is not None and not (self.cycle.response_complete or self._is_ending)
+        return not (self.cycle.response_complete or self._is_ending or IS_FEED in self.cycle.scope)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Notify all unanswered requests; uvicorn itself notifies only the newest one."""

@@ -466,9 +466,12 @@ def no_permission_in_script(denied: Denied) -> str:
 
 
 def _may_be_namesake(user: User, earlier: User) -> bool:
-    """Whether `user` may have replaced a deleted `earlier`, whose clients it would not let in."""
+    """Whether `user` may be another one than `earlier`, whose clients it would not let in."""
+    if user.name == DEFAULT:
+        # A new replica has a `default` of its own until the stored one arrives.
+        return earlier.is_on and not user.is_on
     has_lost_login = not (earlier.needs_password and {*earlier.passwords} <= {*user.passwords})
-    return user.name != DEFAULT and user.needs_password and has_lost_login
+    return user.needs_password and has_lost_login
 
 
 def _may_hear(session: Session) -> bool:
