@@ -307,14 +307,14 @@ def test_a_replay_deletes_no_key_that_had_only_expired(cli: Cli, tmp_path: Path)
     path = tmp_path / "old"
     store = open_store(str(path), posix_env(), Options())
     store.write(Batch(None, [(PUT, 0, b"session", b"old", 0, 0)]))
-    store.write(Batch(None, [expire_delete(0, b"session")]))
+    store.write(Batch(None, [expire_delete(0, b"session"), (PUT, 0, b"brief", b"", 1, 0)]))
     truncate(store, 1)
     store.close()
     (each,) = json.loads(cli.ok("diverged", path, "--json"))
     with serving(tmp_path / "new") as server, server.connect() as client:
-        client.ask(b"SET", b"session", b"renewed")
+        client.ask(b"MSET", b"session", b"renewed", b"brief", b"renewed")
         cli.ok("diverged", path, each["file"], "--replay", "{}:{}".format(*server.address()))
-        assert client.ask(b"GET", b"session") == b"renewed"
+        assert client.ask(b"MGET", b"session", b"brief") == [b"renewed"] * 2
 
 
 def test_diverged_writes_are_replayed_unchanged(cli: Cli, tmp_path: Path) -> None:

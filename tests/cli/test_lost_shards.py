@@ -17,8 +17,11 @@ from marram.api.locks.keys import FLOOR, counter_of
 from marram.cli.cluster import lost_shards, rebalance, status
 from marram.cli.cluster.lost_shards import check_drained
 from marram.foundation.coding.slots import slot_of
+from marram.foundation.env import posix_env
+from marram.foundation.protocol.replies import OK
 from marram.server.shard import slot_migration
 from marram.storage.tools.backup import backup
+from marram.storage.tools.series import backups_in
 from tests.api.client.spread import (
     address_of,
     await_groups,
@@ -166,6 +169,16 @@ def test_a_survivor_is_not_recovered_unchecked(cli: Cli, tmp_path: Path) -> None
         assert "cannot be asked" in cli(*recover).error
     with patch.object(lost_shards, "_addresses", lambda at: [f"0.0.0.0:{first.address()[1]}"]):
         assert b"nothing could be checked" in cli(*recover).err
+
+
+def test_a_recovered_survivor_goes_on_with_its_folder_of_backups(cli: Cli, tmp_path: Path) -> None:
+    data, folder = tmp_path / "data", tmp_path / "backups"
+    with group(tmp_path) as node:
+        until(lambda: ask(node, "SET", "k", "v") == OK, "a leader")
+    cli.ok("backup", "--dir", data, "--add", folder)
+    cli.ok("cluster", "recover", "--dir", data, "--yes")
+    cli.ok("backup", "--dir", data, "--add", folder)
+    assert len({each.history for each in backups_in(posix_env(), str(folder))}) == 1
 
 
 def test_a_backup_with_moves_that_a_recovery_has_undone_takes_no_live_slots(

@@ -195,6 +195,7 @@ def test_maxclients_counts_frames_too(running: Running) -> None:
         with Frames(running) as second:
             assert second.ask(Op.PING).message == "ERR max number of clients reached"
             assert second.client.rest() == b""
+    assert running.server.node.traffic.rejected_connections == 1
 
 
 @pytest.mark.slow

@@ -24,9 +24,10 @@ VALUES = 20
 
 
 @pytest.fixture
-def net() -> Iterator[Net]:
-    """The voters a, b and c. The founder a leads."""
+def net(request: pytest.FixtureRequest) -> Iterator[Net]:
+    """The voters a, b and c. The founder a leads. Its parameter is the host that all listen on."""
     made = Net()
+    made.listens_on = getattr(request, "param", "")
     for name in "abc":
         made.world(name, cluster="new" if name == "a" else "a", options={"replica_log_bytes": 1})
     made.advance(4000)
@@ -105,6 +106,7 @@ def test_a_voter_is_ready_once_it_has_what_the_leader_had_at_its_login(
     assert not any(reasons(net, name) for name in "abc")
 
 
+@pytest.mark.parametrize("net", ["", "0.0.0.0"], indirect=True)
 def test_a_wiped_node_is_ready_once_it_has_its_vote_again(net: Net) -> None:
     """Otherwise a rollout would go on to wipe the next node, and lose the majority."""
     net.stop("c")

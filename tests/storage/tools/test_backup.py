@@ -399,7 +399,9 @@ def test_the_newest_backup_is_the_one_that_came_last_whatever_the_clock_said(
 
 
 @pytest.mark.parametrize("step_ms", [-5000, -800, 800, 5000])
-def test_setting_the_clock_does_not_move_earlier_times(written: Written, step_ms: int) -> None:
+def test_setting_the_clock_does_not_move_earlier_times(
+    written: Written, step_ms: int, caplog: pytest.LogCaptureFixture
+) -> None:
     machine, series = written.machine, BackupSeries(written.store, "/backups", 3600)
     series.run()
     written.write(40, every_ms=400)
@@ -420,6 +422,7 @@ def test_setting_the_clock_does_not_move_earlier_times(written: Written, step_ms
         (None, written.store.last),
     ]:
         assert written.restored(choose(machine, "/backups", to).path, to) == written.states[at]
+    assert caplog.text.count(f"may be off by {abs(step_ms)} ms") == 1
 
 
 def test_a_stopped_store_adds_its_last_writes_long_after_the_clock_was_set_back(

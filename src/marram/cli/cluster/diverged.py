@@ -75,7 +75,8 @@ def diverged(
 
     --replay writes the keys whose whole value, or whose deletion, is in FILE. A change to part of a
     value, such as HSET or APPEND, or to a range of keys, cannot be replayed: the command names
-    those, and fails after it has written the others.
+    those, and fails after it has written the others. It leaves out what has expired. But it cannot
+    tell an eviction from a deletion, so use --missing for a cache.
     """
     if name is None:
         _list(directory, as_json)
@@ -131,15 +132,15 @@ def _outcome(
     """Return a PUT or DELETE for each key whose final state is known, and the skipped changes.
 
     The server's internal keyspace, which holds its users for example, is left out. So are deletions
-    by expiry or eviction, which no client has asked for.
+    by expiry, which no client has asked for.
     """
     # None means that the key's final state depends on a value that the file lacks.
     known: dict[_KeyId, Change | None] = {}
     skipped: dict[str, SkippedKeys] = defaultdict(SkippedKeys)
     for change in (change for _, changes in batches for change in changes):
-        kind, keyspace, key, stop, number, cause = change
+        kind, keyspace, key, stop, number, has_expired = change
         before = known.get((keyspace, key))
-        if keyspace == OWN_KEYSPACE or (kind == DELETE and cause):
+        if keyspace == OWN_KEYSPACE or (kind == DELETE and has_expired):
             continue
         if kind in (PUT, DELETE):
             known[keyspace, key] = change
@@ -187,9 +188,9 @@ def _replay(left: dict[_KeyId, Change], address: str, *, missing: bool) -> int:
             batches_of_rows = Batches(sink)
             for key in wanted:
                 kind, _, _, value, deadline_ms, type_ = left[keyspace, key]
-                if kind == DELETE or 0 < deadline_ms <= now_ms:
+                if kind == DELETE:
                     db.keyspace(keyspace).delete(key)
-                else:
+                elif not 0 < deadline_ms <= now_ms:
                     batches_of_rows.add((keyspace, key, value or b"", deadline_ms, type_))
             batches_of_rows.write()
     return count

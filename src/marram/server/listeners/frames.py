@@ -130,6 +130,7 @@ class FrameConnection(RespConnection):
         if todo and not self._has_requests:
             self._has_requests = True
             if len(self._registry.connections) > self._node.settings.maxclients:
+                self._traffic.rejected_connections += 1
                 self.transport.write(TOO_MANY)
                 self.close_after_error()
                 return

@@ -23,6 +23,7 @@ from typing import Final
 from marram.cluster.replication.member_messages import NO_SHARD
 from marram.cluster.replication.quorum import reached
 from marram.server.node.reports.problems import DAMAGED, CatchingUp, Note, Problem
+from marram.server.replication.address import read_addresses
 from marram.server.replication.hooks import Mismatch
 from marram.server.replication.problems import CHECK_LINKS, of_replica, of_server
 from marram.server.replication.record import HOW_TO_REJOIN, removal
@@ -177,8 +178,10 @@ def _is_awaited(membership: Membership) -> bool:
     me, voting = membership.node_id, membership.roster.members.voting
     if me in voting:
         return not membership.has_caught_up
-    at = membership.address_of(me).get("frame")
-    return any(membership.address_of(voter).get("frame") == at for voter in voting)
+    # If the address is a wildcard, this node has never learned the host of its former self.
+    own = membership.address_of(me), read_addresses(membership.replication.address)
+    places = {membership.address_of(voter).get("frame") for voter in voting}
+    return any(each.get("frame") in places for each in own)
 
 
 def _advice_for_absent(membership: Membership, node: bytes) -> str:

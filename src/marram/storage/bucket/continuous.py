@@ -237,13 +237,16 @@ class ContinuousBackup:
         return self.replaced or next(filter(None, self._errors.values()), self._uploader.damage)
 
     def _is_leading(self) -> bool:
-        return self._store.closed is None and self._standing() is Standing.LEADS
+        # A backup that is only read is not uploaded, because that needs a checkpoint.
+        is_live = self._store.closed is None and not self._store.checkpointer.is_resting()
+        return is_live and self._standing() is Standing.LEADS
 
     def _is_responsible(self) -> bool:
         """Whether the store may have writes that no other store will upload."""
         standing = self._standing()
         is_empty = standing is not Standing.LEADS and not self._store.committed
-        return standing is not Standing.REPLICA and not is_empty
+        is_copy = standing is Standing.REPLICA or self._store.checkpointer.is_resting()
+        return not (is_copy or is_empty)
 
     # -- the thread that uploads the log -----------------------------------------------------------
 

@@ -114,6 +114,11 @@ class Backup(NamedTuple):
         return self.begun_ms + self.stop_ms - self.start_ms + self.lost_ms
 
     @property
+    def ahead_ms(self) -> int:
+        """How far the store's clock was ahead of the wall clock when the backup began."""
+        return self.begun_ms - self.start_ms
+
+    @property
     def name(self) -> str:
         """The name of its directory."""
         return self.path.rpartition("/")[2]
@@ -284,6 +289,14 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
         _warn_of_others(chosen, holding)
         if any(_is_set_back(chosen, other, to) for other in found):
             _logger.warning(SET_BACK, to)
+        if to.time_ms and (step_ms := _step_after(chosen, found)) > _CLOCK_STEP_MS:
+            _logger.warning(
+                "the clock was set shortly before the end of %s. If %s is after that step, it may "
+                "be off by %d ms",
+                chosen,
+                to,
+                step_ms,
+            )
         return chosen
     ranges = "; ".join(
         f"{each.name}: {time_text(each.start_ms)} to {time_text(each.stop_ms)}, "
@@ -326,6 +339,12 @@ def _is_set_back(backup: Backup, other: Backup, to: RestorePoint) -> bool:
     """
     is_later = other.history == backup.history and other.ended_ms > backup.ended_ms
     return is_later and other.stop_ms < to.time_ms
+
+
+def _step_after(backup: Backup, found: Sequence[Backup]) -> int:
+    """Return by how many ms the clock was set between the starts of this backup and the next."""
+    later = (it for it in found if it.history == backup.history and it.begun_ms > backup.begun_ms)
+    return abs(next(later, backup).ahead_ms - backup.ahead_ms)
 
 
 def _current(backups: Sequence[Backup]) -> list[Backup]:
@@ -548,7 +567,7 @@ class BackupSeries:
 
     def _is_due(self, last: Backup) -> bool:
         """Return whether a new backup should start: `last` is old or long, or the clock was set."""
-        step_ms = abs(last.begun_ms - last.start_ms - self._store.clock.ahead_ms)
+        step_ms = abs(last.ahead_ms - self._store.clock.ahead_ms)
         is_old = self._store.now_ms() - last.begun_ms >= min(RENEW_MS, self._keep_ms())
         if is_old or step_ms > _CLOCK_STEP_MS:
             return True
