@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import re
+import socket
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -156,6 +157,13 @@ def _write_if_unchanged(it: Resp) -> Iterator[None]:
         raise Failed("the watched key has changed")
 
 
+def _write_in_second_script(it: Resp) -> Iterator[None]:
+    """It does not declare its key, so only the script's own commands are checked."""
+    it.ask("EVAL_RO", "return redis.call('PING')", 0)
+    yield
+    it.write(("EVAL", "return redis.call('SET', unpack(ARGV))", 0, it.key, NEW))
+
+
 def _move_when_pushed(it: Resp) -> Iterator[None]:
     """BLMOVE waits. In the situation another connection pushes the element that it moves."""
     pusher = it.keep(it.trial.server.connect())
@@ -275,6 +283,7 @@ RESP = [
         lambda it: it.write(("EVAL", _SET_BOTH, 2, it.key, it.other, NEW)),
         PAIR,
     ),
+    _resp("script, after another", _WRITE | ONE_SHARD, _write_in_second_script, KEY),
     _resp("script, reads", _READ, lambda it: it.read(("EVAL_RO", _GET_BOTH, 2, FIRST, SECOND))),
     _resp("blocked, BLMOVE", _WRITE, _move_when_pushed, ELEMENT),
     _resp("blocked, CHANGES", _FEED, lambda it: it.copy_from(_changes(it))),
@@ -375,6 +384,22 @@ def _write_if(it: Http, check: Words, reply: object) -> None:
     it.commands(("SET", it.key, NEW), checks=[{"command": _texts(check), "reply": reply}])
 
 
+def _put_slowly(it: Http) -> Iterator[None]:
+    """The server gets the headers before the situation, and the body in it."""
+    body = json.dumps(_VALUE).encode()
+    headers = {"content-type": "application/json", "content-length": str(len(body))}
+    address = it.trial.server.address("http")
+    with closing(HTTPConnection(*address, timeout=2 * DEADLINE_S)) as connection:
+        headers |= it.headers(writes=True) | {"expect": "100-continue"}
+        connection.request("PUT", _kv(it.key), None, headers)
+        connection.sock.recv(1, socket.MSG_PEEK)
+        yield
+        connection.send(body)
+        with connection.getresponse() as response:
+            if response.status != 200:
+                raise Failed(response.read().decode())
+
+
 def _ready(answer: bytes) -> list[bytes]:
     return state_of_queue(sum(each["jobs"]["ready"] for each in json.loads(answer)["queues"]))
 
@@ -436,6 +461,7 @@ HTTP = [
     _http(
         "put, If-Match", _WRITE, lambda it: it.ask("PUT", _kv(it.key), _VALUE, If_Match="*"), KEY
     ),
+    _http("put, with a late body", _WRITE, _put_slowly, KEY),
     _http("delete", _WRITE | FREES, lambda it: it.ask("DELETE", _kv(it.key)), NO_KEY),
     _http("get", _READ, lambda it: values_in(it.get(f"{_kv(FIRST)}?{_TEXT}"), 1)),
     _http(

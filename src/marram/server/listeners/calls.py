@@ -37,6 +37,7 @@ from marram.server.listeners.refused import Refused
 from marram.server.node.access.rights import User
 from marram.server.node.deferred import Deferred
 from marram.server.node.features.logins import CATCHING_UP, WRONG
+from marram.server.node.features.users import may_be_namesake
 from marram.server.node.features.users import no_permission
 from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.session import AckRequest, Session
@@ -204,12 +205,12 @@ class Calls:
         peer_address, local_address: the two ends of the connection, "host:port".
         user: from log_in(). It is looked up again, because the request may have waited since.
         is_connected: returns whether the client is still connected; None if that can't be known.
-        Raises Refused if the user was removed or disabled.
+        Raises Refused if the user was removed or disabled, or has lost a password.
         """
         node = self._node
         current = node.users.get(user.name)
-        if current is None or not current.is_on:
-            raise _unauthorized("the user was removed or turned off")
+        if current is None or not current.is_on or may_be_namesake(current, user):
+            raise _unauthorized("the user was removed, changed or turned off")
         session = node.open_session(peer_address, local_address, _no_push, lambda: None)
         call = Call(node, self._committer, session, client, ack_headers.acks)
         session.close = call.end

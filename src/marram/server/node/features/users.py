@@ -319,7 +319,7 @@ class Users:
             if session.user is self.member or session.user is self.local:
                 continue
             user = users.get(session.user.name)
-            if user is None or (may_have_skipped and _may_be_namesake(user, session.user)):
+            if user is None or (may_have_skipped and may_be_namesake(user, session.user)):
                 self._disconnect(session)
             elif user is not session.user:
                 session.set_user(user)
@@ -465,7 +465,7 @@ def no_permission_in_script(denied: Denied) -> str:
     return f"ERR The user executing the script can't {what[denied.kind]}"
 
 
-def _may_be_namesake(user: User, earlier: User) -> bool:
+def may_be_namesake(user: User, earlier: User) -> bool:
     """Whether `user` may be another one than `earlier`, whose clients it would not let in."""
     if user.name == DEFAULT:
         # A new replica has a `default` of its own until the stored one arrives.
