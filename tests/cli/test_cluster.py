@@ -144,14 +144,13 @@ def test_a_further_process_gets_no_keys_whose_users_it_lacks(
 ) -> None:
     monkeypatch.setattr("signal.signal", lambda *_: None)
     port = free_ports(2, apart=10)[0]
-    cluster = LocalCluster(tmp_path, port, groups=1, nodes=1, closed=("http", "grpc"))
-    with cluster.run():
-        assert cluster.await_ready() == ""
-        with Client(("127.0.0.1", port)) as client:
-            assert client.ask(b"ACL", b"SETUSER", b"app") == OK
-            cluster.add_shard()
+    for groups in (1, 2):
+        cluster = LocalCluster(tmp_path, port, groups, nodes=1, closed=("http", "grpc"))
+        with cluster.run():
             assert cluster.await_ready() == ""
-            assert len(client.ask(b"CLUSTER", b"SLOTS")) == 1
+            with Client(("127.0.0.1", port)) as client:
+                assert len(client.ask(b"CLUSTER", b"SLOTS")) == 1
+                assert client.ask(b"ACL", b"SETUSER", b"app") == OK
     assert "marram cluster rebalance" in capfd.readouterr().err
 
 

@@ -96,24 +96,10 @@ class LocalCluster:
                 for process in self._processes:
                     process.wait()
 
-    @property
-    def pids(self) -> list[int]:
-        """The servers' process ids."""
-        return [process.pid for process in self._processes]
-
     def send_signal(self, number: int) -> None:
         """Send a signal to the servers that are running."""
         for process in self._processes:
             process.send_signal(number)
-
-    def add_shard(self) -> None:
-        """Start one more shard, which has no slots yet."""
-        port = self._port + len(self.addresses) * PORTS_APART
-        for number in range(len(self.addresses), len(self.addresses) + self._nodes):
-            self._start(number)
-            self.addresses.append(f"{self._host}:{port}")
-            port += PORTS_APART
-        self._groups += 1
 
     def wait(self) -> None:
         """Block until all servers have exited, or until Ctrl-C or SIGTERM."""
