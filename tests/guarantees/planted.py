@@ -1,4 +1,4 @@
-"""Faults that lost data or gave wrong answers in marram's past. The tests must find each again.
+"""Faults of marram's past, and mistakes that the tests once missed. They must find each again.
 
 python -m tests.guarantees.planted            # all, one after the other
 python -m tests.guarantees.planted NAME ...   # only these
@@ -110,6 +110,24 @@ BUGS = {
     ),
     "a new primary serves a revoked user": _bug(
         "just_before_a_promotion", "server/replication/role.py", "self.node.users.look()", "pass"
+    ),
+    "a late body keeps its user's former rights": _bug(
+        "without_commands",
+        "server/listeners/calls.py",
+        "node.logins.accept(session, current)",
+        "node.logins.accept(session, user)",
+    ),
+    "a script keeps its user's former rights": _bug(
+        "without_these_keys",
+        "server/node/units/scripts.py",
+        "if own.user is not caller.user:",
+        "if own.user.name != caller.user.name:",
+    ),
+    "a node without a leader holds commands for ever": _bug(
+        "finds_no_leader",
+        "server/shard/membership.py",
+        "elif self.is_seeking and not",
+        "elif self.is_seeking and self.leader and not",
     ),
     "a stop answers HTTP in plain text": _bug(
         "primary_that_stops",

@@ -666,6 +666,19 @@ def a_deposed_leader(trial: Trial) -> None:
     trial.end(_leader_of(others))
 
 
+@situation(NO_NOTIFICATIONS, Excuse("a feed waits for the next leader", FOLLOWS | LATE))
+def a_node_that_finds_no_leader(trial: Trial) -> None:
+    """Its calls end while it is still cut off."""
+    _, follower, _ = nodes = _shard(trial)
+    trial.connect(follower)
+    with trial.cut_off(follower):
+        follower.server.env.resume_clock()
+        until(lambda: not follower.call(lambda it: it.node.member.membership.leader), "no leader")
+        trial.call(wait=False)
+        trial.join()
+    trial.end(_elect(nodes))
+
+
 @situation(LINEARIZABLE)
 def a_leader_that_stops(trial: Trial) -> None:
     """It hands over while the calls wait for the followers' syncs."""

@@ -462,6 +462,8 @@ def test_a_script_writes_no_key_of_another_shard(net: Net) -> None:
     net.advance(3000)
     script = "return redis.call('SET', 'k2', 'v')"
     assert "access a non local key" in clients["a"].error("EVAL", script, 0)
+    second_key = "return redis.call('MSET', 'k1', 'v', 'k2', 'v')"
+    assert "access a non local key" in clients["a"].error("EVAL", second_key, 0)
     assert clients["a"]("DBSIZE") == 0
     assert clients["b"]("EVAL", script, 0) == OK
 
