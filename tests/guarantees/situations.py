@@ -628,6 +628,39 @@ def a_discarded_position_whose_log_is_deleted(trial: Trial) -> None:
     _discard_position(trial, 30, keeps_log=False)
 
 
+@situation(*_DISCARDED)
+def a_position_of_an_epoch_that_was_given_up(trial: Trial) -> None:
+    """The operator promotes a lagging replica, and then returns to the old primary's history."""
+    primary, replica = _pair(trial)
+    with trial.cut_off(primary):
+        _pad(primary, 30)
+        _promote(replica)
+        trial.position = trial.change(replica)
+    with trial.witness(replica) as witness:
+        witness.db.follow(*primary.address("frame"))
+    until(lambda: primary.server.node.replication.deposed_by, "the primary to learn of the epoch")
+    _promote(primary)
+    trial.connect(primary)
+    trial.call(wait=False)
+    trial.join(FOLLOWS)
+    trial.end(primary)
+
+
+@situation(NO_CLUSTER, served(WRITES, number=17), Excuse("it does not write", but=WRITES))
+def a_write_that_asks_to_wait_for_an_hour(trial: Trial) -> None:
+    """The server's own timeout ends that wait, after which the other clients are served."""
+    primary, replica = _pair(trial)
+    trial.connect(primary)
+    settings = primary.server.node.settings
+    settings.replication = replace(usual := settings.replication, ack_timeout_ms=100)
+    replica.server.env.close_gate()
+    with trial.witness(primary) as witness, suppress(marram.OutcomeUnknown):
+        witness.db.put(b"{g}patient", b"", acks=marram.Acks(1, timeout=3600))
+    settings.replication = usual
+    trial.call()
+    trial.end(primary)
+
+
 # -- a cluster -------------------------------------------------------------------------------------
 
 
@@ -833,6 +866,23 @@ def the_directory_of_a_backup(trial: Trial) -> None:
     _marram("restore", folder, "--to", trial.start, "--dir", trial.folder / "earlier")
     _marram("restore", folder, "--dir", trial.folder / "restored" / "data")
     trial.end(trial.serve("restored"))
+
+
+@situation(
+    NO_SERVER,
+    NO_CLUSTER,
+    AT_REST,
+    served(ALL),
+    Excuse("the manual forbids writes and checkpoints in a backup", WRITES | TENDS),
+)
+def the_directory_of_a_single_copy(trial: Trial) -> None:
+    server = trial.serve("server")
+    trial.fill(server)
+    _stop_with_expired_key(trial, server, server)
+    trial.directory = trial.folder / "copy" / "data"
+    _marram("backup", trial.directory, "--dir", server.server.directory)
+    trial.call()
+    trial.end(trial.serve("copy"))
 
 
 @situation(

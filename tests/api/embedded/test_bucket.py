@@ -43,6 +43,22 @@ def test_a_program_that_does_not_close_its_store_uploads_at_its_exit(tmp_path: P
         assert dict(db) == {b"a": b"1"}
 
 
+@pytest.mark.usefixtures("bucket")
+@pytest.mark.parametrize("shared", [False, True])
+def test_an_exit_handler_that_closes_the_store_uploads_its_writes(
+    tmp_path: Path, shared: bool
+) -> None:
+    """It was registered first, so it runs after the upload at the exit."""
+    program = (
+        "import atexit, marram; atexit.register(lambda: (db.put(b'a', b'last'), db.close())); "
+        f"db = marram.open('data', backup_to='bucket', backup_every=999, shared={shared}); "
+        "db.put(b'a', b'first')"
+    )
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True)
+    with marram.open(tmp_path / "restored", restore_from=tmp_path / "bucket") as db:
+        assert dict(db) == {b"a": b"last"}
+
+
 def test_a_first_copy_does_not_wait_for_the_next_interval(tmp_path: Path, bucket: Path) -> None:
     with marram.open(tmp_path / "data") as db:
         db[b"a"] = b"1"

@@ -9,6 +9,7 @@ from contextlib import closing
 from itertools import count
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given
@@ -509,6 +510,16 @@ def test_a_full_disk_is_pruned_however_long_no_copy_was_made(written: Written) -
     with pytest.raises(OSError, match="a backup needs"):
         series.run()
     assert len(backups_in(written.machine, "/backups")) == 1
+
+
+def test_a_backup_is_not_locked_while_its_next_writes_wait_for_replicas(written: Written) -> None:
+    backup(written.store, "/copy")
+    written.write(1)
+    wait, restored = written.store.wait, []
+    written.store.wait = lambda at: (restored.append(written.restored("/copy", None)), wait(at))
+    with patch.object(waiting, "WAIT_S", 0):
+        extend(written.store, "/copy")
+    assert restored == [{}]
 
 
 def test_a_copy_notices_that_the_clock_was_set(written: Written) -> None:

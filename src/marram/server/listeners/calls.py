@@ -37,8 +37,7 @@ from marram.server.listeners.refused import Refused
 from marram.server.node.access.rights import User
 from marram.server.node.deferred import Deferred
 from marram.server.node.features.logins import CATCHING_UP, WRONG
-from marram.server.node.features.users import may_be_namesake
-from marram.server.node.features.users import no_permission
+from marram.server.node.features.users import may_be_namesake, no_permission
 from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.session import AckRequest, Session
 from marram.server.node.units.transactions import exec_abort

@@ -111,7 +111,9 @@ class Waits:
             if not verdict.met:
                 self._replication.hooks.give_up(position, position)
 
-        timeout_ms = wish.timeout_ms or self._node.settings.replication.ack_timeout_ms
+        # All later writes wait behind this one, so its own timeout may only be shorter.
+        most_ms = self._node.settings.replication.ack_timeout_ms
+        timeout_ms = min(wish.timeout_ms or most_ms, most_ms)
         level = self._begin_level(wish.on_disk)
         self._replication.levels.hold(position, wish.replicas, level, timeout_ms, on_done)
         self._node.depend_on(position)
@@ -158,14 +160,20 @@ class Waits:
         history = store.history
         if epoch == store.epoch and self._replication.is_verified:
             return answer(True)
-        end = epochs.ends(store.engine).get(epoch, sequence)
         deferred = Deferred()
         reply_with = partial(node.upkeep.settle_with, deferred)
+
+        def is_discarded(mark: Mark | None) -> bool:
+            ends = epochs.ends(store.engine)
+            # An epoch without an end, between two of this history, belongs to another history.
+            before = min(ends, default=epoch) if mark is None else mark.epoch
+            end = ends.get(epoch, 0 if before < epoch < store.positions.newest_epoch else sequence)
+            return sequence > end or (mark is not None and mark.epoch > epoch)
 
         def found(mark: Mark | Exception | None) -> None:
             if isinstance(mark, Exception):
                 reply_with(ErrorReply(node.refusal(mark)))
-            elif sequence > end or (mark is not None and mark.epoch > epoch):
+            elif is_discarded(mark):
                 text = f"NOPOSITION {epoch}-{sequence} was discarded by a failover"
                 reply_with(ErrorReply(text))
             elif epoch < store.positions.newest_epoch or (mark is not None and mark.epoch == epoch):
@@ -177,9 +185,7 @@ class Waits:
                     node.upkeep.wait_until(
                         lambda: self._replication.is_verified and sequence <= store.committed,
                         timeout_ms,
-                        lambda is_met: answer(
-                            is_met and sequence <= epochs.ends(store.engine).get(epoch, sequence)
-                        ),
+                        lambda is_met: answer(is_met and not is_discarded(None)),
                     )
                 )
 

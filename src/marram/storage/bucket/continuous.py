@@ -212,6 +212,10 @@ class ContinuousBackup:
             # Ignore a failure of the store, because the waiting writers get that error themselves.
             with suppress(StoreFailed):
                 store.wait(store.last)
+            if self._task is not None and self._task.join(0) and store.committed > self._wanted:
+                # The exit has ended the thread, and a later exit handler has written.
+                self._wanted = store.committed
+                self._finish()
         return self.close()
 
     def figures(self) -> BackupStats:

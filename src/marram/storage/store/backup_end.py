@@ -149,13 +149,13 @@ def record_before_opening(env: Env, directory: str) -> None:
 
 
 def has_history(env: Env, directory: str, recovered: Recovered) -> bool:
-    """Whether the store being opened is a backup whose log allows a point-in-time restore.
+    """Whether the store being opened is a backup, whose log says which times it can restore.
 
     A checkpoint would remove that log.
     """
     if recovered.logs != [0]:
         return False
-    record = read_record(env, directory) if recovered.replayed_batches else None
+    record = read_record(env, directory)
     is_unchanged = record is not None and record.sequence >= recovered.last_sequence
     return is_unchanged or is_scheduled(directory)
 

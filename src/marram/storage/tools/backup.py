@@ -105,16 +105,16 @@ def extend(store: Store, target: str) -> Position:
     far, or the backup is of another history, or was changed. After Locked, Corruption or OSError
     the backup has all that it had.
     """
+    # Read the time before the position, so that the backup has every write that was acknowledged
+    # before that time. Wait without the lock, so that missing replicas keep no restore waiting.
+    time_ms = store.now_ms()
+    newest = store.history.newest()
+    store.wait(newest.sequence)
     with _locked(store, target) as env:
         reach = reach_of(env, target)
         mark, header, end = _continuation(env, store, target, reach), reach.headers[-1], reach.last
         file = env.open(layout.log_path(target, header.number), write=True)
         try:
-            # Read the time before the position, so that the backup has every write that was
-            # acknowledged before that time.
-            time_ms = store.now_ms()
-            newest = store.history.newest()
-            store.wait(newest.sequence)
             # Cut off the torn tail that a crash during an earlier extension has left.
             if file.size() > end.offset:
                 file.truncate(end.offset)

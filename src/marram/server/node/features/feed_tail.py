@@ -19,7 +19,7 @@ from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Change, batch_end, decode
 from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of, is_move
 from marram.foundation.knobs import knob
-from marram.storage.store.history import LogTail, is_newly_restored, mark_after
+from marram.storage.store.history import LogTail, mark_after
 from marram.storage.store.store import Store
 
 RECENT_BYTES: Final = knob("node.live.recent_bytes", 4 << 20)
@@ -96,10 +96,8 @@ class RecentChanges:
         if not self.is_on or not self._start.sequence <= first <= last <= self.end.sequence:
             return False
         own = self.batch_at(position)
-        if is_newly_restored(position.epoch, own.epoch) or position.mark not in ("", own.mark):
-            # The position may belong to a different history. The reader's own Feed checks that.
-            return False
-        return own.epoch <= position.epoch <= self._store.epoch
+        # Any other position may belong to a different history. The reader's own Feed checks that.
+        return position.epoch == own.epoch and position.mark in ("", own.mark)
 
     def batch_at(self, position: FeedPosition) -> FeedPosition | _RecentBatch:
         """Return the epoch and the mark of the batch at a position in the buffer."""

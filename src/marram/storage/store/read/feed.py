@@ -45,7 +45,7 @@ from marram.foundation.native.elements import op
 from marram.storage.engines.contract import SLICE_KEYS, Pin
 from marram.storage.log.tail import Frame
 from marram.storage.store.clock import wall_time
-from marram.storage.store.history import Mark, is_newly_restored, mark_after, read_mark
+from marram.storage.store.history import Mark, mark_after, read_mark
 from marram.storage.store.store import Store
 
 _PIECE_BYTES: Final = knob("store.feed.piece_bytes", 256 * 1024)
@@ -297,12 +297,12 @@ class _Cursor:
         mark = history.mark(after.sequence)
         if mark is None or mark.epoch > after.epoch:
             raise LogGone(f"{after} belongs to a history that was discarded")
-        if is_newly_restored(after.epoch, mark.epoch) and after.epoch != self._store.epoch:
-            # `after` comes from a store that had just been restored. If that was this store, the
-            # next batch must have the epoch of `after`.
+        if mark.epoch < after.epoch != self._store.epoch:
+            # `after` comes from a store that had just been restored or promoted. If that was in
+            # this history, the next batch must have the epoch of `after`.
             following = history.mark(after.sequence + 1)
             if following is None or following.epoch != after.epoch:
-                raise LogGone(f"{after} belongs to another restore of this store")
+                raise LogGone(f"{after} belongs to another history of this store")
         known = read_mark(after.mark) if after.mark else mark
         if known != mark and known != history.mark(known.sequence):
             raise LogGone(f"{after} belongs to another store, or to writes that this one has lost")
