@@ -25,16 +25,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from marram.api.handles.job_steps import JobSteps
 from marram.api.handles.loading import Portion
 from marram.errors import LogGone
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
-
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
 Range = tuple[bytes, bytes | None]
 """The keys in [start, stop). A stop of None means no upper bound."""

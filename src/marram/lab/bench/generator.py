@@ -57,7 +57,6 @@ FILL_CLIENTS = 8
 SILENCE_S = 30.0
 _PROGRESS_S = 0.2
 _CONNECTING = 64  # connections that are made at once
-_STOP_S = 10.0
 
 Progress = Callable[[str, int, float], None]
 """progress("fill" or "load", requests done, seconds so far)"""

@@ -21,5 +21,5 @@ def make_wire(endpoint: Endpoint) -> Wire:
     if endpoint.protocol == "grpc":
         from marram.lab.bench.wire_grpc import GrpcWire  # grpcio is optional
 
-        return GrpcWire(endpoint.target)
+        return GrpcWire()
     return RespWire(endpoint.target)

@@ -38,9 +38,6 @@ class GrpcWire:
     name = "grpc"
     scans = True
 
-    def __init__(self, target: Target) -> None:
-        self._target = target
-
     def greeting(self) -> tuple[bytes, int]:
         """A Get, which fails where the login is wrong."""
         return self.get(b"greeting"), 1

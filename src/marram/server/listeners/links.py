@@ -16,7 +16,6 @@ Threading: the event loop's thread.
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 import ssl
 from collections.abc import Callable
@@ -34,8 +33,6 @@ from marram.server.sockets.transport import Receiver, Transport
 if TYPE_CHECKING:
     from marram.server.listeners.connection import ConnectionRegistry
     from marram.server.tls import Tls
-
-_logger = logging.getLogger("marram.server")
 
 CLOSE_GRACE_S: Final = 5.0
 _SILENT_TIMEOUTS: Final = 3
