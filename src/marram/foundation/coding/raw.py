@@ -88,11 +88,6 @@ def head(data: bytes, size: int, skip: int) -> int:
     return int.from_bytes(data[skip : skip + 8].ljust(8, b"\0"), "big")
 
 
-def insert_into(items: list[Any], at: int, item: object) -> None:
-    """items.insert(at, item), for 0 <= at <= len(items); compiled, it moves them 3 x faster."""
-    items.insert(at, item)
-
-
 def resized(numbers: array[int] | None, count: int) -> array[int]:
     """An array of `count` 8-byte numbers that begins with as many of the old ones as fit.
 
@@ -117,16 +112,6 @@ def doubled(numbers: array[int], count: int) -> array[int]:
 
 def free_numbers(numbers: array[int] | None) -> None:
     """Free what resized(), zeros() or doubled() made."""
-
-
-def open_gap(numbers: array[int], at: int, count: int) -> None:
-    """Move the numbers [at, count) up by one. The array must have room for that."""
-    numbers[at + 1 : count + 1] = numbers[at:count]
-
-
-def close_gap(numbers: array[int], at: int, count: int) -> None:
-    """Move the numbers [at + 1, count + 1) down by one."""
-    numbers[at:count] = numbers[at + 1 : count + 1]
 
 
 def u32_list(numbers: array[int], start: int, stop: int) -> Sequence[int]:
