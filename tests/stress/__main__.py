@@ -17,7 +17,7 @@ from pathlib import Path
 from marram.lab.prove.machine import Machine, build_shim
 from tests.depth import seeds_in
 from tests.stress.plan import Plan, draw
-from tests.stress.processes import PATIENCE_S
+from tests.stress.processes import PATIENCE_S, exit_status
 from tests.stress.seeds import OF_CI, OF_FAULTS
 
 _MEMORY = "/dev/shm"
@@ -58,7 +58,7 @@ def run_seed(plan: Plan, folder: Path, shim: Path) -> str:
         deadline = time.monotonic() + 10 * PATIENCE_S
         while not machine.has_died and time.monotonic() < deadline:
             time.sleep(0.05)
-        status = machine.exit_status if machine.has_died else "none: it hangs"
+        status = exit_status(machine) if machine.has_died else "none: it hangs"
     finally:
         machine.kill()
     wrong = [path.read_text() for path in folder.glob("failure")]

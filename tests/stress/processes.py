@@ -50,6 +50,11 @@ def until(what: str, found: Callable[[], T]) -> T:
     return result
 
 
+def exit_status(machine: Machine) -> int:
+    """How a program that has died has ended, as os.wait() encodes it; 0 for success."""
+    return int(Path(f"/proc/{machine.pid}/stat").read_bytes().split()[-1])
+
+
 def check_alive(machine: Machine) -> None:
     assert not machine.has_died, f"{machine.name} has ended by itself: {machine.last_words()}"
 

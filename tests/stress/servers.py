@@ -14,7 +14,7 @@ import marram
 from marram.lab.prove.machine import Machine
 from tests.ports import free_ports
 from tests.stress.plan import Plan
-from tests.stress.processes import PATIENCE_S, check_alive, until
+from tests.stress.processes import PATIENCE_S, check_alive, exit_status, until
 from tests.stress.systems import System
 from tests.stress.wires import PORTS, Address, Resp
 
@@ -109,7 +109,7 @@ class Servers:
         check_alive(server)
         server.send_signal(signal.SIGTERM)
         until(f"{server.name} to stop", lambda: server.has_died)
-        assert server.exit_status == 0, f"{server.name} did not stop well: {server.last_words()}"
+        assert exit_status(server) == 0, f"{server.name} did not stop well: {server.last_words()}"
         server.kill()
 
     def url(self, servers: list[Server]) -> str:

@@ -57,6 +57,11 @@ PAGE = Path(__file__).parents[3] / "docs" / "protocols" / "replication.md"
 HELLO = Hello(1, 1, b"n" * 16, b"r" * 16)
 
 
+def buffered_bytes(decoder):
+    """Bytes received and kept because their frame is incomplete."""
+    return len(decoder._head) + sum(map(len, decoder._pieces))
+
+
 def wire(message: Message) -> bytes:
     return b"".join(encode(message))
 
@@ -67,7 +72,7 @@ def feed(data: bytes, cuts: list[int], limit: int = 1 << 30) -> tuple[list[Messa
     start = 0
     for stop in [*sorted(cuts), len(data)]:
         found += decoder.feed(data[start:stop])
-        assert decoder.buffered_bytes <= stop
+        assert buffered_bytes(decoder) <= stop
         start = stop
     return found, decoder.error
 
@@ -239,7 +244,7 @@ def test_a_declared_length_allocates_nothing() -> None:
     finally:
         tracemalloc.stop()
     assert decoder.error is None
-    assert decoder.buffered_bytes < 1100
+    assert buffered_bytes(decoder) < 1100
 
 
 def test_a_large_payload_is_decoded_from_pieces_of_any_size() -> None:
@@ -265,9 +270,9 @@ def test_small_pieces_share_a_buffer() -> None:
         assert tracemalloc.get_traced_memory()[0] < 50_000
     finally:
         tracemalloc.stop()
-    assert decoder.buffered_bytes == len(data) - 1
+    assert buffered_bytes(decoder) == len(data) - 1
     assert decoder.feed(data[-1:]) == [Rows(0, b"x" * 20_000)]
-    assert decoder.buffered_bytes == 0
+    assert buffered_bytes(decoder) == 0
 
 
 @pytest.mark.parametrize("size", range(5))

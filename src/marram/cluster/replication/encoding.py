@@ -318,11 +318,6 @@ class Decoder:
         self._pieces: list[memoryview | bytearray] = []
         self._missing = 0
 
-    @property
-    def buffered_bytes(self) -> int:
-        """Bytes received and kept because their frame is incomplete."""
-        return len(self._head) + sum(map(len, self._pieces))
-
     def feed(self, data: bytes) -> list[Any]:
         """Return the messages that `data` completes. Bad data sets `error` and never raises."""
         found: list[Any] = []

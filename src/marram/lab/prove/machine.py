@@ -122,11 +122,6 @@ class Machine:
         """Whether the program has ended, although it was not killed."""
         return self.pid > 0 and supervisor.state_and_parent(self.pid)[0] == "Z"
 
-    @property
-    def exit_status(self) -> int:
-        """How a program that has died has ended, as os.wait() encodes it; 0 for success."""
-        return int(Path(f"/proc/{self.pid}/stat").read_bytes().split()[-1])
-
     def last_words(self) -> str:
         """The last line of its log."""
         lines = (self.folder / "log").read_text(errors="replace").strip().splitlines()
