@@ -32,9 +32,9 @@ from marram.cli.backups import archive_at, key_option, verify_archive
 from marram.cli.options import Location, json_option, print_json, store_options
 from marram.cli.render import size_text
 from marram.cli.sharing import connect_to_owner, directly_or_shared
-from marram.errors import Error
+from marram.errors import Error, Locked, NotAStore
 from marram.foundation.arguments import LOCK_WAIT_S
-from marram.foundation.env import layout
+from marram.foundation.env import layout, posix_env
 from marram.foundation.env.api import Env
 from marram.foundation.env.paths import absolute
 
@@ -662,8 +662,6 @@ def _of_archive(archive: Archive, key_file: str) -> Figures:
 def _of_directory(directory: str) -> Figures:
     """Inspect a directory without opening the store. If it is not locked, verify every byte."""
     from marram.cli.cluster.status import problem
-    from marram.errors import Locked, NotAStore
-    from marram.foundation.env import posix_env
     from marram.foundation.env.lock import DirectoryLock, is_shared
     from marram.server.replication.record import HOW_TO_REJOIN, read_ballot, removal
     from marram.storage.store.clock import read_ahead

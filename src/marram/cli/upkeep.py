@@ -30,7 +30,7 @@ from marram.cli.options import (
 )
 from marram.cli.render import size_text
 from marram.cli.sharing import connect_to_owner, directly_or_shared
-from marram.errors import CrossSlot
+from marram.errors import CrossSlot, NotAStore
 from marram.foundation.env.paths import absolute
 
 if TYPE_CHECKING:
@@ -226,7 +226,6 @@ def _verify_shared(target: Target) -> tuple[Report, Reached | None]:
 
 
 def _verify_directory(directory: str) -> tuple[Report, Reached | None]:
-    from marram.errors import NotAStore
     from marram.foundation.env import posix_env
     from marram.storage.tools.series import is_series, verify_backup, verify_series
 
