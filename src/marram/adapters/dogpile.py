@@ -84,9 +84,8 @@ class MarramMutex(CacheMutex):
         self._held.popleft().release()
 
     def locked(self) -> bool:
-        if self._held:
-            return True
-        if not self.acquire(wait=False):  # the only way to find out is to take it briefly
+        # The only way to find out whether another holder has the lock is to take it briefly.
+        if self._held or not self.acquire(wait=False):
             return True
         self.release()
         return False

@@ -157,11 +157,7 @@ class StoreSink:
 
     def apply_new(self, rows: list[Row]) -> list[Row]:
         """Write the rows whose keys don't exist as one batch, and return them."""
-        new = set(self.missing(rows[0][0], [row[1] for row in rows]))
-        rows = [row for row in rows if row[1] in new]
-        if rows:
-            self.apply(rows)
-        return rows
+        return _apply_missing(self, rows)
 
 
 class ServerSink:
@@ -218,11 +214,7 @@ class ServerSink:
     def apply_new(self, rows: list[Row]) -> list[Row]:
         """See Sink.apply_new(). Not one atomic batch, because each key has its own condition."""
         if any(row[4] != TYPE_STRING for row in rows):
-            new = set(self.missing(rows[0][0], [row[1] for row in rows]))
-            rows = [row for row in rows if row[1] in new]
-            if rows:
-                self.apply(rows)
-            return rows
+            return _apply_missing(self, rows)
 
         def put(index: int) -> Sequence[bytes]:
             _, key, value, deadline_ms, _ = rows[index]
@@ -231,6 +223,15 @@ class ServerSink:
 
         replies = self._server.keyspace(rows[0][0])._send_each([row[1] for row in rows], put)
         return [row for row, reply in zip(rows, replies, strict=True) if reply is not None]
+
+
+def _apply_missing(sink: Sink, rows: list[Row]) -> list[Row]:
+    """Look the keys up, then write and return the rows of those that don't exist."""
+    new = set(sink.missing(rows[0][0], [row[1] for row in rows]))
+    rows = [row for row in rows if row[1] in new]
+    if rows:
+        sink.apply(rows)
+    return rows
 
 
 def sink_for(db: DB | RemoteDB) -> Sink:

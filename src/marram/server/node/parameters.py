@@ -205,25 +205,11 @@ class _Changeable:
 _IMMUTABLE: Final = "can't set immutable config"
 
 
-class _Fixed:
-    """A value that can't be changed. `why` is the error for any other valid value."""
-
-    def __init__(self, value: Any, form: _Format, why: str = _IMMUTABLE) -> None:
-        self._value = value
-        self._form = form
-        self._why = why
-
-    def get(self) -> bytes:
-        return self._form.show(self._value)
-
-    def prepare(self, text: bytes) -> Apply:
-        if self._form.parse(text) != self._value:
-            raise _Refused(self._why)
-        return lambda: None
-
-
 class _FixedLookup:
-    """Like _Fixed, for a value that changes by itself or is known only later."""
+    """A value that CONFIG SET can't change, but that changes by itself or is known only later.
+
+    `why` is the error for any other valid value.
+    """
 
     def __init__(self, value: Callable[[], Any], form: _Format, why: str = _IMMUTABLE) -> None:
         self._value = value
@@ -234,7 +220,16 @@ class _FixedLookup:
         return self._form.show(self._value())
 
     def prepare(self, text: bytes) -> Apply:
-        return _Fixed(self._value(), self._form, self._why).prepare(text)
+        if self._value() != self._form.parse(text):
+            raise _Refused(self._why)
+        return lambda: None
+
+
+class _Fixed(_FixedLookup):
+    """Like _FixedLookup, for a constant."""
+
+    def __init__(self, value: Any, form: _Format, why: str = _IMMUTABLE) -> None:
+        super().__init__(lambda: value, form, why)
 
 
 class _Compat:
