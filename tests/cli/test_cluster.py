@@ -17,6 +17,7 @@ from unittest.mock import Mock
 import pytest
 
 import marram
+from marram.cli.cluster import local_cluster
 from marram.cli.cluster.local_cluster import LocalCluster
 from marram.foundation.coding.batch import PUT, Batch, expire_delete
 from marram.foundation.coding.entry import entry_of
@@ -33,6 +34,7 @@ from tests.e2e.process import ServerProcess
 from tests.ports import free_port, free_ports
 from tests.repo.test_documents import ROOT
 from tests.server.serving import Client, serving
+from tests.simulated.disk import MemoryEnv
 
 
 @pytest.fixture
@@ -152,6 +154,27 @@ def test_a_further_process_gets_no_keys_whose_users_it_lacks(
                 assert len(client.ask(b"CLUSTER", b"SLOTS")) == 1
                 assert client.ask(b"ACL", b"SETUSER", b"app") == OK
     assert "marram cluster rebalance" in capfd.readouterr().err
+
+
+def test_the_time_of_a_move_does_not_count_as_waiting_for_the_processes(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    machine, cluster = MemoryEnv(), LocalCluster(tmp_path, 7379, groups=2, nodes=1)
+    monkeypatch.setattr(local_cluster, "posix_env", lambda: machine)
+    monkeypatch.setattr(local_cluster, "status_with_notes", Mock())
+    cluster._is_listening = cluster._is_whole = lambda _: True
+    cluster._spread = lambda _: machine.advance(3600_000)
+    assert cluster.await_ready() == ""
+
+
+def test_processes_that_were_restored_start_although_some_slots_are_not_served_yet(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """The error makes await_ready() try again."""
+    shard = {"id": "aa", "slots": [[0, 99]], "leader": "n", "members": [{"id": "n"}]}
+    monkeypatch.setattr("marram.cli.cluster.rebalance.is_led", lambda _: True)
+    with pytest.raises(marram.InvalidArgument, match="no shard serves"):
+        LocalCluster(tmp_path, 7379, groups=1, nodes=1)._spread({"groups": [shard]})
 
 
 def test_cluster_commands_refuse_a_server_that_is_not_in_a_cluster(

@@ -416,10 +416,16 @@ def test_locks_can_be_kept_in_a_weak_dictionary(tmp_path):
         assert weakref.WeakValueDictionary(x=lock)["x"] is lock
 
 
-@pytest.mark.parametrize("has_arrived", [False, True])
-def test_a_release_without_a_reply_does_not_leave_the_lock_held(tmp_path, monkeypatch, has_arrived):
+@pytest.mark.parametrize(("has_arrived", "silences"), [(False, 1), (False, 2), (True, 1)])
+def test_a_release_without_a_reply_does_not_leave_the_lock_held(
+    tmp_path, monkeypatch, has_arrived, silences
+):
+    tries = []
+
     def unanswered(db, *args):
-        monkeypatch.undo()
+        tries.append(args)
+        if len(tries) == silences:
+            monkeypatch.undo()
         if has_arrived:
             db.compare_and_set(*args)
         raise marram.OutcomeUnknown("the leader has vanished")

@@ -437,10 +437,13 @@ class AsyncLock:
             if not await done(self._db.compare_and_set(entry.key, entry.owner, None)):
                 raise LockLost(f"lock {self.name!r} was lost before its release")
         except OutcomeUnknown:
-            # Try once more, or a short failover would block the waiters for a whole TTL.
+            # Try again, or a short failover would block the waiters for a whole TTL. A leader that
+            # is cut off leaves two tries in doubt: one as it steps down, and one after that.
             with suppress(Error):
-                if await done(self._db.compare_and_set(entry.key, entry.owner, None)):
-                    return
+                for _ in range(2):
+                    with suppress(OutcomeUnknown):
+                        if await done(self._db.compare_and_set(entry.key, entry.owner, None)):
+                            return
             raise
         if entry.is_new_name and is_sweep_due():
             with suppress(Error):  # the lock is released, and a later sweep does the rest

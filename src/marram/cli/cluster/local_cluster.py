@@ -24,7 +24,7 @@ from typing import Any, Final
 from marram.api.client.tls import Tls
 from marram.api.client.url import Target
 from marram.cli.cluster.notes import status_with_notes
-from marram.cli.cluster.rebalance import check_definitions, moves_of, spread
+from marram.cli.cluster.rebalance import check_definitions, check_movable, moves_of, spread
 from marram.cli.cluster.status import Json
 from marram.errors import Error, InvalidArgument
 from marram.foundation.env import posix_env
@@ -158,13 +158,15 @@ class LocalCluster:
                         # run's servers on the same ports.
                         return self._ended()
                     self._spread(found)
-                    is_spread = True
+                    is_spread, until_ns = True, env.monotonic_ns() + int(_READY_S * 1e9)
             env.wait(_POLL_S)
         return f"the servers did not find each other in time: see their logs in {self._directory}"
 
     def _spread(self, found: Json) -> None:
+        """Give each shard its share of the slots. Raises Error if they cannot move yet."""
+        check_movable(found, moves := moves_of(found, {}))
         try:
-            check_definitions(self.first, found, moves_of(found, {}))
+            check_definitions(self.first, found, moves)
         except InvalidArgument as error:
             print(f"Warning: `marram cluster rebalance` is still due: {error}", file=sys.stderr)
         else:
