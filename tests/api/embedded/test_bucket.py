@@ -13,6 +13,7 @@ import pytest
 
 import marram
 from marram.storage.bucket.continuous import ContinuousBackup
+from marram.storage.tools.backup import extend
 from tests.server.test_bucket import until
 
 
@@ -57,6 +58,23 @@ def test_an_exit_handler_that_closes_the_store_uploads_its_writes(
     subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True)
     with marram.open(tmp_path / "restored", restore_from=tmp_path / "bucket") as db:
         assert dict(db) == {b"a": b"last"}
+
+
+@pytest.mark.parametrize("has_points", [False, True])
+def test_a_backup_is_uploaded_unless_that_would_erase_its_points_in_time(
+    tmp_path: Path, bucket: Path, has_points: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    with marram.open(tmp_path / "data") as db:
+        db[b"a"] = b"1"
+        db.backup(tmp_path / "copy")
+        if has_points:
+            db[b"a"] = b"2"
+            extend(db.store, str(tmp_path / "copy"))
+    with marram.open(tmp_path / "copy", backup_to=bucket) as db:
+        assert db.store.backup.upload_now() == ""
+    assert ("nothing is uploaded" in caplog.text) == has_points
+    with marram.open(tmp_path / "restored", restore_from=bucket) as db:
+        assert dict(db) == ({} if has_points else {b"a": b"1"})
 
 
 def test_a_first_copy_does_not_wait_for_the_next_interval(tmp_path: Path, bucket: Path) -> None:

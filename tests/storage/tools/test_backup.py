@@ -522,6 +522,21 @@ def test_a_backup_is_not_locked_while_its_next_writes_wait_for_replicas(written:
     assert restored == [{}]
 
 
+def test_an_extension_that_was_overtaken_does_not_damage_the_backup(written: Written) -> None:
+    backup(written.store, "/copy")
+    written.write(1)
+
+    def overtake(at: int) -> None:
+        del written.store.wait
+        written.write(1)
+        extend(written.store, "/copy")
+
+    written.store.wait = overtake
+    with pytest.raises(marram.LogGone, match="while the backup waited"):
+        extend(written.store, "/copy")
+    assert written.restored("/copy", None) == written.state
+
+
 def test_a_copy_notices_that_the_clock_was_set(written: Written) -> None:
     machine = written.machine
     machine.set_wall_ms(machine.wall_ms() + DAY_MS)

@@ -20,7 +20,8 @@ class Acks:
 
     replicas: 1 to 1000.
     on_disk: they must have it on disk; if False, it is enough that they have applied it.
-    timeout: how long to wait for them, in seconds; None for the server's default.
+    timeout: how long to wait for them, in seconds; None for the server's `ack_timeout_s`, which
+        is also the limit.
     timeout_s: its former name.
     """
 

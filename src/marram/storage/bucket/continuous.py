@@ -39,7 +39,13 @@ from marram.storage.bucket.objects import BucketUnavailable
 from marram.storage.bucket.plan import lack_text
 from marram.storage.bucket.segment import End
 from marram.storage.bucket.upkeep import Upkeep
-from marram.storage.bucket.uploader import NewCopy, OtherStore, Replaced, Uploader
+from marram.storage.bucket.uploader import (
+    NewCopy,
+    OtherStore,
+    Replaced,
+    Uploader,
+    has_points_in_time,
+)
 from marram.storage.store.store import Store
 
 if TYPE_CHECKING:
@@ -131,6 +137,13 @@ class ContinuousBackup:
         """
         if has_moved:
             self._has_tried.set()
+        if has_points_in_time(self._store):
+            _logger.warning(
+                "%s is a backup, so nothing is uploaded to %s until its first write: restore it, "
+                "and use the restored store",
+                self._store.directory,
+                self._url,
+            )
         self._task = self._env.start("marram-backup", self._run)
         # Upload the last writes even if the program exits without closing its store.
         atexit.register(self.close, _EXIT_WAIT_S)
@@ -144,8 +157,9 @@ class ContinuousBackup:
         self._urgent = sequence
 
     def has_uploaded(self, sequence: int) -> bool:
-        """Whether the archive can restore this position, as far as the last check saw."""
-        return self._uploader.is_restorable and self._uploader.confirmed >= sequence
+        """Whether the archive can restore this position by the last check, or is not to get it."""
+        is_there = self._uploader.is_restorable and self._uploader.confirmed >= sequence
+        return is_there or has_points_in_time(self._store)
 
     def upload_now(self) -> str:
         """Upload all that is committed, check the archive, and wait for a copy that it needs.
@@ -241,15 +255,14 @@ class ContinuousBackup:
         return self.replaced or next(filter(None, self._errors.values()), self._uploader.damage)
 
     def _is_leading(self) -> bool:
-        # A backup that is only read is not uploaded, because that needs a checkpoint.
-        is_live = self._store.closed is None and not self._store.checkpointer.is_resting()
+        is_live = self._store.closed is None and not has_points_in_time(self._store)
         return is_live and self._standing() is Standing.LEADS
 
     def _is_responsible(self) -> bool:
         """Whether the store may have writes that no other store will upload."""
         standing = self._standing()
         is_empty = standing is not Standing.LEADS and not self._store.committed
-        is_copy = standing is Standing.REPLICA or self._store.checkpointer.is_resting()
+        is_copy = standing is Standing.REPLICA or has_points_in_time(self._store)
         return not (is_copy or is_empty)
 
     # -- the thread that uploads the log -----------------------------------------------------------

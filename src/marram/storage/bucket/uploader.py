@@ -505,6 +505,11 @@ def _cut(frame: Frame, last: int, chain: int) -> Frame:
     return frame._replace(count=count, payload=payload, chain=crc32(payload, chain))
 
 
+def has_points_in_time(store: Store) -> bool:
+    """Whether the store is a backup whose earlier states an upload's checkpoint would erase."""
+    return store.checkpointer.is_resting() and store.history.oldest < store.last
+
+
 def upload_once(
     store: Store,
     archive: Archive,
@@ -519,7 +524,7 @@ def upload_once(
     store.check_open()
     if store.options.read_only:
         raise ReadOnly(f"{store.read_only}, and a backup to a URL needs a checkpoint")
-    if store.checkpointer.is_resting() and store.history.oldest < store.last:
+    if has_points_in_time(store):
         raise InvalidArgument(
             f"{store.directory} is a backup, whose earlier points in time an upload would erase: "
             "restore it, and upload the restored store"

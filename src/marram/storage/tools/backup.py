@@ -113,6 +113,8 @@ def extend(store: Store, target: str) -> Position:
     with _locked(store, target) as env:
         reach = reach_of(env, target)
         mark, header, end = _continuation(env, store, target, reach), reach.headers[-1], reach.last
+        if newest.sequence < end.sequence or store.history.mark(newest.sequence) != newest:
+            raise LogGone(f"the store or {target} has changed while the backup waited")
         file = env.open(layout.log_path(target, header.number), write=True)
         try:
             # Cut off the torn tail that a crash during an earlier extension has left.
