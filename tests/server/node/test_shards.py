@@ -698,7 +698,7 @@ class Story:
                 owned |= own
         shown: list[bytes] = []
         for name in self.leaders():
-            if is_held(self.net, name):  # so it shows no key
+            if is_held(self.net, name) or shard(self.net, name).is_idle:  # so it shows no key
                 continue
             client = self.client(name)
             keys = client("KEYS", "*")
