@@ -6,7 +6,7 @@ from cpython.memoryview cimport PyMemoryView_GET_BUFFER
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_INCREF
 from cpython.mem cimport PyMem_Calloc, PyMem_Free, PyMem_Realloc
-from libc.string cimport memcmp, memcpy, memmove
+from libc.string cimport memcmp, memcpy
 
 cdef extern from *:
     """
@@ -30,7 +30,6 @@ cdef extern from *:
     Py_ssize_t size_at "marram_size"(unsigned long long place) noexcept nogil
     unsigned long long place_of_copy "marram_copied"(const unsigned char* data) noexcept nogil
     unsigned long long swapped "marram_swapped"(unsigned long long number) nogil
-    PyObject** PySequence_Fast_ITEMS(list items)
 
 # `data` is bytes, or a memoryview with one byte per item.
 cdef inline const unsigned char* first_of(data) except NULL:
@@ -114,14 +113,6 @@ cdef inline unsigned long long head(
         found = found << 8 | (data[at] if at < size else 0)
     return found
 
-cdef inline void insert_into(list items, Py_ssize_t at, object item) except *:
-    cdef Py_ssize_t size = len(items)
-    cdef PyObject** where
-    items.append(item)
-    where = PySequence_Fast_ITEMS(items)
-    memmove(where + at + 1, where + at, (size - at) * sizeof(PyObject*))
-    where[at] = <PyObject*>item
-
 cdef inline unsigned long long* resized(unsigned long long* numbers, Py_ssize_t count) except NULL:
     cdef void* made = PyMem_Realloc(numbers, count * sizeof(unsigned long long))
     if made == NULL:
@@ -141,14 +132,6 @@ cdef inline unsigned long long* doubled(unsigned long long* numbers, Py_ssize_t 
 
 cdef inline void free_numbers(unsigned long long* numbers) noexcept:
     PyMem_Free(numbers)
-
-cdef inline void open_gap(unsigned long long* numbers, Py_ssize_t at, Py_ssize_t count) noexcept:
-    if count > at:
-        memmove(numbers + at + 1, numbers + at, (count - at) * sizeof(unsigned long long))
-
-cdef inline void close_gap(unsigned long long* numbers, Py_ssize_t at, Py_ssize_t count) noexcept:
-    if count > at:
-        memmove(numbers + at, numbers + at + 1, (count - at) * sizeof(unsigned long long))
 
 cdef inline list u32_list(const u32* numbers, Py_ssize_t start, Py_ssize_t stop):
     cdef Py_ssize_t at
