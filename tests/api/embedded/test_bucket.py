@@ -77,6 +77,20 @@ def test_a_backup_is_uploaded_unless_that_would_erase_its_points_in_time(
         assert dict(db) == ({} if has_points else {b"a": b"1"})
 
 
+def test_a_backup_that_got_writes_before_it_was_opened_is_uploaded(
+    tmp_path: Path, bucket: Path
+) -> None:
+    scheduled = tmp_path / "20270102T030405.006Z"
+    with marram.open(tmp_path / "data") as db:
+        db[b"a"] = b"1"
+        db.backup(scheduled)
+    with marram.open(scheduled) as db:
+        db[b"own"] = b"2"
+    marram.open(scheduled, backup_to=bucket).close()
+    with marram.open(tmp_path / "restored", restore_from=bucket) as db:
+        assert dict(db) == {b"a": b"1", b"own": b"2"}
+
+
 def test_a_first_copy_does_not_wait_for_the_next_interval(tmp_path: Path, bucket: Path) -> None:
     with marram.open(tmp_path / "data") as db:
         db[b"a"] = b"1"

@@ -52,6 +52,7 @@ from marram.storage.engines.choice import LSM
 from marram.storage.engines.contract import Progress
 from marram.storage.log.reader import end_of
 from marram.storage.log.tail import Frame
+from marram.storage.store.backup_end import read_record
 from marram.storage.store.history import Mark
 from marram.storage.store.store import Store
 from marram.storage.tools.series import LONG_LOG, PROBE, RENEW_MS
@@ -506,8 +507,12 @@ def _cut(frame: Frame, last: int, chain: int) -> Frame:
 
 
 def has_points_in_time(store: Store) -> bool:
-    """Whether the store is a backup whose earlier states an upload's checkpoint would erase."""
-    return store.checkpointer.is_resting() and store.history.oldest < store.last
+    """Whether the store is an unchanged backup, whose earlier states an upload would erase."""
+    if not store.checkpointer.is_resting() or store.history.oldest >= store.last:
+        return False
+    # A scheduled backup also rests if it got writes before it was opened.
+    record = read_record(store.env, store.directory)
+    return record is None or record.sequence >= store.last
 
 
 def upload_once(
