@@ -11,13 +11,14 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from importlib import import_module
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 from urllib.parse import quote
 
 import pytest
 
 import marram
+from marram.cli.transfer import all_rows
 from marram.foundation.protocol.frames import Op, Status
 from marram.foundation.protocol.replies import ErrorReply
 from tests.guarantees.cells import (
@@ -80,11 +81,15 @@ _FIGURES = TENDS | KEYLESS
 
 
 def values_of_backup(path: Any) -> list[bytes]:
-    """Of several shards each has made a backup, whose name begins with that of `path`."""
+    """Of several shards each has made a backup, whose name begins with that of `path`.
+
+    The manual says to merge those with `marram dump`, so they are read as that command reads them.
+    """
     found = []
     for each in path.parent.glob(f"{path.name}*"):
         with marram.open(each, read_only=True) as db:
-            found += db.get_many([FIRST, SECOND])
+            rows = chain.from_iterable(all_rows(db, 0, None))
+            found += [row[2] for row in rows if row[1] in (FIRST, SECOND)]
     return values_in(found)
 
 

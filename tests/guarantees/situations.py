@@ -14,6 +14,7 @@ import marram
 from marram.cli import app
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.protocol.replies import OK
+from marram.server.shard.slot_migration import OrphanSweeper
 from tests.api.client.faces import url_of
 from tests.e2e.cluster import until
 from tests.guarantees.cells import (
@@ -762,11 +763,13 @@ def a_slot_in_transit(trial: Trial) -> None:
 
 @situation(LINEARIZABLE, ALL_SHARDS)
 def a_slot_that_has_moved(trial: Trial) -> None:
+    """The source has yet to delete its old keys of that slot."""
     source, target = _two_shards(trial)
-    _begin_move(target)
-    until(lambda: _serves_slot(target), "the slot to arrive")
-    trial.change(target)
-    trial.call()
+    with patch.object(OrphanSweeper, "advance"):
+        _begin_move(target)
+        until(lambda: _serves_slot(target), "the slot to arrive")
+        trial.change(target)
+        trial.call()
     trial.end(source)
 
 
