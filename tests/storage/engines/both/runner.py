@@ -141,8 +141,11 @@ class Runner:
                     changes.append(delete(space, key))
                 else:
                     batch.delete_range(key, rest[0])
-                    changes.append(delete_range(space, key, rest[0]))
-        self._wrote(changes)
+                    if rest[0] is None or key < rest[0]:
+                        changes.append(delete_range(space, key, rest[0]))
+        # A batch that has only empty ranges changes nothing, and so needs no position.
+        if changes:
+            self._wrote(changes)
 
     def commit(self, specs: Sequence[Any]) -> None:
         changes, _ = self._resolved(self.journal.now, specs)

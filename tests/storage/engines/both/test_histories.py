@@ -71,6 +71,11 @@ def test_every_option_set_gives_the_same_answers(name: str) -> None:
             assert digest == digest_of(REFERENCE, seed), f"seed {seed}: not as {REFERENCE}"
 
 
+@pytest.mark.parametrize("name", [REFERENCE, "lsm-plain"])
+def test_a_history_may_delete_an_empty_range(name: str) -> None:
+    run([Step("delete_range", (1, b"\xfe", b"\xfe"))], OPTION_SETS[name])
+
+
 def test_every_option_is_varied_by_some_set() -> None:
     assert not never_varied(), "options in no set of option_sets.py"
 
