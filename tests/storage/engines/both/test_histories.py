@@ -17,7 +17,7 @@ from tests.storage.engines.both.model import Bounds, State
 from tests.storage.engines.both.option_sets import OPTION_SETS, never_varied
 from tests.storage.engines.both.runner import HistoryFailed, run
 from tests.storage.engines.both.shrinking import shrink
-from tests.storage.engines.both.steps import KEYS, Step, steps_of
+from tests.storage.engines.both.steps import KEYS, Step, Value, steps_of
 
 OPERATIONS = deep(10_000)
 SHRINK_S = 30.0
@@ -72,8 +72,13 @@ def test_every_option_set_gives_the_same_answers(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", [REFERENCE, "lsm-plain"])
-def test_a_history_may_delete_an_empty_range(name: str) -> None:
-    run([Step("delete_range", (1, b"\xfe", b"\xfe"))], OPTION_SETS[name])
+def test_deleting_an_empty_range_changes_no_answer(name: str) -> None:
+    def digest_after_deleting(*stops: bytes) -> int:
+        deletions = [Step("delete_range", (1, b"\xfe", stop)) for stop in stops]
+        return run([Step("put", (1, b"\xfe", Value(1, 10), None)), *deletions], OPTION_SETS[name])
+
+    assert digest_after_deleting(b"\xfe") == digest_after_deleting()
+    assert digest_after_deleting(b"\xff") != digest_after_deleting()
 
 
 def test_every_option_is_varied_by_some_set() -> None:
