@@ -50,6 +50,8 @@ class Deferred:
         self.done = True
         self.reply = reply
         self.reply_position = position
+        # Break the reference cycle, which would keep the reply: on_cancel refers to this object.
+        self.on_cancel = None
         then, self._then = self._then, []
         for callback in then:
             callback(reply)

@@ -117,6 +117,8 @@ class Paced(asyncio.Protocol):
         protocol, self._protocol = self._protocol, None
         if protocol is not None:
             protocol.connection_lost(exc)
+        # Free the buffers of TLS now, because the protocol may have to wait for the collector.
+        self._transport = Ended()
 
     # -- as a transport ----------------------------------------------------------------------------
 
@@ -225,6 +227,32 @@ class Paced(asyncio.Protocol):
             with suppress(OSError):
                 self._end()
         self._go_on()
+
+
+class Ended(asyncio.Transport):
+    """Takes the place of a transport that has ended. It calls on_closed() after a close."""
+
+    def __init__(
+        self, extra: dict[str, object] | None = None, on_closed: Callable[[], None] | None = None
+    ) -> None:
+        super().__init__(extra)
+        self._on_closed = on_closed
+
+    def _ignore(self, *arguments: object, **options: object) -> None:
+        pass
+
+    def _say_no(self) -> bool:
+        return False
+
+    write = writelines = pause_reading = resume_reading = _ignore
+    get_write_buffer_size = can_write_eof = is_reading = is_closing = _say_no
+
+    def close(self) -> None:
+        """See asyncio.Transport."""
+        if self._on_closed is not None:
+            asyncio.get_running_loop().call_soon(self._on_closed)
+
+    abort = close
 
 
 class _Adopted(Paced):

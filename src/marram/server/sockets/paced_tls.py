@@ -13,12 +13,11 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from marram.server.sockets.paced import Paced
+from marram.server.sockets.paced import Ended, Paced
 
 _RECORD_BYTES: Final = 16 << 10  # the most that a TLS record holds
 
@@ -37,13 +36,15 @@ class PacedTls(Paced):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Give the protocol the rest of its input, unless it has closed the connection itself."""
+        tls = self._tls
+        del self._tls
         if self._is_closing:
             super().connection_lost(exc)
             return
-        self._transport = _Ended(self._tls.context, partial(super().connection_lost, exc))
+        self._transport = Ended({"sslcontext": tls.context}, partial(super().connection_lost, exc))
         rest = bytearray()
         with suppress(ssl.SSLError):  # no complete record is left
-            while record := self._tls.read(_RECORD_BYTES):
+            while record := tls.read(_RECORD_BYTES):
                 rest += record
         if rest:
             self.data_received(bytes(rest))
@@ -66,25 +67,3 @@ class PacedTls(Paced):
     def is_closing(self) -> bool:
         """See asyncio.Transport."""
         return self._is_closing
-
-
-class _Ended(asyncio.Transport):
-    """Takes the place of a TLS transport that has ended. It calls on_closed() after a close."""
-
-    def __init__(self, context: ssl.SSLContext, on_closed: Callable[[], None]) -> None:
-        super().__init__({"sslcontext": context})
-        self._on_closed = on_closed
-
-    def _ignore(self, *arguments: object, **options: object) -> None:
-        pass
-
-    def _say_no(self) -> bool:
-        return False
-
-    write = writelines = pause_reading = resume_reading = _ignore
-    get_write_buffer_size = can_write_eof = is_reading = is_closing = _say_no
-
-    def close(self) -> None:
-        asyncio.get_running_loop().call_soon(self._on_closed)
-
-    abort = close

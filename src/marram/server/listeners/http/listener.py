@@ -160,7 +160,6 @@ class _Connection(HttpToolsProtocol):
         self._received = 0
         self._is_complete = True  # no request is arriving
         self._is_ending = False
-        self._response_transport = _ResponseTransport(self)
         self._unanswered: list[RequestResponseCycle] = []  # requests that are not answered yet
         self._headers_seen = 0
         self._header_bytes = 0
@@ -208,6 +207,8 @@ class _Connection(HttpToolsProtocol):
         super().connection_lost(exc)
         # uvicorn may leave its keep-alive timer running, which keeps this object alive.
         self._unset_keepalive_if_required()
+        # The requests refer back to this object. That cycle would keep the buffers of TLS.
+        self.cycle, self._unanswered = None, []  # type: ignore[assignment]
 
     def resume_writing(self) -> None:
         """The client has read some of a response, so it is not stuck; more will be written."""
@@ -265,7 +266,7 @@ class _Connection(HttpToolsProtocol):
             self.scope |= {"raw_path": path, "query_string": query}
         if self._is_surplus:
             self.cycle.keep_alive = False
-        self.cycle.transport = self._response_transport
+        self.cycle.transport = _ResponseTransport(self)
         self._unanswered = [each for each in self._unanswered if not each.response_complete]
         self._unanswered.append(self.cycle)
 

@@ -16,6 +16,7 @@ Threading: the event loop's thread.
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
@@ -94,9 +95,13 @@ class _Events(StreamingResponse):
         self._stream = stream
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Send the response (ASGI)."""
-        async with aclosing(self._stream):
-            await super().__call__(scope, receive, send)
+        """Send the response (ASGI), until it ends or the client leaves."""
+        # starlette's own task group would leave a cycle that keeps the connection's buffers.
+        async with aclosing(self._stream), asyncio.TaskGroup() as tasks:
+            sending = tasks.create_task(self.stream_response(send))
+            # uvicorn also reports a disconnect when the response is complete.
+            await self.listen_for_disconnect(receive)
+            sending.cancel()
 
 
 async def _all(first: bytes, stream: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
