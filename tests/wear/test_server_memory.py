@@ -69,16 +69,23 @@ def leave_a_watch_by_http(running, _):
         get(client, b"/v1/watch").close()
 
 
+def leave_a_pipeline_by_http(running, _):
+    with connect(running, "http") as client:
+        client.send(b"GET /v1/watch HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n" * 2)
+        client.read(1)
+
+
 def follow(running, peer):
     with Running(peer(replica_of=running.server.addresses["frame"])) as replica:
         until(lambda: replica.call(lambda server: server.why_not_ready()) is None, "the link")
 
 
+BY_RESP = ask, quit_, leave_while_blocked, leave_subscribed
+BY_HTTP = get_by_http, leave_a_watch_by_http, leave_a_pipeline_by_http
+
+
 @pytest.mark.parametrize("loop", ["asyncio", "auto"])
-@pytest.mark.parametrize(
-    "visit",
-    [ask, quit_, leave_while_blocked, leave_subscribed, get_by_http, leave_a_watch_by_http, follow],
-)
+@pytest.mark.parametrize("visit", [*BY_RESP, *BY_HTTP, follow])
 def test_a_closed_connection_keeps_no_tls_buffers(tmp_path, tls_states, loop, visit):
     office = Office(tmp_path)
     options = {f"tls_{name}": path for name, path in office.issue("server").items()}

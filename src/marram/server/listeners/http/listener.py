@@ -209,6 +209,7 @@ class _Connection(HttpToolsProtocol):
         self._unset_keepalive_if_required()
         # The requests refer back to this object. That cycle would keep the buffers of TLS.
         self.cycle, self._unanswered = None, []  # type: ignore[assignment]
+        self.pipeline.clear()
 
     def resume_writing(self) -> None:
         """The client has read some of a response, so it is not stuck; more will be written."""
