@@ -3,8 +3,10 @@
 A lightly used server collects its older cycles once in hours, so these tests run without that.
 """
 
+import platform
 import re
 import ssl
+import subprocess
 import sys
 import weakref
 from pathlib import Path
@@ -124,3 +126,27 @@ def test_a_replica_keeps_no_memory_from_its_logins_at_other_servers(tmp_path):
                 client.ask(b"REPLICAOF", b"127.0.0.1", b"%d" % primary.ports["frame"])
                 until(lambda: "link_status:up" in str(client.ask(b"INFO")), "the link")
         assert anonymous_bytes() < before + 8 * MB
+
+
+JOBS = """
+import resource, threading
+from marram.foundation.env.heap import tune_heap
+
+def job():
+    with turn:
+        b"x" * 10_000_000
+    all_have_run.wait()
+
+tune_heap()
+turn, all_have_run = threading.Lock(), threading.Barrier(5)
+before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+for _ in range(4):
+    threading.Thread(target=job).start()
+all_have_run.wait()
+print((resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before) * resource.getpagesize())
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has such arenas")
+def test_a_thread_reuses_the_memory_that_another_has_freed():
+    assert int(subprocess.check_output([sys.executable, "-c", JOBS])) < 15 * MB

@@ -25,7 +25,7 @@ from marram.errors import Error, InvalidArgument
 from marram.foundation.env import posix_env
 from marram.foundation.env.control_group import ControlGroups
 from marram.foundation.env.current import system
-from marram.foundation.env.heap import map_blocks_from
+from marram.foundation.env.heap import tune_heap
 from marram.foundation.env.installation import pip_command
 from marram.foundation.env.layout import TABLES
 from marram.foundation.native.freeing import BACKLOG
@@ -34,7 +34,6 @@ from marram.server import banner, logs, systemd
 from marram.server.app import Server, StartFailed
 from marram.server.config import ServerConfig
 from marram.server.logs import event
-from marram.server.node.access.passwords import SCRYPT_BYTES
 from marram.server.node.settings import UNAUTHENTICATED_MAX
 from marram.server.reload import Reloader, warn_of_padded_passwords
 from marram.storage.engines.choice import LSM
@@ -69,8 +68,7 @@ def serve(config: ServerConfig, live: Life | None = None) -> int:
             config.check_exposure()
             warn_of_padded_passwords(config)
             config = _raise_file_limit(config)
-            # Otherwise each thread that has logged in at a peer would keep scrypt's buffer.
-            map_blocks_from(SCRYPT_BYTES)
+            tune_heap()
             # uvloop opens an io_uring of its own, and has no switch for that.
             loop = "asyncio" if config.loop == "auto" and not config.io_uring else config.loop
             with asyncio.Runner(loop_factory=_loop_factory(loop)) as runner:

@@ -10,6 +10,11 @@ from typing import Final
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
+
+# A block of this size gets a mapping of its own, which free() returns. scrypt's buffer is such a
+# block (server/node/access/passwords.py).
+_MAPPED_BYTES: Final = 16 << 20
 
 _malloc_trim = _mallopt = None
 with suppress(ImportError, AttributeError, OSError, TypeError):  # Windows has no CDLL(None)
@@ -21,19 +26,22 @@ with suppress(ImportError, AttributeError, OSError, TypeError):  # Windows has n
 def trim_heap() -> None:
     """Return the free pages of all of malloc()'s arenas to the kernel.
 
-    Each thread allocates from an arena of its own, and cannot use what is free in another.
+    By default each thread allocates from an arena of its own, and cannot use what is free in
+    another.
     """
     if _malloc_trim is not None:
         _malloc_trim(ctypes.c_size_t(0))
 
 
-def map_blocks_from(size_bytes: int) -> None:
-    """Have free() return blocks of at least this size to the kernel. Only for our own process.
+def tune_heap() -> None:
+    """Keep malloc() from holding on to much free memory. Call it before any thread starts.
 
-    By default, glibc raises this threshold above each block that is freed. The next such block
-    then stays at the end of its thread's arena, where trim_heap() does not reach it.
+    It changes the whole process, so only a server's own process may call it.
     """
     if _mallopt is not None:
-        _mallopt(_M_MMAP_THRESHOLD, size_bytes)
+        # Each further arena would keep as much as its largest job has taken. That memory lies at
+        # the arena's end, which trim_heap() does not reach.
+        _mallopt(_M_ARENA_MAX, 1)
+        _mallopt(_M_MMAP_THRESHOLD, _MAPPED_BYTES)
         # Setting one threshold ends glibc's adjustment of both, so this applies its ratio.
-        _mallopt(_M_TRIM_THRESHOLD, 2 * size_bytes)
+        _mallopt(_M_TRIM_THRESHOLD, 2 * _MAPPED_BYTES)

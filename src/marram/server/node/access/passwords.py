@@ -26,9 +26,6 @@ _SALT_BYTES: Final = 16
 _SECRET_BYTES: Final = 32
 _COSTS: Final = b"scrypt$%d$%d$%d" % (_LOG2_N, _BLOCK, _PARALLEL)
 
-SCRYPT_BYTES: Final = 128 * _BLOCK << _LOG2_N
-"""The least size of the buffer that deriving a secret allocates."""
-
 RANDOM_BYTES: Final = _SALT_BYTES
 """The number of random bytes that Password() needs."""
 
