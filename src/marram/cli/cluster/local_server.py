@@ -13,6 +13,7 @@ import signal
 
 from marram.cli.main import main
 from marram.foundation.env import posix_env
+from marram.foundation.env.heap import tune_heap
 from marram.foundation.env.processes import Descriptor, read_all
 
 
@@ -22,5 +23,7 @@ def _stop_at_end_of_input() -> None:
 
 
 if __name__ == "__main__":
+    # The server would tune the heap too late, because this thread starts before it.
+    tune_heap()
     posix_env().start("marram-parent", _stop_at_end_of_input)
     main()
