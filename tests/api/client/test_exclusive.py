@@ -6,10 +6,12 @@ import asyncio
 import gc
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import pytest
 
 import marram
+from marram.api.client import router, shards
 from marram.api.client.calls import Call
 from marram.server.node import clients
 from tests.api.client.faces import FACES, opened, url_of
@@ -209,3 +211,34 @@ def test_the_writes_of_redis_clients_are_kept_out_too(server, monkeypatch):
         with pytest.raises(marram.Locked):
             db.increment(b"r", ttl=1)  # MULTI
         assert say(db, "GET r", "PUBLISH c m", "EVAL_RO return(1) 0") == [None, 0, 1]
+
+
+@pytest.fixture(params=["RemoteDB", "AsyncRemoteDB"])
+def at_a_node(request, tmp_path):
+    with opened(request.param, tmp_path, cluster="new", frame_port=0) as db:
+        db.put(b"k", b"0")
+        yield db
+
+
+def test_a_lock_that_was_taken_during_an_election_is_released_before_the_next_try(
+    at_a_node, monkeypatch
+):
+    """Such a snapshot has no slots. The error of an earlier try may still refer to it."""
+    referred_to = []
+
+    def are_enough_at_the_second_try(answers, *_, **__):
+        referred_to.extend(answers)
+        return len(referred_to) > 1
+
+    monkeypatch.setattr(router, "_are_enough", are_enough_at_the_second_try)
+    with at_a_node.transaction(exclusive=True) as t:
+        t.put(b"k", b"1")
+    assert at_a_node.get(b"k") == b"1"
+
+
+def test_a_lock_is_released_if_the_rest_of_its_reply_is_an_error(at_a_node, monkeypatch):
+    monkeypatch.setattr(shards, "slots_in", Mock(side_effect=marram.ProtocolError("no slots")))
+    with pytest.raises(marram.ProtocolError):
+        at_a_node.transaction(exclusive=True).__enter__()
+    at_a_node.put(b"k", b"1")
+    assert at_a_node.get(b"k") == b"1"

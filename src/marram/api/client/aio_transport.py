@@ -266,6 +266,8 @@ class SharedConnection:
                 raise
             except BaseException:
                 stream.snapshots -= 1
+                if lock:  # it may be held, if the error is that of another command in the call
+                    stream.close()
                 raise
 
     async def dedicated(self) -> DedicatedStream:

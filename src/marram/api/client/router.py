@@ -32,6 +32,7 @@ from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import PAUSE_S, Timeouts, outcomes, pause
 from marram.api.client.shards import (
     Answer,
+    Part,
     Shards,
     are_disjoint,
     cover_all_slots,
@@ -47,7 +48,7 @@ from marram.foundation.env.resource import Resource
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
 T = TypeVar("T")
-A = TypeVar("A", bound=Answer)
+A = TypeVar("A", bound="SnapshotConnection | Part[Any]")
 
 
 class SnapshotConnection(Protocol):
@@ -424,6 +425,11 @@ class Router(Resource):
             else:
                 if _are_enough(found, slot, is_partial=len(routes) < len(wanted)):
                     return
+                # A snapshot may have the write lock. Dropping it would not release that, because
+                # the traceback of an earlier error can still refer to it.
+                for answer in found:
+                    if not isinstance(answer, Part):
+                        await answer.close()
                 timeouts.lost(uncovered := uncovered_slots_error())
                 for at, route in enumerate(routes):
                     if not found[at].slots:  # the URL may have named a node of another shard
