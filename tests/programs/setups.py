@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import signal
 from abc import ABC, abstractmethod
+from contextlib import suppress
 
 from redis import Redis
 
@@ -139,6 +140,12 @@ class Control(Setup):
         within(60, lambda: all(each in node.info() for each in idle), "the end of the rewrite")
 
     def _ask_for_handover(self, leader):
-        # Sentinel refuses while it has no recent INFO of a replica.
-        words = "SENTINEL", "FAILOVER", "mymaster"
-        within(60, lambda: leader.ask(*words, port=SENTINEL_PORT) == b"OK", "a failover")
+        # Sentinel refuses while it has no recent INFO of a replica. It can also give up a failover
+        # that it has accepted, and an operator would then ask again.
+        def has_failed_over():
+            if leader.ask("SENTINEL", "FAILOVER", "mymaster", port=SENTINEL_PORT) == b"OK":
+                with suppress(AssertionError):
+                    within(30, lambda: self.leader() is not leader)
+            return self.leader() is not leader
+
+        within(120, has_failed_over, "a failover")

@@ -17,6 +17,12 @@ from tests.programs.setups import CONTROL, MODES, start_setup
 
 # Celery 5.7 ends with this if a worker holds a job and cannot reconnect at once, also on Redis.
 CELERYS_FAULT = "Unrecoverable error: AttributeError(\"'NoneType' object has no attribute 'hostname"
+# go-redis 5.2 removes a connection twice if a stopping Sentinel resets it before its SUBSCRIBE.
+GO_REDIS_FAULT = "pool.(*StickyConnPool).removeUpstream"
+
+
+def is_its_own_fault(last_words):
+    return CELERYS_FAULT in last_words or GO_REDIS_FAULT in last_words
 
 
 def may_end(running, mode):
@@ -30,7 +36,7 @@ def assert_all_carried_on(figures, mode):
     assert not {each.name: row.lost for each, row in figures.items() if row.lost}
     for running, row in figures.items():
         if not may_end(running, mode):
-            reasons = [words[-3000:] for words in running.last_words if CELERYS_FAULT not in words]
+            reasons = [words[-3000:] for words in running.last_words if not is_its_own_fault(words)]
             assert not reasons, f"{running.name} has ended"
             assert not row.hung, f"{running.name} has hung: see {running.folder}"
 
