@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import Mock
@@ -11,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 import marram
-from marram.api.client import router, shards
+from marram.api.client import router, shards, tcp
 from marram.api.client.calls import Call
 from marram.server.node import clients
 from tests.api.client.faces import FACES, opened, url_of
@@ -242,3 +243,26 @@ def test_a_lock_is_released_if_the_rest_of_its_reply_is_an_error(at_a_node, monk
         at_a_node.transaction(exclusive=True).__enter__()
     at_a_node.put(b"k", b"1")
     assert at_a_node.get(b"k") == b"1"
+
+
+@pytest.mark.parametrize("refusals", [1, 2])
+def test_a_dropped_transaction_releases_its_lock_after_a_search_for_the_leader(
+    server, monkeypatch, refusals
+):
+    """The errors of that search must leave no cycle that refers to the transaction's frames."""
+
+    def refuse_at_first(*_):
+        if next(tries) < refusals:
+            raise ConnectionRefusedError
+
+    host, port = server.address()
+    with marram.connect(f"{url_of(server)},{host}:{port}") as db, db.snapshot():
+        tries = itertools.count()
+        monkeypatch.setattr(tcp, "start_probes", refuse_at_first)
+        gc.disable()
+        try:
+            db.transaction(exclusive=True)
+            db.put(b"k", b"1")
+        finally:
+            gc.enable()
+    assert next(tries) > refusals

@@ -80,15 +80,19 @@ def connected(
     """Open a blocking connection. dial_s: a shorter wait for the host. Raises OSError."""
     addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     dialing = Dialing(host, addresses, dial_s or timeout_s)
-    for address, share_s in dialing:
-        with dialing.attempt(address) as on_failure:
-            sock = on_failure.enter_context(new_socket(address))
-            sock.settimeout(share_s)
-            sock.connect(address[4])
-            sock.settimeout(timeout_s)
-            start_probes(sock, timeout_s)
-            return sock
-    raise dialing.error
+    try:
+        for address, share_s in dialing:
+            with dialing.attempt(address) as on_failure:
+                sock = on_failure.enter_context(new_socket(address))
+                sock.settimeout(share_s)
+                sock.connect(address[4])
+                sock.settimeout(timeout_s)
+                start_probes(sock, timeout_s)
+                return sock
+        raise dialing.error
+    finally:
+        # Break the cycle through the traceback, which would keep all the callers' objects.
+        del dialing.error
 
 
 def vanished_after_s(timeout_s: float | None) -> float:

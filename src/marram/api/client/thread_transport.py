@@ -284,7 +284,7 @@ class PoolSnapshot(LeasedConnection):
         call = with_slots(opening, is_clustered=self.topology is not None)
         try:
             self.opened, self.slots = await self.run(call)
-        except Error:
+        except BaseException:
             # Disconnect now, because the error's traceback keeps this object alive.
             self._disconnect()
             raise
