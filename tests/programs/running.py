@@ -64,7 +64,7 @@ class Running:
             **program.variables(),
         }
         self.failures = []
-        self.last_words = []  # the end of the log of each process that has ended by itself
+        self.logs_of_ended = []  # the log of each process that has ended by itself
         self.hung = 0
         self._accepted = {"stored": {}, "worked": {}}  # the time, by number
         self._done = []  # number, time
@@ -131,7 +131,7 @@ class Running:
             jobs=len(jobs),
             jobs_not_run=len(jobs - done.keys()),
             jobs_doubled=sum(count > 1 for count in done.values()),
-            ended=len(self.last_words),
+            ended=len(self.logs_of_ended),
             hung=self.hung,
             failed_calls=len(self.failures),
             longest_pause_s=round(max(pauses), 1),
@@ -199,8 +199,8 @@ class Running:
         yield process
         process.wait()
         if process not in self._killed:
-            self.last_words.append(self._log_of(role).read_text(errors="replace")[-20_000:])
-            self._log_of(role).rename(self.folder / f"{role}-{len(self.last_words)}.txt")
+            self.logs_of_ended.append(self._log_of(role).read_text(errors="replace"))
+            self._log_of(role).rename(self.folder / f"{role}-{len(self.logs_of_ended)}.txt")
             self._is_over.wait(0.5)
 
     def _kill(self):

@@ -21,8 +21,8 @@ CELERYS_FAULT = "Unrecoverable error: AttributeError(\"'NoneType' object has no 
 GO_REDIS_FAULT = "pool.(*StickyConnPool).removeUpstream"
 
 
-def is_its_own_fault(last_words):
-    return CELERYS_FAULT in last_words or GO_REDIS_FAULT in last_words
+def is_its_own_fault(log):
+    return CELERYS_FAULT in log or GO_REDIS_FAULT in log
 
 
 def may_end(running, mode):
@@ -36,7 +36,7 @@ def assert_all_carried_on(figures, mode):
     assert not {each.name: row.lost for each, row in figures.items() if row.lost}
     for running, row in figures.items():
         if not may_end(running, mode):
-            reasons = [words[-3000:] for words in running.last_words if not is_its_own_fault(words)]
+            reasons = [log[-3000:] for log in running.logs_of_ended if not is_its_own_fault(log)]
             assert not reasons, f"{running.name} has ended"
             assert not row.hung, f"{running.name} has hung: see {running.folder}"
 
