@@ -266,7 +266,8 @@ class SharedConnection:
                 raise
             except BaseException:
                 stream.snapshots -= 1
-                if lock:  # it may be held, if the error is that of another command in the call
+                # The lock may be held, if the error is that of another command in the call.
+                if lock:
                     stream.close()
                 raise
 
