@@ -10,6 +10,7 @@ import gc
 import os
 import re
 import signal
+import ssl
 import sys
 from collections.abc import Generator, Iterator
 from contextlib import suppress
@@ -56,6 +57,24 @@ def _keep_wake_ups(kind: type[asyncio.AbstractEventLoop]) -> None:
     kind._make_self_pipe = make_blocking
 
 
+def _close_unwrapped_sockets() -> None:
+    """Make wrap_socket() close its new socket if the peer has reset the connection meanwhile.
+
+    Python does that since 3.11.8 and 3.12.2 (gh-113280). Before, the caller cannot reach that
+    socket, so its ResourceWarning would fail a test that kills a server at that instant.
+    """
+    create = ssl.SSLSocket._create
+
+    def create_or_close(**arguments):
+        try:
+            return create(**arguments)
+        except ConnectionResetError as error:
+            error.__traceback__.tb_next.tb_frame.f_locals["self"].close()
+            raise
+
+    ssl.SSLSocket._create = create_or_close
+
+
 @pytest.hookimpl(tryfirst=True)  # before hypothesis reads its option
 def pytest_configure(config: pytest.Config) -> None:
     if config.option.hypothesis_seed is None:
@@ -65,6 +84,8 @@ def pytest_configure(config: pytest.Config) -> None:
     if sys.platform == "win32":
         _keep_wake_ups(asyncio.ProactorEventLoop)
         _keep_wake_ups(asyncio.SelectorEventLoop)
+    if sys.version_info < (3, 12, 2):
+        _close_unwrapped_sockets()
     # No test may reach a real cloud: without keys of its own, an s3:// URL is refused at once.
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         del os.environ[name]
