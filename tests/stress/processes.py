@@ -64,7 +64,8 @@ class Program(Machine):
 
     def __init__(self, folder: Path, shim: Path | None = None, data: Path | None = None) -> None:
         super().__init__(folder, shim, data)
-        self.command = [sys.executable, "-m", "tests.stress.program"]
+        # A forked child would hang on the buffer of stderr, if a thread was logging at the fork.
+        self.command = [sys.executable, "-u", "-m", "tests.stress.program"]
 
     def connect(self) -> Connection | None:
         with suppress(OSError):
