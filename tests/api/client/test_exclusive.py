@@ -245,9 +245,10 @@ def test_a_lock_is_released_if_the_rest_of_its_reply_is_an_error(at_a_node, monk
     assert at_a_node.get(b"k") == b"1"
 
 
+@pytest.mark.parametrize("refused", ["the opening", "a later call"])
 @pytest.mark.parametrize("refusals", [1, 2])
 def test_a_dropped_transaction_releases_its_lock_after_a_search_for_the_leader(
-    server, monkeypatch, refusals
+    server, monkeypatch, refusals, refused
 ):
     """The errors of that search must leave no cycle that refers to the transaction's frames."""
 
@@ -255,13 +256,20 @@ def test_a_dropped_transaction_releases_its_lock_after_a_search_for_the_leader(
         if next(tries) < refusals:
             raise ConnectionRefusedError
 
+    def drop_transaction():
+        if refused == "the opening":
+            monkeypatch.setattr(tcp, "start_probes", refuse_at_first)
+        transaction = db.transaction(exclusive=True)
+        if refused == "a later call":
+            monkeypatch.setattr(tcp, "start_probes", refuse_at_first)
+            assert db.get(b"absent") is transaction.get(b"absent") is None
+
     host, port = server.address()
     with marram.connect(f"{url_of(server)},{host}:{port}") as db, db.snapshot():
         tries = itertools.count()
-        monkeypatch.setattr(tcp, "start_probes", refuse_at_first)
         gc.disable()
         try:
-            db.transaction(exclusive=True)
+            drop_transaction()
             db.put(b"k", b"1")
         finally:
             gc.enable()

@@ -243,16 +243,20 @@ class Router(Resource):
         search = Search(home.route, self.timeout_s, self.shards, call.key)
         address = search.route.target.address
         self.ask_about(search.route, last)
-        while (pause_s := search.pause_s(last, address)) is not None:
-            await pause(pause_s)
-            address = search.route.target.address
-            try:
-                if search.discover_at is not None:
-                    await home.discover(search.discover_at)
-                return await self._run(call, home)
-            except LOST_OR_READ_ONLY as error:
-                last = error
-        raise last
+        try:
+            while (pause_s := search.pause_s(last, address)) is not None:
+                await pause(pause_s)
+                address = search.route.target.address
+                try:
+                    if search.discover_at is not None:
+                        await home.discover(search.discover_at)
+                    return await self._run(call, home)
+                except LOST_OR_READ_ONLY as error:
+                    last = error
+            raise last
+        finally:
+            # Break the cycle through the traceback, which would keep all the callers' objects.
+            del last
 
     def ask_about(self, route: Route, error: Error) -> None:
         """If a shard is unreachable, let a thread find out whether others have its slots now."""
