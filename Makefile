@@ -231,9 +231,9 @@ test-wear: install
 test-guarantees: install
 	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) $(SPREAD) -rfEs $(or $(ARGS),tests/guarantees)
 
-# An hour of light use in real time. It needs what test-network needs.
+# An hour of light use in real time. It needs what test-network needs. TEST_SEEDS: such as 3,7.
 test-soak: install
-	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) -n 2 -rPfEs $(or $(ARGS),tests/soak)
+	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) -n auto -rPfEs tests/soak $(ARGS)
 
 # Backups against SeaweedFS: docs/backups.md done literally, and KILLS=200 kills. It takes 20 minutes.
 test-bucket: install $(VENV)/seaweedfs/bin/weed

@@ -20,10 +20,11 @@ from random import Random
 import pytest
 
 import marram
-from tests.depth import SEED, deep
+from tests.depth import deep
 from tests.e2e.process import command
 from tests.network.hosts import within
 from tests.network.servers import PASSWORD, Server, Shard, exchange, url
+from tests.soak.conftest import SEEDS
 from tests.wear.measures import MB, disk_bytes
 
 ROUND_S = 30
@@ -56,8 +57,8 @@ ABANDONED = [
 class Clients:
     """Steady work through a handle, RESP and HTTP. Calls may fail during an event."""
 
-    def __init__(self, db, servers):
-        self.db, self.servers, self.random = db, servers, Random(SEED)
+    def __init__(self, db, servers, seed):
+        self.db, self.servers, self.random = db, servers, Random(seed)
         self.must_stop, self.has_stopped = threading.Event(), threading.Event()
         self.acknowledged, self.watched = [], []
 
@@ -188,10 +189,11 @@ def check_level(samples):
 
 @pytest.mark.timeout(ROUNDS * ROUND_S + 600)
 @pytest.mark.parametrize("kind", [Nodes, Replicas])
-def test_nothing_is_lost_and_nothing_keeps_growing(net, kind):
-    system, random, samples, checked = kind(net), Random(SEED), [], 0
+@pytest.mark.parametrize("seed", SEEDS)
+def test_nothing_is_lost_and_nothing_keeps_growing(net, seed, kind):
+    system, random, samples, checked = kind(net), Random(seed), [], 0
     with marram.connect(system.url, timeout=30) as db, ThreadPoolExecutor() as threads:
-        clients, began = Clients(db, system.servers), time.monotonic()
+        clients, began = Clients(db, system.servers, seed), time.monotonic()
         running = threads.submit(clients.watch, db.position), threads.submit(clients.work)
         try:
             for number in range(1, ROUNDS + 1):

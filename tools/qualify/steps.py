@@ -159,9 +159,11 @@ STAGES: Final[tuple[tuple[Step, ...], ...]] = (
         Step(
             "soak",
             "An hour of `lsm` nodes with TLS, and of replicas, in which nothing may keep growing",
-            "make test-soak TEST_SEED=$SEED",
+            "make test-soak TEST_SEEDS=$SEEDS",
             needs=_HOSTS,
             counts={"events": r"^(\d+) events, ", "checked writes": r", (\d+) writes$"},
+            seeds=1,
+            failed_seed=r"^(?:FAILED|ERROR) \S+\[(\d+)-",
         ),
         _simulation("histories", "Real nodes in a simulation, under every fault", 1000),
         _simulation("operations", "The same, with an operator who follows the runbooks", 200),
