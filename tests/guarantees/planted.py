@@ -33,6 +33,12 @@ BUGS = {
         "return not self.settings.users_file",
         "return False",
     ),
+    "deleting an absent user is no write": _bug(
+        "repeated_after_a_restart",
+        "server/node/features/users.py",
+        "self._append(self._node.session, [])",
+        "self._node.depend_on(self._node.store.last)",
+    ),
     "a pipeline hides a missed level": _bug(
         "miss_their_ack_level", _CONNECTION, "entry.earliest <= last", "entry.position <= last"
     ),

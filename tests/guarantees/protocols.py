@@ -280,6 +280,12 @@ RESP = [
         lambda it: it.write(*_in_multi(("SET", it.key, NEW), ("SET", it.other, NEW))),
         PAIR,
     ),
+    _resp(
+        "MULTI, ACL DELUSER",
+        _WRITE | KEYLESS | FREES,
+        lambda it: it.write(*_in_multi(("ACL", "DELUSER", it.name))),
+        NO_USER,
+    ),
     _resp("MULTI, WATCH", _WRITE | CHECKS, _write_if_unchanged, KEY),
     _resp("MULTI, reads", _READ, lambda it: it.read(*_in_multi(("GET", FIRST), ("GET", SECOND)))),
     _resp(

@@ -481,6 +481,23 @@ def a_primary_that_stops_while_its_replica_is_silent(trial: Trial) -> None:
     trial.end(replica)
 
 
+@situation(NO_CLUSTER, AT_LEVEL, Excuse("it has nothing to repeat", but=WRITES))
+def writes_that_are_repeated_after_a_restart(trial: Trial) -> None:
+    """The primary has them in its log, and no longer knows that they have missed their level."""
+    primary, replica = _pair(trial, min_acks=1, shutdown_timeout_s=0.2)
+    trial.connect(primary)
+    with trial.cut_off(replica):
+        trial.call(wait=False)
+        primary = trial.restart(primary, min_acks=1, ack_timeout_s=0.1)
+        trial.join()
+        trial.reconnect(primary)
+        # The deletions come first, while there is no newer write that they could wait for.
+        trial.repeat(FREES)
+        trial.repeat()
+        _promote(replica)
+    trial.end(replica)
+
+
 @situation(NO_CLUSTER, NO_NOTIFICATIONS, refused(WRITES), served(READS))
 def a_replica(trial: Trial) -> None:
     primary, replica = _pair(trial)

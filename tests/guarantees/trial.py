@@ -260,6 +260,12 @@ class Trial:
             caller.connect()
             self._calls.append(_begun(cell.interface.call, caller))
 
+    def reconnect(self, running: Running) -> None:
+        """Connect all clients to the server that has replaced theirs, for repeat()."""
+        self.server = running
+        for caller in self._callers:
+            caller.connect()
+
     def change(self, running: Running, acks: marram.Acks | int = 0) -> str:
         """Make the change, and return its position."""
         with self.witness(running) as witness, witness.db.batch(acks=acks) as batch:
@@ -302,9 +308,11 @@ class Trial:
                 is_awaited = wait and not traits & (FOLLOWS | LATE)
                 thread.join(2 * DEADLINE_S if is_awaited else _HEAD_START_S)
 
-    def repeat(self) -> None:
+    def repeat(self, of: Trait = ALL) -> None:
         """Make each write again whose outcome is unknown, if it is one that may be repeated."""
         for cell, call in zip(self.cells, self._calls, strict=True):
+            if not cell.interface.traits & of:
+                continue
             is_whole = not inspect.isgeneratorfunction(cell.interface.call)
             if cell.outcome is Outcome.UNKNOWN and is_whole and cell.interface.subject != ELEMENT:
                 _record(cell, call)

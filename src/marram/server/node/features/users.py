@@ -251,8 +251,9 @@ class Users:
         if gone:
             self._store(gone)
         elif not self._path:
-            # This may be a retry of a removal that is not committed yet, so wait for the commit.
-            self._node.depend_on(self._node.store.last)
+            # The users may be absent only here: an earlier removal is not committed, or this node
+            # is behind. An empty batch is refused or awaited like any other write.
+            self._append(self._node.session, [])
         return len(gone)
 
     def look(self) -> None:
