@@ -101,3 +101,25 @@ def test_a_stop_waits_for_an_https_response_but_for_no_idle_connection(running: 
         until(lambda: len(listener.server_state.connections) == 1)
         assert len(response.read()) > 12 << 20
         running.stop()
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        b"",
+        b"GET /liv",
+        b"PUT /none HTTP/1.1\r\nContent-Length: 9\r\n\r\n",
+        b"PUT /none HTTP/1.1\r\nConnection: close\r\nContent-Length: 9\r\n\r\n",
+    ],
+)
+def test_an_https_client_that_stays_after_its_timeout_does_no_harm(
+    running: Running, sent: bytes
+) -> None:
+    (listener,) = running.server._request_listeners
+    with connect(running, "http") as silent:
+        silent.send(sent)
+        until(lambda: listener.server_state.connections)
+        for _ in range(2 * running.server.config.http_request_timeout_s):
+            running.call(lambda _: listener.tick())
+        assert silent.rest().count(b"HTTP/1.1 4") == 1
+        running.stop()

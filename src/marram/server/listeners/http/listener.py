@@ -291,13 +291,13 @@ class _Connection(HttpToolsProtocol):
         else:
             super().on_response_complete()
             is_answered = self.cycle is None or self.cycle.response_complete
-            if self._eof.is_set() and is_answered and not self.transport.is_closing():
-                self.transport.close()
+            if self._eof.is_set() and is_answered:
+                self._close()
 
     def end(self) -> None:
         """Close, but give a client that is still sending the time to read its response."""
         if self._is_complete or not self.transport.can_write_eof():
-            self.transport.close()
+            self._close()
         elif not self._is_ending:
             self._is_ending = True
             self._waited_s = 0
@@ -305,7 +305,7 @@ class _Connection(HttpToolsProtocol):
 
     def shutdown(self) -> None:
         """The server stops: close now, or after the response that is due."""
-        # After a second close(), most methods of asyncio's TLS transport raise.
+        # uvicorn would close the transport again, which _close() avoids.
         if not self.transport.is_closing():
             super().shutdown()
 
@@ -363,11 +363,16 @@ class _Connection(HttpToolsProtocol):
                 client=self.client,
             )
             self.transport.abort()
-        elif self._is_refused():
-            self.transport.close()
+        elif self._is_refused() or self.transport.is_closing():
+            self._close()
         else:
             self._refusal = _TOO_MANY if self._is_surplus else _TOO_LATE
             self.send_400_response("")
+            self._close()
+
+    def _close(self) -> None:
+        # After a second close(), most methods of asyncio's TLS transport raise.
+        if not self.transport.is_closing():
             self.transport.close()
 
     def _is_refused(self) -> bool:
