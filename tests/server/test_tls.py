@@ -94,6 +94,18 @@ def test_every_listener_speaks_it_to_a_client_with_a_certificate(
         assert KVStub(channel).Get(GetRequest(key=b"k")).value == b"v"
 
 
+def test_a_handle_finds_its_files_after_the_working_directory_has_changed(
+    running: Running, office: Office, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = {"ca": office.ca, **office.issue("me")}
+    monkeypatch.chdir(tmp_path)
+    with marram.connect(url(running, **{k: Path(path).name for k, path in files.items()})) as db:
+        monkeypatch.chdir(tmp_path.parent)
+        # The snapshot takes the only connection, so the read needs a new one.
+        with db.snapshot():
+            assert db.get(b"k") is None
+
+
 def test_who_is_refused_is_told_why_on_one_side_or_the_other(
     running: Running, office: Office, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

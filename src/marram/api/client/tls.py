@@ -22,7 +22,7 @@ from urllib.parse import quote
 from marram.api.client import tcp
 from marram.errors import InvalidArgument
 from marram.foundation.env.forks import keep_from_children
-from marram.foundation.env.paths import expand_home
+from marram.foundation.env.paths import absolute, expand_home
 
 FILES: Final = ("ca", "cert", "key")
 """The settings that name files."""
@@ -45,7 +45,7 @@ class Tls:
     def __post_init__(self) -> None:
         for name in FILES:
             if path := getattr(self, name):
-                object.__setattr__(self, name, expand_home(path))
+                object.__setattr__(self, name, absolute(expand_home(path)))
 
     def query(self) -> str:
         """Return these settings as the query part of a URL."""
