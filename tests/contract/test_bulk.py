@@ -146,6 +146,19 @@ def test_an_asynchronous_load_reads_an_asynchronous_iterable_and_lets_other_task
     asyncio.run(main())
 
 
+def test_an_asynchronous_dict_loads_the_items_of_another_and_not_its_keys(tmp_path):
+    async def main():
+        async with marram.open_async(tmp_path, durability="none") as db:
+            await (old := db.dict("old")).put_many({"de": 49, "dk": 45})
+            async with db.snapshot() as snapshot:
+                for number, source in enumerate((old, old.on(snapshot), old.items())):
+                    new = db.dict(f"new{number}")
+                    assert await new.load(source) == 2
+                    assert [item async for item in new.items()] == [("de", 49), ("dk", 45)]
+
+    asyncio.run(main())
+
+
 def test_other_tasks_run_between_the_chunks_of_a_scan_in_this_process(tmp_path):
     async def check(reader):
         turns = []

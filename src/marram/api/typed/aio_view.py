@@ -221,7 +221,9 @@ class AsyncTypedDB(AsyncTypedMethods[K, V], _AsyncReads[K, V]):
         """Store any number of pairs in bounded memory, but not atomically; return how many."""
         if isinstance(items, AsyncIterable):
             numbers = count(1)
-            pairs = (self._pair(item, next(numbers)) async for item in items)
+            # Iterating over a view would give only its keys.
+            source = items.items() if isinstance(items, _AsyncReads) else items
+            pairs = (self._pair(item, next(numbers)) async for item in source)
             return await self._db.load(pairs, ttl)
         return await self._db.load(self._pairs(items), ttl)
 
