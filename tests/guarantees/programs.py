@@ -89,6 +89,11 @@ class Remote(Caller):
         return self.db.queue(name)
 
     @property
+    def view(self) -> Any:
+        """A dict of all keys."""
+        return self.db.typed(key=bytes, value=bytes)
+
+    @property
     def acks(self) -> marram.Acks | int:
         return self.trial.level_ms and marram.Acks(1, timeout=self.trial.level_ms / 1000)
 
@@ -101,6 +106,10 @@ class AsyncRemote(Remote):
     def queue(self, name: str) -> Any:
         """Blocking would take the queue for an iterator."""
         return Blocking(self.db._loop, self.db._thing.queue(name))
+
+    @property
+    def view(self) -> Any:
+        return Blocking(self.db._loop, super().view)
 
     @contextmanager
     def opened(self, place: str | Path, **options: Any) -> Iterator[Any]:
@@ -178,6 +187,11 @@ _METHODS = [
     _row("commit_if", _WRITE | CHECKS, _commit_if, PAIR),
     _row("a list", WRITES, lambda it: it.db.list(it.key).append(NEW), ELEMENT),
     _row("a queue", WRITES, lambda it: it.queue(it.name).put("work"), JOB),
+    _row("a dict's update", WRITES, lambda it: it.view.update(it.key, lambda _: NEW), KEY),
+    _row("a dict's pop", WRITES | FREES, lambda it: it.view.pop(it.key, None), NO_KEY),
+    _row("a dict's pairs", WRITES, lambda it: it.view.put_many({it.key: NEW, it.other: NEW}), PAIR),
+    _row("a dict's values", READS, lambda it: values_in(it.view.get_many([FIRST, SECOND]))),
+    _row("a dict's scan", READS | SCANS, lambda it: values_in(list(it.view.scan(SHARED)))),
     _row("get", READS | POSITION, lambda it: values_in(it.db.get(FIRST, at_least=it.at_least), 1)),
     _row(
         "scan",

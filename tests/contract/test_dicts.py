@@ -1,0 +1,52 @@
+"""The guarantees of docs/typed-views.md, on every handle. tests/api/codecs has all the types."""
+
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+
+import pytest
+
+import marram
+from tests.api.client.faces import Blocking
+
+
+@dataclass
+class Order:
+    due: date
+    price: Decimal = Decimal(0)
+
+
+def dict_of(db, value="auto"):
+    view = db.dict("dict", value)
+    return Blocking(db._loop, view) if isinstance(db, Blocking) else view
+
+
+def test_each_concurrent_change_takes_effect_once(db):
+    def change(number):
+        view.edit("edited", lambda numbers: numbers.append(number), default=[])
+        view.update("updated", lambda numbers: [*numbers, number], default=[])
+        return view.increment("counted")
+
+    view, numbers = dict_of(db), list(range(1, 13))
+    with ThreadPoolExecutor(3) as threads:
+        assert sorted(threads.map(change, numbers)) == numbers
+    assert sorted(view.get("edited")) == sorted(view.get("updated")) == numbers
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [("auto", [(1, b"a"), {date(2026, 1, 2)}]), (list[Order], [Order(date.max, Decimal("9.90"))])],
+)
+def test_a_value_comes_back_exactly_and_outlasts_each_refused_write(db, kind, value):
+    view = dict_of(db, kind)
+    view.put("k", value)
+    for write in (
+        lambda: view.put("k", [object()]),
+        lambda: view.put_many({"k": [], "other": [object()]}),
+        lambda: view.edit("k", lambda items: items.append(object())),
+        lambda: view.update("k", lambda _: [object()]),
+    ):
+        with pytest.raises(marram.InvalidType):
+            write()
+        assert repr(view.get("k")) == repr(value)
