@@ -36,8 +36,8 @@ BUGS = {
     "deleting an absent user is no write": _bug(
         "repeated_after_a_restart",
         "server/node/features/users.py",
-        "self._append(self._node.session, [])",
-        "self._node.depend_on(self._node.store.last)",
+        "elif not self._path:",
+        "elif False:",
     ),
     "a pipeline hides a missed level": _bug(
         "miss_their_ack_level", _CONNECTION, "entry.earliest <= last", "entry.position <= last"

@@ -183,6 +183,14 @@ def test_a_repeated_removal_of_a_user_waits_for_the_first() -> None:
         assert client.reply_position > primary.store.committed
 
 
+def test_removing_an_absent_user_writes_nothing_while_replicas_are_missing() -> None:
+    """That write could not commit, and all scans would wait for it."""
+    primary = Net().world("a", min_acks=1)
+    last = primary.store.last
+    assert primary.client().error("ACL", "DELUSER", "absent").startswith("NOREPLICAS")
+    assert primary.store.last == last
+
+
 @EACH_WAIT
 def test_a_reply_is_skipped_however_long_it_waits(net: Net, name: str) -> None:
     client, wait = net.worlds["a"].client(), WAITS[name]

@@ -252,7 +252,9 @@ class Users:
             self._store(gone)
         elif not self._path:
             # The users may be absent only here: an earlier removal is not committed, or this node
-            # is behind. An empty batch is refused or awaited like any other write.
+            # is behind. So the reply needs a write that commits, though an empty one.
+            if refusal := self._node.role.write_refusal:
+                raise CommandError(refusal)
             self._append(self._node.session, [])
         return len(gone)
 
