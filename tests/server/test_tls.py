@@ -98,8 +98,11 @@ def test_a_handle_finds_its_files_after_the_working_directory_has_changed(
     running: Running, office: Office, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = {"ca": office.ca, **office.issue("me")}
-    monkeypatch.chdir(tmp_path)
-    with marram.connect(url(running, **{k: Path(path).name for k, path in files.items()})) as db:
+    (tmp_path / "app").mkdir()
+    (tmp_path / "app" / "link").symlink_to(tmp_path / "app")
+    monkeypatch.chdir(tmp_path / "app")
+    relative = {name: f"link/../{Path(path).name}" for name, path in files.items()}
+    with marram.connect(url(running, **relative)) as db:
         monkeypatch.chdir(tmp_path.parent)
         # The snapshot takes the only connection, so the read needs a new one.
         with db.snapshot():

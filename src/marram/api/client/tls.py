@@ -16,13 +16,14 @@ import ssl
 from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import file_digest
+from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
 from marram.api.client import tcp
 from marram.errors import InvalidArgument
 from marram.foundation.env.forks import keep_from_children
-from marram.foundation.env.paths import absolute, expand_home
+from marram.foundation.env.paths import expand_home
 
 FILES: Final = ("ca", "cert", "key")
 """The settings that name files."""
@@ -45,7 +46,8 @@ class Tls:
     def __post_init__(self) -> None:
         for name in FILES:
             if path := getattr(self, name):
-                object.__setattr__(self, name, absolute(expand_home(path)))
+                # Later connections must find the file even if the working directory has changed.
+                object.__setattr__(self, name, Path(expand_home(path)).absolute().as_posix())
 
     def query(self) -> str:
         """Return these settings as the query part of a URL."""
