@@ -14,6 +14,8 @@ import marram
 from marram.api.client import calls
 from marram.api.client.ack_levels import acked, checked_acks, reached
 from marram.api.client.shards import Shards
+from marram.api.typed.methods import GAPS_MAX
+from marram.foundation.protocol.replies import OK
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S, GatedEnv, Running, serving
 
@@ -279,6 +281,35 @@ def stale_first(pair: Pair) -> str:
         assert client.ask(b"GET", b"k") == b"v"  # a full copy is shown only once it is committed
         client.ask(b"REPLICAOF", *(str(part).encode() for part in replica.address("frame")))
     return "{},{}:{}".format(url(replica), *primary.address())
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("lists", [1, GAPS_MAX + 1])
+def test_a_dict_is_cleared_by_what_the_primary_has(pair, stale_first, lists, is_async) -> None:
+    async def clear() -> None:
+        async with marram.connect_async(stale_first) as db:
+            await db.dict("d").clear()
+
+    with marram.connect(url(pair[0])) as primary, marram.connect(stale_first) as db:
+        primary.dict("d")["new"] = 1
+        for number in range(lists):
+            primary.list(b"d/%d" % number).append(b"kept")
+        asyncio.run(clear()) if is_async else db.dict("d").clear()
+        assert list(primary.dict("d")) == []
+        assert len(primary.keys_of("list")) == lists
+
+
+@pytest.mark.parametrize("hindrance", [b"CONFIG SET maxmemory 1", b"ACL SETUSER default -commitif"])
+def test_the_search_for_the_primary_keeps_no_dict_from_being_cleared(tmp_path, hindrance):
+    with (
+        serving(tmp_path) as primary,
+        primary.connect() as client,
+        marram.connect(f"{url(primary)},127.0.0.1:{free_port()}") as db,
+    ):
+        db.dict("d")["k"] = 1
+        assert client.ask(*hindrance.split()) == OK
+        db.dict("d").clear()
+        assert list(db.dict("d")) == []
 
 
 def test_a_watch_follows_its_handle_from_a_replica_to_the_primary(stale_first: str) -> None:

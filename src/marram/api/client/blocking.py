@@ -179,6 +179,9 @@ class BlockingDB(RemoteDB):
     def _setdefault(self, key: bytes, default: bytes) -> bytes:
         return block_on(self._db._setdefault(key, default))
 
+    def _find_primary(self) -> None:
+        block_on(self._db._find_primary())
+
     def _first_key(self) -> bytes | None:
         return block_on(self._db._first_key())
 

@@ -695,6 +695,9 @@ class AsyncOperations(AsyncHandleOperators):
         """_expire_many() that does not wait for the write lock. is_urgent: on a new connection."""
         return await self._expire_many(keys, ttl_ms)
 
+    async def _find_primary(self) -> None:
+        """Make the next reads go to the server that takes the writes, and not to a replica."""
+
     async def _first_key(self) -> bytes | None:
         async for key, _ in self.scan(limit=1):
             return key

@@ -684,6 +684,9 @@ class Operations(HandleOperators):
         """_expire_many() that does not wait for the write lock. is_urgent: on a new connection."""
         return self._expire_many(keys, ttl_ms)
 
+    def _find_primary(self) -> None:
+        """Make the next reads go to the server that takes the writes, and not to a replica."""
+
     def _first_key(self) -> bytes | None:
         for key, _ in self.scan(limit=1):
             return key

@@ -231,6 +231,8 @@ class AsyncTypedMethods(TypedBase[K, V]):
         If there are over 100 such collections, keys that are added during the call are kept too.
         """
         bounds = self._range(prefix, start, stop)
+        # A replica may lack a collection, which the ranges below would then delete.
+        await self._db._find_primary()
         kept = None
         with unless_server_is_older():
             kept = await self._db.keys_of(None, *bounds, limit=GAPS_MAX + 1)
