@@ -11,8 +11,10 @@ from typing import Any
 import pytest
 
 import marram
-from marram.api.client import calls
+from marram.api.client import calls, tcp
 from marram.api.client.ack_levels import acked, checked_acks, reached
+from marram.api.client.leader import Route
+from marram.api.client.router import Router
 from marram.api.client.shards import Shards
 from marram.api.typed.methods import GAPS_MAX
 from marram.foundation.protocol.replies import OK
@@ -310,6 +312,46 @@ def test_the_search_for_the_primary_keeps_no_dict_from_being_cleared(tmp_path, h
         assert client.ask(*hindrance.split()) == OK
         db.dict("d").clear()
         assert list(db.dict("d")) == []
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_late_refusal_does_not_turn_a_handle_back_to_the_replica(
+    stale_first: str, monkeypatch: pytest.MonkeyPatch, is_async: bool
+) -> None:
+    """Other threads or tasks would then miss their own writes."""
+    retry, fail_over, moves = Router.retry, Route.fail_over, []
+
+    async def retry_late(router, call, home, *more):
+        """Another call finds the primary between this one's refusal and its retry."""
+        monkeypatch.setattr(Router, "retry", retry)
+        await router.run(calls.empty_write(), home)
+        monkeypatch.setattr(Route, "fail_over", lambda *it: moves.append(it) or fail_over(*it))
+        return await retry(router, call, home, *more)
+
+    async def put() -> None:
+        async with marram.connect_async(stale_first) as db:
+            await db.put(b"new", b"")
+
+    monkeypatch.setattr(Router, "retry", retry_late)
+    with marram.connect(stale_first) as db:
+        asyncio.run(put()) if is_async else db.put(b"new", b"")
+    assert Router.retry is retry and not moves
+
+
+def test_a_late_failure_to_connect_does_not_turn_a_handle_back_to_the_replica(
+    stale_first: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail_late(*_: object) -> None:
+        """Another call finds the primary while this one connects to the replica."""
+        monkeypatch.undo()
+        db.put(b"new", b"v")
+        raise ConnectionResetError
+
+    # The first snapshot takes the only connection, so the second needs a new one.
+    with marram.connect(stale_first) as db, db.snapshot():
+        monkeypatch.setattr(tcp, "start_probes", fail_late)
+        with db.snapshot() as snapshot:
+            assert snapshot.get(b"new") == db.get(b"new") == b"v"
 
 
 def test_a_watch_follows_its_handle_from_a_replica_to_the_primary(stale_first: str) -> None:

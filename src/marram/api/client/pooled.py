@@ -63,10 +63,11 @@ class PooledDB(KeyCalls, BlockingDB):
             return block_on(self._db._send(call))
         if home.shards.refresh_at_ns and not is_step(call):
             refresh_if_due(home.shards)
+        tried = home.route.target
         try:
             return home.run_blocking(call)  # as Router.run() does, without its coroutines
         except LOST_OR_READ_ONLY as error:
-            return block_on(self._db._send_again(call, error))
+            return block_on(self._db._router.retry(call, home, error, tried))
 
     def _send_read(self, call: Call[T], at_least: Position | None) -> T:
         if at_least is None:

@@ -231,17 +231,23 @@ class Router(Resource):
             return call.read([])
         if self.shards.refresh_at_ns and not is_step(call):
             refresh_if_due(self.shards, call.key)
+        tried = home.route.target
         try:
             if self.shards.slots is None:  # _run() checks this too; here it saves a coroutine
                 return await home.run(call)
             return await self._run(call, home)
         except LOST_OR_READ_ONLY as error:
-            return await self.retry(call, home, error)
+            return await self.retry(call, home, error, tried)
 
-    async def retry(self, call: Call[T], home: Transport, last: Error) -> T:
-        """Continue run() after a first attempt that raised `last`: ConnectionLost or ReadOnly."""
+    async def retry(self, call: Call[T], home: Transport, last: Error, tried: Target) -> T:
+        """Continue run() after a first attempt that raised `last`: ConnectionLost or ReadOnly.
+
+        tried: where `home` pointed before that attempt. Another call may have found the primary
+        since then, and leaving it would send reads to a replica. In a cluster, the attempt may have
+        gone to another shard, and followers refuse reads.
+        """
         search = Search(home.route, self.timeout_s, self.shards, call.key)
-        address = search.route.target.address
+        address = (search.route.target if self.shards.is_clustered else tried).address
         self.ask_about(search.route, last)
         try:
             while (pause_s := search.pause_s(last, address)) is not None:
