@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -18,6 +19,7 @@ from marram.api.client.router import Router
 from marram.api.client.shards import Shards
 from marram.api.typed.methods import GAPS_MAX
 from marram.foundation.protocol.replies import OK
+from marram.server.node.clients import Clients
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S, GatedEnv, Running, serving
 
@@ -352,6 +354,24 @@ def test_a_late_failure_to_connect_does_not_turn_a_handle_back_to_the_replica(
         monkeypatch.setattr(tcp, "start_probes", fail_late)
         with db.snapshot() as snapshot:
             assert snapshot.get(b"new") == db.get(b"new") == b"v"
+
+
+def test_the_search_for_the_primary_delays_no_read_while_writes_wait(tmp_path, monkeypatch):
+    waits, hold = threading.Event(), Clients.hold
+    monkeypatch.setattr(Clients, "hold", lambda *args: (hold(*args), waits.set())[0])
+
+    async def main(primary: Running) -> None:
+        async with marram.connect_async(f"{url(primary)},127.0.0.1:{free_port()}") as db:
+            await db.dict("d").put("k", 1)
+            async with db.transaction(exclusive=True):
+                clearing = asyncio.create_task(db.dict("d").clear())
+                assert await asyncio.to_thread(waits.wait, DEADLINE_S)
+                assert await db.dict("d").get("k") == 1
+            await clearing
+            assert await db.dict("d").get("k") is None
+
+    with serving(tmp_path) as primary:
+        asyncio.run(main(primary))
 
 
 def test_a_watch_follows_its_handle_from_a_replica_to_the_primary(stale_first: str) -> None:

@@ -32,6 +32,7 @@ from marram.api.handles.writes import (
     ttl_ms_of,
 )
 from marram.commands.call import Call as Call  # noqa: PLC0414 - re-exported
+from marram.commands.call import Urgent
 from marram.errors import Error, InvalidArgument, ProtocolError
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
@@ -195,8 +196,11 @@ def first_key() -> Call[bytes | None]:
 
 
 def empty_write() -> Call[None]:
-    """COMMITIF of nothing, which a server refuses if it takes no writes. It is safe to repeat."""
-    return Call([(b"COMMITIF", b"0", b"0")], read_ok)
+    """COMMITIF of nothing, which a server refuses if it takes no writes. It is safe to repeat.
+
+    It may wait for the write lock, so it must not share a connection with reads.
+    """
+    return Urgent([(b"COMMITIF", b"0", b"0")], read_ok)
 
 
 def ping() -> Call[None]:
