@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import logging
 import os
+import pickle
 import socket
 import ssl
 import urllib.error
@@ -107,6 +108,18 @@ def test_a_handle_finds_its_files_after_the_working_directory_has_changed(
         # The snapshot takes the only connection, so the read needs a new one.
         with db.snapshot():
             assert db.get(b"k") is None
+
+
+def test_a_working_directory_may_have_any_name(running, office, tmp_path, monkeypatch) -> None:
+    files = {"ca": office.ca, **office.issue("me")}
+    folder = tmp_path / os.fsdecode(b"caf\xe9")
+    folder.mkdir()
+    monkeypatch.chdir(folder)
+    relative = {name: f"../{Path(path).name}" for name, path in files.items()}
+    with marram.connect(url(running, **relative)) as db:
+        assert "caf%E9" in repr(db)
+        with pickle.loads(pickle.dumps(db)) as copy:
+            assert copy.get(b"k") is None
 
 
 def test_who_is_refused_is_told_why_on_one_side_or_the_other(

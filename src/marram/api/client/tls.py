@@ -46,12 +46,12 @@ class Tls:
     def __post_init__(self) -> None:
         for name in FILES:
             if path := getattr(self, name):
-                # Later connections must find the file even if the working directory has changed.
-                object.__setattr__(self, name, Path(expand_home(path)).absolute().as_posix())
+                object.__setattr__(self, name, _lasting(expand_home(path)))
 
     def query(self) -> str:
         """Return these settings as the query part of a URL."""
-        given = [f"{name}={quote(path)}" for name in FILES if (path := getattr(self, name))]
+        paths = {name: os.fsencode(path) for name in FILES if (path := getattr(self, name))}
+        given = [f"{name}={quote(path)}" for name, path in paths.items()]
         given += ["insecure=true"] if self.insecure else []
         return f"?{'&'.join(given)}" if given else ""
 
@@ -71,6 +71,13 @@ class Tls:
     def reason(self, error: BaseException) -> str:
         """Describe an error of such a connection in a few words."""
         return reason(error)
+
+
+def _lasting(path: str) -> str:
+    """Return a path that later connections find even if the working directory has changed."""
+    whole = Path(path).absolute().as_posix()
+    # The process may lack the permission to search the folders above its working directory.
+    return whole if os.path.exists(whole) else path
 
 
 def handshake_s(timeout_s: float | None, dial_s: float | None) -> float | None:

@@ -86,7 +86,7 @@ def tls_of(scheme: str, query: str | None) -> Tls | None:
             # The error does not repeat the pair, because it may hold a password.
             known = ", ".join(FILES)
             raise InvalidArgument(f"a URL takes only {known} and insecure, once each with a value")
-        given[name] = unquote(value)
+        given[name] = unquote(value, errors="surrogateescape")
     if not scheme:
         if given:
             raise InvalidArgument(
