@@ -117,8 +117,9 @@ class Resp(Caller):
         return [("ACKS", 1, "TIMEOUT", self.trial.level_ms)] if self.trial.level_ms else []
 
     def write(self, *commands: Words, before: tuple[Words, ...] = ()) -> Any:
-        """The reply to the last command."""
-        return _checked(self.pipeline(*before, *self.level(), *commands)[-1])
+        """The reply to the last command. An error within that of EXEC counts as a failure too."""
+        reply = _checked(self.pipeline(*before, *self.level(), *commands)[-1])
+        return list(map(_checked, reply)) if isinstance(reply, list) else reply
 
     def read(self, *commands: Words, count: int = 2) -> list[bytes]:
         """The values in the reply to the last command."""
@@ -241,7 +242,7 @@ RESP = [
     _resp("alone, LPUSH", _WRITE, lambda it: it.write(("LPUSH", it.key, NEW)), ELEMENT),
     _resp(
         "alone, ACL SETUSER",
-        _WRITE | KEYLESS,
+        _WRITE | KEYLESS | FREES,
         lambda it: it.write(("ACL", "SETUSER", it.name)),
         A_USER,
     ),

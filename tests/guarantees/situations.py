@@ -31,6 +31,8 @@ from tests.guarantees.cells import (
     KEYLESS,
     LATE,
     LEVEL,
+    NO_KEY,
+    NO_USER,
     NONE,
     NOTIFIES,
     ONE_SHARD,
@@ -268,7 +270,9 @@ def a_full_store(trial: Trial) -> None:
     server = _alone(trial)
     trial.change(server)
     with trial.witness(server) as witness:
-        witness.ask("CONFIG", "SET", "maxmemory", "1")
+        # The limit must exceed any single write, because a larger one is refused in any case.
+        witness.ask("SET", "ballast", "x" * (1 << 17))
+        witness.ask("CONFIG", "SET", "maxmemory", str(1 << 16))
         trial.call()
         witness.ask("CONFIG", "SET", "maxmemory", "0")
     trial.end(server)
@@ -492,7 +496,7 @@ def writes_that_are_repeated_after_a_restart(trial: Trial) -> None:
         trial.join()
         trial.reconnect(primary)
         # The deletions come first, while there is no newer write that they could wait for.
-        trial.repeat(FREES)
+        trial.repeat(NO_KEY, NO_USER)
         trial.repeat()
         _promote(replica)
     trial.end(replica)

@@ -57,6 +57,7 @@ from tests.guarantees.cells import (
     Failed,
     Interface,
     Outcome,
+    Subject,
     Trait,
 )
 from tests.ports import free_port
@@ -308,10 +309,13 @@ class Trial:
                 is_awaited = wait and not traits & (FOLLOWS | LATE)
                 thread.join(2 * DEADLINE_S if is_awaited else _HEAD_START_S)
 
-    def repeat(self, of: Trait = ALL) -> None:
-        """Make each write again whose outcome is unknown, if it is one that may be repeated."""
+    def repeat(self, *subjects: Subject) -> None:
+        """Make each write again whose outcome is unknown, if it is one that may be repeated.
+
+        subjects: only the writes of these, if any are given.
+        """
         for cell, call in zip(self.cells, self._calls, strict=True):
-            if not cell.interface.traits & of:
+            if subjects and cell.interface.subject not in subjects:
                 continue
             is_whole = not inspect.isgeneratorfunction(cell.interface.call)
             if cell.outcome is Outcome.UNKNOWN and is_whole and cell.interface.subject != ELEMENT:
