@@ -32,7 +32,6 @@ from marram.api.handles.writes import (
     ttl_ms_of,
 )
 from marram.commands.call import Call as Call  # noqa: PLC0414 - re-exported
-from marram.commands.call import Urgent
 from marram.errors import Error, InvalidArgument, ProtocolError
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
@@ -195,12 +194,13 @@ def first_key() -> Call[bytes | None]:
 # -- the server ------------------------------------------------------------------------------------
 
 
-def empty_write() -> Call[None]:
+def empty_write(*, may_wait: bool = True) -> Call[None]:
     """COMMITIF of nothing, which a server refuses if it takes no writes. It is safe to repeat.
 
-    It may wait for the write lock, so it must not share a connection with reads.
+    may_wait: if False, it raises Locked at once while another client holds the write lock.
     """
-    return Urgent([(b"COMMITIF", b"0", b"0")], read_ok)
+    timeout = () if may_wait else (b"TIMEOUT", b"0")
+    return Call([(b"COMMITIF", b"0", b"0", *timeout)], read_ok)
 
 
 def ping() -> Call[None]:
