@@ -85,6 +85,15 @@ def test_a_newcomer_is_let_in_and_nothing_older_is_read(
 
 
 @pytest.mark.slow
+def test_the_socket_that_an_owner_without_its_lock_leaves_is_replaced(tmp_path: Path) -> None:
+    with open_shared(tmp_path) as db:
+        db.put(b"k", b"v")
+        (tmp_path / "data" / "owner.lock").unlink()
+    with open_shared(tmp_path) as db:
+        assert db.get(b"k") == b"v"
+
+
+@pytest.mark.slow
 def test_an_owner_of_0_2_0_that_cannot_be_reached_ends_too(tmp_path: Path) -> None:
     """It looks once a second whether owner.lock was removed, and for nothing else."""
     directory = tmp_path / "data"

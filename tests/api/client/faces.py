@@ -241,6 +241,10 @@ def wait_ended(directory: Path) -> None:
     """Return when a shared directory's owner has ended, which it does by itself."""
     deadline = time.monotonic() + DEADLINE_S
     while (directory / "owner.sock").exists():
+        # Without owner.lock, an owner leaves the socket, which may be its successor's by then.
+        has_lock_file = (directory / "owner.lock").exists()
+        if not has_lock_file and not posix_env().is_locked(str(directory / "LOCK")):
+            return
         assert time.monotonic() < deadline, (directory / "owner.log").read_text()
         time.sleep(0.01)
 
