@@ -104,6 +104,8 @@ class Clone:
         inherited = ("MAKE", "MFLAGS", "ARGS", "MARRAM_", "TEST_", "PYTHON")
         environment = {k: v for k, v in os.environ.items() if not k.startswith(inherited)}
         work = tempfile.mkdtemp(prefix=f"qualify-{step.name}-")
+        # PostgreSQL runs as another user, who must reach its files.
+        os.chmod(work, 0o711)
         environment |= {**variables, "WORK": work}
         if step.needs:
             environment["TEST_PROGRAMS"] = "required"
