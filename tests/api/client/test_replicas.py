@@ -415,6 +415,7 @@ def test_a_replica_without_its_first_copy_keeps_no_user_from_the_primary(tmp_pat
         both = ",".join("{}:{}".format(*each.address()) for each in (empty, primary))
         with marram.connect(f"marram://app:secret@{both}") as db:
             db.put(b"k", b"v")
+        assert client.ask(b"GET", b"k") == b"v"
 
 
 def test_a_new_replica_keeps_no_connection_of_a_user_who_is_off(tmp_path: Path) -> None:
