@@ -47,6 +47,7 @@ def with_file(text: bytes) -> World:
 def test_the_row_always_reads_as_a_users_file_without_blank_lines(world: World) -> None:
     """That is how 0.2 reads it, on a replica during an upgrade, or after a downgrade."""
     client, rng = world.client(), random.Random(SEED)
+    client("ACL", "SETUSER", "a", "on")
     for step in range(300):
         name = rng.choice(["a", "b", "default", *map(str, range(step // 20))])
         if rng.random() < 0.3 and name != "default":
@@ -55,11 +56,10 @@ def test_the_row_always_reads_as_a_users_file_without_blank_lines(world: World) 
             client("ACL", "SETUSER", name, "on" if name == "default" else f"~k{step}")
         if rng.random() < 0.1:
             world.node.users.load()
-        if world.store.last:
-            lines = row_of(world).decode().splitlines()
-            stored = [str(rights.read_user(line, world.node.rows.lookup)) for line in lines]
-            assert sorted(stored) == sorted(map(str, world.node.users))
-            assert len(row_of(world)) <= 3 * len("".join(stored)) + 100
+        lines = row_of(world).decode().splitlines()
+        stored = [str(rights.read_user(line, world.node.rows.lookup)) for line in lines]
+        assert sorted(stored) == sorted(map(str, world.node.users))
+        assert len(row_of(world)) <= 3 * len("".join(stored)) + 100
 
 
 def test_a_change_logs_little_however_many_users_there_are() -> None:
