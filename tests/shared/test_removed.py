@@ -20,6 +20,7 @@ from marram.shared.connect import OwnerConnector
 from tests.api.client.faces import LINGER_S, open_shared, wait_ended
 from tests.depth import drawn
 from tests.shared.test_processes import kill, owner_of, until
+from tests.system import is_alive
 
 NEWCOMER_S: Final = 30.0  # a busy machine starts an owner in that time; without a fix it takes 61 s
 
@@ -39,6 +40,7 @@ def put_copy_in_place(directory: Path) -> None:
 
 
 TAKE_ALL: Final = ("rm -rf data/*", "rm -rf data", "mv data old")
+MOVES: Final = (*TAKE_ALL, "a backup in its place")
 REMOVALS: Final[dict[str, Callable[[Path], object]]] = {
     "rm -rf data/*": empty,
     "rm -rf data": shutil.rmtree,
@@ -79,6 +81,9 @@ def test_a_newcomer_is_let_in_and_nothing_older_is_read(
         with marram.open(directory, shared=True, linger_s=LINGER_S) as newcomer:
             assert time.monotonic() - began < NEWCOMER_S
             newcomer.put(b"price", b"new")
+            if removal in MOVES:
+                # Without inotify, the old owner serves the moved store until it next looks.
+                until(lambda: not is_alive(owner))
             assert db.get(b"price") == b"new"
             found = None if removal in TAKE_ALL else b"there"
             assert newcomer.get(b"other") == db.get(b"other") == found
