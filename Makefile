@@ -323,7 +323,7 @@ $(VENV)/valkey-server/bin/valkey-server $(VENV)/kvrocks/bin/kvrocks $(VENV)/gcc/
 	done; \
 	echo '$(@F) is left out: conda-forge has it, which needs micromamba, mamba or conda' >&2
 
-# The campaign that the source of a release must pass, in about six hours. It resumes where it stopped.
+# The campaign that the source of a release must pass, in about seven hours. It resumes where it stopped.
 qualify:
 	@$(PYTHON) -m tools.qualify $(ARGS)
 
