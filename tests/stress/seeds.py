@@ -30,6 +30,7 @@ OF_FAULTS = (
     80232,  # a follower that stopped could not upload the committed part of a frame
     810173,  # an owner that was stopping dropped a write after a wait, and a job's stalled retry()
     810236,  # close() reported a full disk that had room again, and did not retry the copy
+    687629489,  # the test did not expect replica_log_age_s to drop the log of a paused upload
 )
 """Those that have found a fault."""
 

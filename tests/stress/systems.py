@@ -150,12 +150,12 @@ class System:
         if plan.bound != "none":
             max_bytes, policies = _BOUNDS[plan.bound]
             options |= {"max_bytes": max_bytes, "eviction": plan.random("policy").choice(policies)}
+        kept_bytes = options.get("replica_log_bytes")
+        is_little = kept_bytes == 10_000 or options.get("replica_log_age_s") == 1
         if plan.system != "embedded" and options.get("replica_log_bytes", is_server):
-            is_little = options.get("replica_log_bytes") == 10_000
-            self.keeps_little_log |= is_little or options.get("replica_log_age_s") == 1
+            self.keeps_little_log |= is_little
         if plan.system == "cluster" or "visitors without bucket" in plan.traits:
-            keeps_none = options.get("replica_log_bytes") == 0
-            self.followers_keep_little_log |= keeps_none or self.keeps_little_log
+            self.followers_keep_little_log |= kept_bytes == 0 or is_little
         print(f"{name} opens with {options}", flush=True)
         return options | {"engine": engine, "durability": plan.durability}
 
