@@ -211,10 +211,13 @@ def _cache(it: Resp) -> Iterator[None]:
     it.ask("CLIENT", "TRACKING", "ON")
     cached = it.ask("MGET", FIRST, FENCE)
     yield
-    while FENCE not in (keys := _checked(it.client.reply()).items[1] or [FIRST, FENCE]):
+    while (keys := _checked(it.client.reply()).items[1]) and FENCE not in keys:
         cached = None if FIRST in keys else cached
     it.ask("CLIENT", "TRACKING", "OFF")
-    return values_in(cached if cached and FIRST not in keys else it.ask("GET", FIRST), 1)
+    # A rollback invalidates all keys, before the replica has the writes of its new primary.
+    while not keys and it.ask("GET", FENCE) is None:
+        pass
+    return values_in(cached if cached and keys and FIRST not in keys else it.ask("GET", FIRST), 1)
 
 
 def _subscribe(it: Resp) -> Iterator[None]:
