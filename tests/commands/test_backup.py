@@ -46,6 +46,14 @@ def test_a_backup_never_overwrites(client: Client) -> None:
     assert "not empty" in client.error("BACKUP", "once")
 
 
+@pytest.mark.parametrize("number", [errno.EMFILE, errno.EACCES, errno.ENOSPC])
+def test_a_file_that_fails_a_backup_is_an_io_error(
+    world: World, client: Client, number: int
+) -> None:
+    world.env.add(Fault("*", f"{ROOT}/*", error=number, times=None))
+    assert client.error("BACKUP", "name").startswith(f"IOERR [Errno {number}]")
+
+
 def test_without_a_directory_backups_are_off() -> None:
     assert "--backup-dir" in World().client().error("BACKUP", "name")
 

@@ -383,4 +383,5 @@ class Upkeep:
             self._store.note_damage(failure)
             return ErrorReply(f"CORRUPTION {failure}")
         _logger.error("background work failed: %s", failure)
-        return ErrorReply(f"ERR {failure}")
+        code = "IOERR" if isinstance(failure, OSError) else "ERR"
+        return ErrorReply(f"{code} {failure}")
