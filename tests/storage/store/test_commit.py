@@ -768,7 +768,10 @@ def test_threads_that_write_again_and_again_share_each_group(monkeypatch) -> Non
 
     env.on_call = sync
 
+    together = threading.Barrier(8)
+
     def work() -> None:
+        together.wait()
         for _ in range(40):
             writer.group_commit.wait(write(writer, b"k"))
 
