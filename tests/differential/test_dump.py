@@ -79,6 +79,26 @@ def test_values_go_there_and_back(tmp_path: Path) -> None:
         carry(marram, redis)
         assert contents(redis) == before
         assert [row[:2] for row in redis.ask(*asked)] == [row[:2] for row in pending]
-        for words in ([b"x"], [b"x" * 20], [redis.ask(b"DUMP", b"stream")[:-1]], [b""]):
-            ask = [b"RESTORE", b"new", b"0", *words]
+
+
+def test_a_damaged_payload_is_refused(tmp_path: Path) -> None:
+    with (
+        redis_server(tmp_path) as redis,
+        serving(tmp_path) as running,
+        connect(*running.address()) as marram,
+    ):
+        # These are dumps of two strings. The second checksum ends in a zero byte.
+        usual = b"\x00\x04v478\n\x00" + bytes.fromhex("3050e60977edc6ea")
+        rare = b"\x00\x04v477\n\x00" + bytes.fromhex("3de0ee2afa6c1600")
+        for server in (redis, marram):
+            server.ask(b"RESTORE", b"usual", b"0", usual)
+            server.ask(b"RESTORE", b"rare", b"0", rare)
+            assert server.ask(b"MGET", b"usual", b"rare") == [b"v478", b"v477"]
+        for payload in (b"x", b"x" * 20, usual[:-1], b""):
+            ask = [b"RESTORE", b"new", b"0", payload]
             assert marram.ask(*ask) == redis.ask(*ask)
+        # Without that byte, the checksum is right again, for a version that only Redis refuses.
+        ask = [b"RESTORE", b"new", b"0", rare[:-1]]
+        assert redis.ask(*ask) == ErrorReply("ERR DUMP payload version or checksum are wrong")
+        assert marram.ask(*ask) == ErrorReply("ERR Bad data format")
+        assert marram.ask(b"EXISTS", b"new") == 0
