@@ -1,4 +1,4 @@
-"""A watch of asyncio that is dropped on another thread gives its connection back on its loop."""
+"""A watch of asyncio that another thread drops or closes gives its connection back on its loop."""
 
 from __future__ import annotations
 
@@ -6,15 +6,27 @@ import asyncio
 import gc
 import threading
 
+import pytest
+
 import marram
 from marram.api.client.aio_connection import Stream
 from tests.polling import DEADLINE_S
 from tests.server.serving import serving
 
 
-def test_only_the_loops_thread_closes_the_connection(tmp_path, monkeypatch):
+def drop(watches):
+    watches.clear()
+    gc.collect()
+
+
+def close(watches):
+    watches[0].close()
+
+
+@pytest.mark.parametrize("end", [drop, close])
+def test_only_the_loops_thread_closes_the_connection(tmp_path, monkeypatch, end):
     # uvloop crashes if another thread closes a transport that it is about to read.
-    async def drop_a_watch(url):
+    async def end_a_watch(url):
         def close_and_note(stream, close=Stream.close):
             closers.put_nowait(threading.current_thread())
             close(stream)
@@ -24,9 +36,9 @@ def test_only_the_loops_thread_closes_the_connection(tmp_path, monkeypatch):
             watches, closers = [db.watch(snapshot=True)], asyncio.Queue()
             await anext(watches[0])
             monkeypatch.setattr(Stream, "close", close_and_note)
-            await asyncio.to_thread(lambda: (watches.clear(), gc.collect()))
+            await asyncio.to_thread(end, watches)
             return await asyncio.wait_for(closers.get(), DEADLINE_S)
 
     with serving(tmp_path) as server:
         url = "marram://{}:{}".format(*server.address())
-        assert asyncio.run(drop_a_watch(url)) is threading.current_thread()
+        assert asyncio.run(end_a_watch(url)) is threading.current_thread()

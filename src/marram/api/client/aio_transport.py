@@ -628,13 +628,6 @@ class DedicatedStream:
 
     def hang_up(self) -> None:
         """See DedicatedConnection."""
-        self.close()
-
-    def close(self) -> None:
-        """See DedicatedConnection."""
-        _cancel_or_close(self._connecting)
-
-    def __del__(self) -> None:
         # This runs on any thread, and uvloop can crash if another thread closes its transport.
         connecting = self._connecting
         with suppress(RuntimeError):  # the loop has ended
@@ -642,6 +635,13 @@ class DedicatedStream:
                 connecting.get_loop().call_soon_threadsafe(_cancel_or_close, connecting)
             elif _has_succeeded(connecting):
                 connecting.result().shut()
+
+    def close(self) -> None:
+        """See DedicatedConnection."""
+        _cancel_or_close(self._connecting)
+
+    def __del__(self) -> None:
+        self.hang_up()
 
 
 def _cancel_or_close(connecting: asyncio.Task[Stream]) -> None:
