@@ -22,6 +22,7 @@ from marram.server.listeners.recent import COLUMNS
 from marram.storage.store.keyspace_reader import PASSED_KEYS
 from tests.server.serving import DEADLINE_S, Running, serving
 from tests.server.test_http import Answer, Web
+from tests.system import needs_lua
 
 
 @pytest.fixture(scope="module")
@@ -233,9 +234,9 @@ _READS_OF_A1 = [
     "KEYS a*",
     "SCAN 0 MATCH a*",
     "SORT_RO l GET a*",
-    f"EVAL_RO {_SCRIPT} 1 l",
-    f"EVALSHA_RO {sha1(_SCRIPT.encode()).hexdigest()} 1 l",
-    "FCALL_RO a1 1 l",
+    pytest.param(f"EVAL_RO {_SCRIPT} 1 l", marks=needs_lua),
+    pytest.param(f"EVALSHA_RO {sha1(_SCRIPT.encode()).hexdigest()} 1 l", marks=needs_lua),
+    pytest.param("FCALL_RO a1 1 l", marks=needs_lua),
 ]
 
 
