@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import gc
 import inspect
 import os
 import signal
@@ -145,6 +146,27 @@ def test_a_lock_is_not_renewed_for_ever_if_its_holder_may_have_been_told_of_a_lo
             lock.renew()
         assert lock.acquire(timeout=DEADLINE_S)
         lock.release()
+
+
+def test_a_forgotten_task_that_has_lost_its_lock_is_not_collected_by_the_next_holder(tmp_path):
+    async def hold_for_ever(lock, is_held):
+        async with lock:
+            is_held.set()
+            await asyncio.Event().wait()
+
+    async def main():
+        async with marram.open_async(tmp_path, durability="none") as db:
+            lock, is_held = db.lock("x"), asyncio.Event()
+            forgotten = weakref.ref(asyncio.create_task(hold_for_ever(lock, is_held)))
+            await is_held.wait()
+            await db.delete(lock.key)
+            async with lock:
+                gc.collect()
+                await lock.renew()
+            forgotten().cancel()
+            await asyncio.wait([forgotten()])
+
+    asyncio.run(main())
 
 
 def test_a_block_that_has_lost_its_lock_ends_what_an_unknown_caller_could_not_release(tmp_path):

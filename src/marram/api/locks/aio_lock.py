@@ -242,7 +242,7 @@ class AsyncLock:
 
     @property
     def _held(self) -> dict[object, _Entry]:
-        """This process's entries, by thread or task.
+        """This process's entries, by thread or task, as Askers.caller() names them.
 
         There are several only if a holder's entry has expired, and it has not released it yet.
         """
@@ -276,7 +276,7 @@ class AsyncLock:
         for holder, entry in self._held.copy().items():
             if entry.is_lost and (fork_count(), holder) not in self._entered:
                 entry.is_replaced = True
-                if holder is caller or entry.asker() is asker:
+                if holder == caller or entry.asker() is asker:
                     self._held.pop(holder, None)
 
     def _abandon_orphans(self) -> None:
@@ -464,7 +464,7 @@ class AsyncLock:
 
     async def _release_for(self, holder: object) -> None:
         """Release the entry of a thread or task, which need not be the caller."""
-        held, is_own = self._held, holder is self._own_holder()
+        held, is_own = self._held, holder == self._own_holder()
         if (entry := held.get(holder)) is not None:
             # End the lease before pop(). Otherwise an interrupt between the two would leave a lease
             # that is renewed for ever.

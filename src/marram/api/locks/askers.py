@@ -52,7 +52,27 @@ class Askers:
         self._asker: ContextVar[Asker | None] = ContextVar("marram_lock_asker", default=None)
 
     def caller(self) -> object:
-        """Return the running thread or task."""
+        """Return the running task, or a weak reference to the running thread.
+
+        Since Python 3.14, an ended thread still has its context, and would keep its Asker alive. So
+        does a task, but a holder's task must not be collected: its clean-up would run in another
+        task, and could release that task's lock.
+        """
+        running = self._running()
+        return ref(running) if running is threading.current_thread() else running
+
+    def current(self) -> Asker | None:
+        """Return the asker for which this context runs, if any."""
+        return self._asker.get()
+
+    def note(self) -> Asker:
+        """Make the running thread or task the asker of this context, and of its later copies."""
+        asker, caller = self._asker.get(), self._running()
+        if asker is None or asker.caller() is not caller:
+            self._asker.set(asker := Asker(caller))
+        return asker
+
+    def _running(self) -> object:
         if not self._is_async:
             return threading.current_thread()
         import asyncio
@@ -61,17 +81,6 @@ class Askers:
             return asyncio.current_task() or threading.current_thread()
         except RuntimeError:  # no event loop runs on this thread
             return threading.current_thread()
-
-    def current(self) -> Asker | None:
-        """Return the asker for which this context runs, if any."""
-        return self._asker.get()
-
-    def note(self) -> Asker:
-        """Make the running thread or task the asker of this context, and of its later copies."""
-        asker, caller = self._asker.get(), self.caller()
-        if asker is None or asker.caller() is not caller:
-            self._asker.set(asker := Asker(caller))
-        return asker
 
 
 THREADS: Final = Askers(is_async=False)
