@@ -13,6 +13,7 @@ from tests.network.hosts import within
 
 pytestmark = needs("systemd-nspawn")
 UNITS = ROOT / "deploy/systemd"
+JOURNAL = "journalctl -u marram -n 20 -o cat"
 
 
 class Machine:
@@ -28,7 +29,7 @@ class Machine:
 
     def run(self, line):
         done = self.attempt(line)
-        assert not done.returncode, (done, self.attempt("journalctl -u marram -n 20 -o cat").stdout)
+        assert not done.returncode, f"{done}\n{self.attempt(JOURNAL).stdout}"
         return done.stdout.strip()
 
     def follow(self, words, unit="marram.service"):
@@ -96,6 +97,8 @@ def test_the_service_takes_a_password_restores_a_backup_and_runs_behind_its_sock
 
     machine.follow("Optional", "marram-resp.socket")
     marram("put key last")
+    # systemd refuses a sixth start within ten seconds, unless its count is reset.
+    machine.run("systemctl reset-failed marram")
     machine.run("systemctl reload marram && systemctl kill --signal KILL marram")
     assert marram("get key") == "last"
 
