@@ -163,6 +163,7 @@ def test_a_forgotten_task_that_has_lost_its_lock_is_not_collected_by_the_next_ho
             async with lock:
                 gc.collect()
                 await lock.renew()
+                assert not await db.lock("x").acquire(timeout=0)
             forgotten().cancel()
             await asyncio.wait([forgotten()])
 
