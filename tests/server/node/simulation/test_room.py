@@ -104,6 +104,15 @@ def reasons(host: Host) -> set[str]:
     return {each.reason for each in host.server.replication.problems.present()}
 
 
+def has_paused_for_space(host: Host) -> bool:
+    """Whether it reports that it has stopped following because its disk is full."""
+    assert host.server is not None
+    return any(
+        each.reason == "upstream_down" and "No space left on device" in each.text
+        for each in host.server.replication.problems.present()
+    )
+
+
 @pytest.mark.parametrize("seed", range(SEED, SEED + deep(30)))
 def test_a_full_shard_reads_and_deletes_and_then_takes_writes_again(seed: int) -> None:
     sizes = [(4, 4, 4), (50, 4, 4), (6, 4, 3.5), (3.5, 4, 6), (9, 4, 3.5, 4, 5)][seed % 5]
@@ -174,17 +183,24 @@ def test_a_full_follower_uses_its_reserve_once_it_is_needed(kind: str, engine: s
         assert data.add() is None
 
 
-def test_deletions_go_on_after_another_program_has_filled_the_followers_disks() -> None:
-    with shard_of("disk", "memory", 9, 9, 9) as shard:
+# With 11, the followers free some space and take more data. With 13961000, one of them pauses.
+@pytest.mark.parametrize("seed", sorted({11, 13961000, *range(SEED, SEED + deep(10))}))
+def test_deletions_go_on_after_another_program_has_filled_the_followers_disks(seed: int) -> None:
+    with shard_of("disk", "memory", 50, 9, 9, seed=seed) as shard:
         data, (a, b, c) = Data(shard), shard.hosts.values()
         assert not any(data.add() for _ in range(14))
         for host in (b, c):
             host.machine.capacity = host.machine.used_bytes()
-        data.fill()
+        assert "at the replicas" in data.fill().text
         shard.time.advance(2000)
         assert "no_majority" in reasons(a)
-        assert "disk_full" in reasons(b) & reasons(c)
+        assert "disk_full" in reasons(b) | reasons(c)
+        for host in (b, c):
+            assert "disk_full" in reasons(host) or has_paused_for_space(host)
         data.delete_half()
+        for host in (b, c):
+            host.lift_limits()
+        data.check_at(a, b, c)
 
 
 def test_followers_that_take_no_more_data_take_the_first_batch_of_an_epoch(monkeypatch) -> None:
