@@ -45,9 +45,15 @@ _PROGRAMS = {
     "wirefilter": "vde-wirefilter",
 }
 _ON_LAN = 'iifname != "near-*" oifname != "near-*"'  # a delayed packet crosses more bridges
+# A new connection can get the ports of a forgotten one, so its SYN ends the dropping.
 _FILTER = """table bridge switch {
+    set flows { type ipv4_addr . inet_service . ipv4_addr . inet_service; flags dynamic; }
     chain faults { type filter hook forward priority 0; }
-    chain forgotten { type filter hook forward priority 1; }
+    chain forgotten {
+        type filter hook forward priority 1;
+        tcp flags & syn == syn delete @flows { ip saddr . tcp sport . ip daddr . tcp dport }
+        ip saddr . tcp sport . ip daddr . tcp dport @flows drop
+    }
 }"""
 
 
@@ -280,8 +286,7 @@ class Network:
                 here, there = (end.replace(":", " . ") for end in ends)
                 flows |= {f"{here} . {there}", f"{there} . {here}"}
         if flows:
-            match = f"ip saddr . tcp sport . ip daddr . tcp dport {{ {', '.join(flows)} }}"
-            self._switch.run("nft", f"add rule bridge switch forgotten {match} drop")
+            self._switch.run("nft", f"add element bridge switch flows {{ {', '.join(flows)} }}")
 
     def forget_when_idle(self, host: Host, seconds: int) -> None:
         """Give a host without connections a firewall, which forgets those that are idle so long."""

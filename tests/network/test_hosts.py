@@ -1,6 +1,7 @@
 """The faults of the test hosts are real. Otherwise every scenario would pass."""
 
 import socket
+import struct
 import time
 from contextlib import ExitStack
 
@@ -59,6 +60,16 @@ def test_a_firewall_forgets_open_connections_and_lets_new_ones_pass(net, connect
     old = connect(host := net.boot())
     net.forget([host])
     assert not arrives(*old) and arrives(*connect(host))
+
+
+def test_a_new_connection_passes_although_it_has_a_forgotten_ones_ports(net, connect):
+    old = connect(host := net.boot())
+    source, target = (end.getsockname() for end in old)
+    net.forget([host])
+    for end in old:
+        end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        end.close()
+    socket.create_connection(target, 2, source).close()
 
 
 def test_a_firewall_forgets_idle_connections(net, connect):

@@ -198,6 +198,7 @@ class Run:
 
 def history_marks(servers):
     infos = [str(server.ask("INFO", "replication")) for server in servers]
+    assert all("history_mark:" in info for info in infos), [*zip(servers, infos, strict=True)]
     return {info.split("history_mark:")[1].partition("\\r")[0] for info in infos}
 
 
