@@ -15,12 +15,15 @@ from tests.network.planted import BUGS
 def connect(net):
     """Return both ends of a new connection from the client to a host."""
 
-    def connect(host):
-        with host.entered():
-            listener = stack.enter_context(socket.create_server((host.address, 0)))
-        near = stack.enter_context(socket.create_connection(listener.getsockname(), 10))
+    def connect(host, source=None):
+        if host not in listeners:
+            with host.entered():
+                listeners[host] = stack.enter_context(socket.create_server((host.address, 0)))
+        listener = listeners[host]
+        near = stack.enter_context(socket.create_connection(listener.getsockname(), 10, source))
         return near, stack.enter_context(listener.accept()[0])
 
+    listeners = {}
     with ExitStack() as stack:
         yield connect
 
@@ -64,12 +67,15 @@ def test_a_firewall_forgets_open_connections_and_lets_new_ones_pass(net, connect
 
 def test_a_new_connection_passes_although_it_has_a_forgotten_ones_ports(net, connect):
     old = connect(host := net.boot())
-    source, target = (end.getsockname() for end in old)
+    source = old[0].getsockname()
     net.forget([host])
+    assert not arrives(*old)
+    # A reset frees the ports at once.
     for end in old:
         end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         end.close()
-    socket.create_connection(target, 2, source).close()
+    near, far = connect(host, source)
+    assert arrives(near, far) and arrives(far, near)
 
 
 def test_a_firewall_forgets_idle_connections(net, connect):
