@@ -411,8 +411,6 @@ class LocalHost:
                     unless_moved.pop_all()
                     lets_go.write(LOCKED)
                     return
-                # An owner of marram 0.3 cannot take the write lock over, so keep waiting for the
-                # transaction to end.
                 self._tell_visitors("it is in an exclusive transaction")
                 self.check()
 

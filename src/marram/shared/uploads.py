@@ -1,8 +1,8 @@
 """Backup statistics and the final upload for a shared handle, whichever process owns the store.
 
 An owner answers two requests from its local clients, each with JSON (server/app.py). Both are sent
-as BACKUP with a name that no real backup can have, so an owner of an earlier release replies with
-an error. Such an owner is treated as not uploading, and so is an owner with another URL or key.
+as BACKUP with a name that no real backup can have. An owner that replies with an error is treated
+as not uploading, and so is an owner with another URL or key.
 
 Not here: which process uploads (backup_plans.py), and the uploads (storage/bucket/continuous.py).
 Threading: any thread.

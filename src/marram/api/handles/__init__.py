@@ -26,7 +26,7 @@ Their parts:
     job_steps.py            what a back end may offer queues
     copying.py              copy.copy() of collections and typed views
     warning.py              warnings that point at the program's line
-    hiding.py               keeps the names of earlier releases out of dir()
+    hiding.py               keeps internal methods out of dir()
 
 Hashes, lists, sets and sorted sets:
 

@@ -49,7 +49,7 @@ def new_id(
     if unique is not None:
         digest = blake2b(unique.encode("utf-8", "surrogatepass"), digest_size=16)
         id_ += b"-u" + digest.hexdigest().encode()
-    # The attempts must come last, because release 0.4 reads them there.
+    # The attempts must come last, because they are read from the end of the id.
     return id_ if attempts is None else b"%s-x%d" % (id_, attempts)
 
 

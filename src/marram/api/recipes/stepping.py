@@ -253,7 +253,7 @@ class _FetchedKeys(Keys):
                 if error.code != "NOPERM":
                     raise
             chunks = self._reader.chunks(Scan(prefix, prefix, end, False, None, _CHUNK, True))
-            # The ACL forbids counting, so scan the keys. That works with the ACLs of release 0.4.
+            # The ACL forbids counting, so scan the keys.
             return [sum(map(len, await rows(chunks)))]
 
         end = prefix + stop if stop else end_of(prefix)
