@@ -97,7 +97,6 @@ if TYPE_CHECKING:
     from marram.api.handles.conditional import Outcome as Outcome
     from marram.api.handles.readers import Batch as Batch
     from marram.api.handles.readers import Snapshot as Snapshot
-    from marram.api.handles.readers import Transaction as RemoteTransaction
     from marram.api.handles.readers import Transaction as Transaction
     from marram.api.locks.aio_lock import AsyncLock as AsyncLock
     from marram.api.locks.lock import Lock as Lock
@@ -137,7 +136,6 @@ _LAZY = {
     "open": ("marram.shared.opening", "open_db"),
     "DB": ("marram.api.embedded.db", "DB"),
     "WriteBatch": ("marram.api.embedded.transaction", "WriteBatch"),
-    "RemoteTransaction": ("marram.api.handles.readers", "Transaction"),
     "AsyncTransaction": ("marram.api.handles.aio_readers", "AsyncTransaction"),
     "Outcome": ("marram.api.handles.conditional", "Outcome"),
     "Options": ("marram.foundation.options", "Options"),
@@ -223,7 +221,6 @@ __all__ = [
     "ReadOnly",
     "Reentered",
     "RemoteDB",
-    "RemoteTransaction",
     "ResultTimeout",
     "ServerError",
     "Snapshot",

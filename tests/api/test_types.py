@@ -101,7 +101,7 @@ def test_a_queue_has_the_type_of_its_jobs(tmp_path: Path) -> None:
         users = db.queue("users", User)
         assert_type(users, Queue[User])
         assert_type(users.put(User("Ada")), str)
-        assert_type(users.take(timeout_s=0), Job[User] | None)
+        assert_type(users.take(timeout=0), Job[User] | None)
         users.put(User("Bob"))
         with users.take() as job:
             assert_type(job.value, User)

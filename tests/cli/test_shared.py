@@ -36,7 +36,7 @@ def data(tmp_path: Path) -> Path:
 @pytest.fixture
 def program(data: Path) -> Iterator[Any]:
     """A program's handle on the shared directory, which has one key."""
-    with marram.open(data, shared=True, linger_s=0.2, durability="none") as db:
+    with marram.open(data, shared=True, linger=0.2, durability="none") as db:
         db[b"a"] = b"1"
         yield db
 
@@ -238,7 +238,7 @@ def test_a_server_that_came_first_lets_programs_in(cli, data, serve):
             marram.open(data)
         with pytest.raises(marram.InvalidArgument, match="'interval' now"):
             marram.open(data, shared=True, durability="sync")
-        with marram.open(data, shared=True, linger_s=0.2) as db:
+        with marram.open(data, shared=True, linger=0.2) as db:
             assert db[b"a"] == db[b"a"] == db.cached(b"a") == b"1"
             client[b"a"] = b"2"
             assert db[b"a"] == b"2"
@@ -258,7 +258,7 @@ def test_a_server_that_cannot_serve_programs_keeps_them_out(data, serve, argumen
 
 @pytest.mark.slow
 def test_an_operators_durability_is_logged_and_ends_with_the_server(data, serve, caplog):
-    with marram.open(data, shared=True, linger_s=0.2, durability="sync") as db:
+    with marram.open(data, shared=True, linger=0.2, durability="sync") as db:
         server = serve("--durability", "none")
         ready(server)
         assert db.stats()["durability"] == "none"

@@ -243,14 +243,14 @@ def test_increment_takes_only_canonical_integers_of_64_bits(db):
     assert (db.increment(b"missing", create=2), db.get(b"missing")) == (1, b"1")
 
 
-def test_expire_takes_either_name_and_deletes_for_0(db):
+def test_expire_takes_seconds_or_a_timedelta_and_deletes_for_0(db):
     db.put(b"k", b"v")
-    assert db.expire(b"k", seconds=3600)
+    assert db.expire(b"k", 3600)
     assert db.expire(b"k", ttl=2 * HOUR)
     assert hours(db.ttl(b"k")) == 2
-    for wrong in ({}, {"ttl": None}, {"ttl": -1}, {"ttl": "1"}, {"ttl": 1, "seconds": 1}):
+    for wrong in (None, -1, "1"):
         with pytest.raises(marram.InvalidArgument):
-            db.expire(b"k", **wrong)
+            db.expire(b"k", wrong)
     assert [db.expire(b"k", 0), db.expire(b"k", timedelta(0))] == [True, False]
     assert db.get(b"k") is None
 

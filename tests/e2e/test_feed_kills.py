@@ -21,7 +21,7 @@ BATCH = 7
 
 def by_resp(ports: dict[str, int]) -> Iterator[bytes]:
     """marram's own client, which goes on by itself."""
-    with marram.connect(f"marram://127.0.0.1:{ports['resp']}", timeout_s=60) as db:
+    with marram.connect(f"marram://127.0.0.1:{ports['resp']}", timeout=60) as db:
         for event in db.watch(prefix=b"k", after="0-0"):
             yield event.key
 

@@ -227,8 +227,8 @@ def watched(shards: Shards) -> Iterator[dict[bytes, list[int]]]:
                 return
 
     host, port = shards.address("a0")
-    with marram.connect(f"marram://{host}:{port}", timeout_s=DEADLINE_S) as db:
-        feed = db.watch(timeout_s=0.5)
+    with marram.connect(f"marram://{host}:{port}", timeout=DEADLINE_S) as db:
+        feed = db.watch(timeout=0.5)
         reader = threading.Thread(target=read)
         reader.start()
         try:

@@ -201,8 +201,7 @@ def test_the_reference_pages_are_current() -> None:
 def test_the_reference_has_every_public_name() -> None:
     named = {name for names in python_api.SECTIONS.values() for name in names}
     named |= {cls.__name__ for cls in python_api.errors()}
-    former = {"RemoteTransaction", "WriteBatch"}  # names that only earlier programs need
-    assert set(marram.__all__) - named - former == {"__version__"}
+    assert set(marram.__all__) - named == {"__version__", "WriteBatch"}
 
 
 def test_the_reference_shows_how_to_make_an_object() -> None:

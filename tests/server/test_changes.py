@@ -67,10 +67,10 @@ def test_elements_come_with_their_type_in_events_and_in_a_copy(running: Running,
     client.ask(b"HSET", b"h", b"f", b"w")
     copy: dict[bytes, bytes] = {}
     with marram.connect(url_of(running)) as db:
-        for event in db.watch(after="0-0", timeout_s=0):
+        for event in db.watch(after="0-0", timeout=0):
             assert (event.kind, event.type) == ("edit", "hash")
             event.apply(copy)
-        whole = list(db.watch(snapshot=True, timeout_s=0))
+        whole = list(db.watch(snapshot=True, timeout=0))
     assert [(event.kind, event.type) for event in whole[1:]] == [("put", "hash")]
     assert whole[1].value == copy[b"h"]
 

@@ -135,7 +135,7 @@ def test_who_is_refused_is_told_why_on_one_side_or_the_other(
     ):
         caplog.clear()
         with pytest.raises(marram.ConnectionLost, match=said):
-            marram.connect(url(running, **query), timeout_s=5)
+            marram.connect(url(running, **query), timeout=5)
         until(lambda logged=logged: logged in reasons(caplog), f"{logged!r} in the log")
 
 

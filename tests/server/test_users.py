@@ -236,7 +236,7 @@ def test_rights_to_read_and_write_are_enough_for_marrams_own_client(
     with marram.connect("marram://bob:pw@{}:{}".format(*running.address())) as db:
         db.put(b"k", b"v")
         assert list(db.scan()) == [(b"k", b"v")]
-        assert [event.key for event in db.watch(after="0-0", timeout_s=0)] == [b"k"]
+        assert [event.key for event in db.watch(after="0-0", timeout=0)] == [b"k"]
 
 
 def test_passwords_are_shown_to_nobody(running: Running, client: Client) -> None:

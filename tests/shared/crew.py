@@ -80,7 +80,7 @@ def work(db: Any, notes: str, counts: str) -> None:
 def main() -> None:
     """Open the directory, and have others use the handle."""
     directory, notes, method = sys.argv[1:]
-    db = marram.open(directory, shared=True, linger_s=LINGER_S)
+    db = marram.open(directory, shared=True, linger=LINGER_S)
     context: Any = multiprocessing.get_context(method)
     crew = [
         context.Process(target=work, args=(db, notes, "" if number else method))

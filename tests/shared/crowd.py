@@ -35,7 +35,7 @@ SHORT_S = 0.02
 def work(directory, options, notes, number, rng):
     """One process. Its notes: `a KEY COUNT` acknowledged, `u` in doubt, `m` moved, `e` failed."""
     try:
-        db = marram.open(directory, shared=True, linger_s=SHORT_S, **options)
+        db = marram.open(directory, shared=True, linger=SHORT_S, **options)
         state = repr(db)
         # One that has the store often stays until it has handed it over.
         stays_s = [0, 1.5] if state.endswith("alone>") else [0] * 20 + [0.05] * 3 + [1.5]

@@ -26,10 +26,10 @@ def main() -> None:
     directory, notes = sys.argv[1:]
     pid = os.getpid()
     fd = os.open(notes, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
-    with marram.open(directory, shared=True, linger_s=0.3) as db:
+    with marram.open(directory, shared=True, linger=0.3) as db:
         jobs = db.queue("work", lease=LEASE_S, attempts=ATTEMPTS)
         while sum(jobs.counts()):
-            job = jobs.take(timeout_s=0.2)
+            job = jobs.take(timeout=0.2)
             if job is None:
                 continue
             os.write(fd, b"t %d %s %d\n" % (pid, job.id.encode(), job.attempt))

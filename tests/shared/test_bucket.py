@@ -36,7 +36,7 @@ OFTEN = {"backup_every": 0.05}
 
 _PROGRAM = """
 import marram, os, sys
-db = marram.open(sys.argv[1], shared=True, linger_s=0.1, **eval(sys.argv[2]))
+db = marram.open(sys.argv[1], shared=True, linger=0.1, **eval(sys.argv[2]))
 for line in sys.stdin:
     print(repr(eval(line)), flush=True)
 """

@@ -29,7 +29,7 @@ from tests.system import state_of
 
 
 def shared(directory: Path, **options: Any) -> marram.RemoteDB:
-    return marram.open(directory / "data", shared=True, linger_s=0.1, **options)
+    return marram.open(directory / "data", shared=True, linger=0.1, **options)
 
 
 @pytest.mark.slow
@@ -213,7 +213,7 @@ def test_the_owners_log_keeps_its_newest_lines(tmp_path: Path) -> None:
 
 def test_asyncio_handles_share_a_directory_too(tmp_path: Path) -> None:
     async def main() -> None:
-        opening = marram.open_async(tmp_path / "data", shared=True, linger_s=0.1)
+        opening = marram.open_async(tmp_path / "data", shared=True, linger=0.1)
         async with opening as db, marram.open_async(tmp_path / "data", shared=True) as other:
             await db.put(b"k", b"v")
             assert await other.get(b"k") == b"v"

@@ -40,7 +40,7 @@ ENGINES = ("memory", "lsm")
 
 
 def shared(data, **options):
-    return marram.open(data, shared=True, linger_s=LINGER_S, **options)
+    return marram.open(data, shared=True, linger=LINGER_S, **options)
 
 
 def is_here(data):
@@ -54,7 +54,7 @@ def come_back(db, data):
 @contextmanager
 def program(data, code):
     """Another process with the handle `db`. It has run `code` up to its first print()."""
-    first = "import marram, os, sys\ndb = marram.open(sys.argv[1], shared=True, linger_s=0.1)\n"
+    first = "import marram, os, sys\ndb = marram.open(sys.argv[1], shared=True, linger=0.1)\n"
     with subprocess.Popen(
         [sys.executable, "-c", first + code, str(data)],
         stdin=subprocess.PIPE,
@@ -157,7 +157,7 @@ def test_operations_begun_before_a_move_continue_after_it(data, engine):
             db.lock("lock") as lock,
             jobs.take() as job,
             db.snapshot() as snapshot,
-            db.watch(b"w/", timeout_s=DEADLINE_S) as watch,
+            db.watch(b"w/", timeout=DEADLINE_S) as watch,
         ):
             db[b"w/0"] = b""
             with pytest.raises(marram.Conflict), db.transaction() as transaction:
@@ -177,13 +177,13 @@ def test_operations_begun_before_a_move_continue_after_it(data, engine):
             db[b"w/4"] = b""
             assert next(watch).key == b"w/4"
             job.renew()
-            assert not db.lock("lock").acquire(timeout_s=0)
+            assert not db.lock("lock").acquire(timeout=0)
         assert (users["ann"], square(3), calls) == (1, 9, [3])
         assert not any(jobs.counts())
 
 
 def test_a_caller_that_waits_is_woken_on_the_other_side(data):
-    with shared(data) as db, db.watch(timeout_s=DEADLINE_S) as watch:
+    with shared(data) as db, db.watch(timeout=DEADLINE_S) as watch:
         found = []
         takes = threading.Thread(target=lambda: found.append(db.queue("q").take().value))
         takes.start()
@@ -254,8 +254,8 @@ def test_a_scan_refuses_bad_arguments_at_the_call_on_either_side(data):
 def test_coroutines_go_on_while_the_store_moves(data):
     async def main():
         async with (
-            marram.open_async(data, shared=True, linger_s=LINGER_S) as db,
-            db.watch(b"n", timeout_s=DEADLINE_S) as watch,
+            marram.open_async(data, shared=True, linger=LINGER_S) as db,
+            db.watch(b"n", timeout=DEADLINE_S) as watch,
         ):
             counts, ends = [], asyncio.Event()
 
@@ -525,7 +525,7 @@ def test_commit_writes_the_same_on_either_side(data):
 @pytest.mark.slow
 def test_an_asynchronous_handle_makes_backups_on_either_side(data):
     async def main():
-        async with marram.open_async(data, shared=True, linger_s=LINGER_S) as db:
+        async with marram.open_async(data, shared=True, linger=LINGER_S) as db:
             await db.put(b"k", b"here")
             await db.backup("here")
             with await asyncio.to_thread(visit, data):

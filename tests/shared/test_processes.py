@@ -109,7 +109,7 @@ def test_of_many_processes_that_open_at_once_one_starts_an_owner(tmp_path: Path)
 @pytest.mark.slow
 def test_a_starter_that_is_killed_meanwhile_blocks_no_other_process(tmp_path: Path) -> None:
     # The starter stays, or it could remove owner.sock again between two looks of this test.
-    code = "import marram, sys; db = marram.open(sys.argv[1], shared=True, linger_s=0.1); input()"
+    code = "import marram, sys; db = marram.open(sys.argv[1], shared=True, linger=0.1); input()"
     command = [sys.executable, "-c", code, str(tmp_path / "data")]
     with subprocess.Popen(command, stdin=subprocess.PIPE) as starter:
         until((tmp_path / "data" / "owner.sock").exists)
@@ -135,7 +135,7 @@ def test_with_io_uring_off_the_owner_opens_no_ring(
 def test_a_process_without_standard_streams_starts_an_owner(tmp_path: Path) -> None:
     code = (
         "import marram, os, sys; os.closerange(0, 3)\n"
-        "with marram.open(sys.argv[1], shared=True, linger_s=0.1) as db: db[b'k'] = b'v'"
+        "with marram.open(sys.argv[1], shared=True, linger=0.1) as db: db[b'k'] = b'v'"
     )
     subprocess.run([sys.executable, "-c", code, str(tmp_path / "data")], check=True)
     wait_ended(tmp_path / "data")
@@ -200,7 +200,7 @@ def test_a_newer_version_has_the_owner_replaced_and_others_do_not_notice(
         # Else it takes the store itself if the old owner is quick to leave. It would then hand it
         # to an owner that lacks this false version, and replace that one too.
         monkeypatch.setattr(Sharing, "_can_host", lambda _: False)
-        with marram.open(tmp_path / "data", shared=True, linger_s=LINGER_S) as newer:
+        with marram.open(tmp_path / "data", shared=True, linger=LINGER_S) as newer:
             assert newer.stats()["durability"] == "none"
             after, seen = owner_of(tmp_path / "data"), len(counts)
             until(lambda: len(counts) > seen or not counting.is_alive())
@@ -249,7 +249,7 @@ def test_a_directory_that_is_removed_takes_no_more_writes(tmp_path: Path) -> Non
 @pytest.mark.slow
 def test_the_next_owner_starts_with_the_same_options(tmp_path: Path) -> None:
     with open_shared(tmp_path, durability="interval", interval_ms=7) as db:
-        other = marram.open(tmp_path / "data", shared=True, linger_s=LINGER_S)
+        other = marram.open(tmp_path / "data", shared=True, linger=LINGER_S)
         db.close()
         kill(owner_of(tmp_path / "data"))
         assert other.stats()["durability"] == "interval"
@@ -295,4 +295,4 @@ def test_views_queues_and_locks_may_be_passed_to_other_processes(tmp_path: Path)
             assert views[0]["a", 1] == [2]
             with pytest.raises(marram.InvalidType):
                 queue.put("text")
-            assert not other.acquire(timeout_s=0)
+            assert not other.acquire(timeout=0)

@@ -30,7 +30,7 @@ from tests.polling import until
 from tests.server.serving import DEADLINE_S
 from tests.system import is_alive
 
-STORE: dict[str, Any] = {"linger_s": 0.1, "durability": "interval"}
+STORE: dict[str, Any] = {"linger": 0.1, "durability": "interval"}
 
 
 def kill_owner(client: redis.Redis) -> None:
@@ -203,7 +203,7 @@ def test_a_url_refuses_no_client_while_a_killed_owner_is_replaced(
 
 DAEMON = """
 import os, sys, marram
-print(marram.redis_url(sys.argv[1], store={"linger_s": 0.1}), flush=True)
+print(marram.redis_url(sys.argv[1], store={"linger": 0.1}), flush=True)
 if not os.fork():
     os.closerange(3, 256)
     files = [open(os.devnull) for _ in range(20)]

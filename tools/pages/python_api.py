@@ -27,8 +27,7 @@ INTRODUCTION = """# Python reference
 [Keys and values](store.md) is the introduction. [Configuration](configuration.md) lists the
 options, and [Errors](errors.md) says what to do about each exception. Mappings, sequences and sets
 also have Python's usual operators, such as `in`, `len()` and indexing. `WriteBatch` is the
-`Batch` of a `DB`, and `RemoteTransaction` is another name of `Transaction`. Where an earlier
-release named an argument `timeout_s`, that name still works beside `timeout`."""
+`Batch` of a `DB`."""
 
 ERRORS = """[Errors](errors.md) explains each exception. All derive from `marram.Error`, and these
 have further base classes:"""
@@ -37,9 +36,6 @@ PREFACES = {
     "Collections": """The guide says [what is atomic](collections.md#warnings). Where Python
 raises `KeyError` or `ValueError`, these raise the subclasses `NotFound` and `InvalidArgument`."""
 }
-
-FORMER_TIMEOUT = re.compile(r"\n\* `timeout_s`: .+")
-"""An item about the argument that the introduction explains."""
 
 PARAGRAPH = re.compile(r" {4}.+(?:\n+ {4}.+)*|.+(?:\n.+)*")
 """An indented example, which may have empty lines; or a paragraph of text."""
@@ -114,7 +110,7 @@ def page() -> str:
         for name in names:
             parts += described(name)
     parts += ["## Errors", ERRORS, "\n".join(hierarchy())]
-    return FORMER_TIMEOUT.sub("", "\n\n".join(filter(None, parts)))
+    return "\n\n".join(filter(None, parts))
 
 
 def errors() -> list[type]:
@@ -268,20 +264,7 @@ def arguments_of(node: Function) -> list[str]:
     arguments = [re.sub(r"(?<=: )([^=]+)=", r"\1 = ", each) for each in listed]
     arguments = [re.sub(r"= _?[A-Z_]+$", "= ...", each) for each in arguments]  # a constant
     arguments = [each for each in arguments if not re.match(r"(self|cls)\b|$", each)]
-    arguments = arguments[1:] if arguments[:1] == ["/"] else arguments  # it was for self alone
-    return without_former_timeout(arguments)
-
-
-def without_former_timeout(arguments: list[str]) -> list[str]:
-    """Leave `timeout_s` out. If it comes first, it may be positional: `timeout` takes its place."""
-    names = [each.partition(":")[0] for each in arguments]
-    if not {"timeout", "timeout_s"} <= {*names}:
-        return arguments
-    timeout = names.index("timeout")
-    first, second = sorted((timeout, names.index("timeout_s")))
-    kept = [*arguments[:first], arguments[timeout], *arguments[first + 1 : second]]
-    kept += arguments[second + 1 :]
-    return kept[:-1] if kept[-1] == "*" else kept
+    return arguments[1:] if arguments[:1] == ["/"] else arguments  # it was for self alone
 
 
 def documented(node: ast.ClassDef | Function) -> str:

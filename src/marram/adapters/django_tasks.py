@@ -141,12 +141,8 @@ class MarramBackend(BaseTaskBackend):
         """Return the db.queue() behind a task queue. A job's id is that of its task's result."""
         return self._location.db.queue(self._queue_prefix + name, "json", **self._terms)
 
-    def work(self, name: str, timeout: Any = None, *, timeout_s: Any = None) -> bool:
-        """Run the next task of a queue; return False if there was none within `timeout`.
-
-        `timeout_s` is an alias of `timeout`.
-        """
-        timeout = timeout_s if timeout is None else timeout
+    def work(self, name: str, timeout: Any = None) -> bool:
+        """Run the next task of a queue; return False if there was none within `timeout`."""
         job = hosting.take(self._former_jobs(name), self._jobs(name), timeout)
         if job is None:
             return False

@@ -35,7 +35,7 @@ Place = str | os.PathLike[str]
 """A directory; or marram://host[:port][/keyspace], or any other URL for marram.connect()."""
 
 _AFTER_SLASH: Final = chr(ord("/") + 1)
-_OF_SHARING: Final = ("shared", "linger", "linger_s", "near_bytes")
+_OF_SHARING: Final = ("shared", "linger", "near_bytes")
 # The most locations that _lasting() keeps. A site needs few, but its tests may each make a new one.
 _LASTING_MAX: Final = 32
 

@@ -1,8 +1,7 @@
 """Checks of the keys, values and numbers that callers pass, with the error messages for them.
 
 Rule durations: an argument that is a length of time is named for what it limits, without a unit
-(ttl, timeout, delay, lease, hold, linger), and takes seconds or a timedelta. Where a release called
-it otherwise (timeout_s, linger_s, seconds), that name is accepted too: see renamed().
+(ttl, timeout, delay, lease, hold, linger), and takes seconds or a timedelta.
 
 Threading: pure functions.
 """
@@ -169,10 +168,9 @@ def check_seconds(given: Duration, what: str) -> int:
     return max(1, round(seconds * 1000))
 
 
-def expiry_ms(ttl: Duration, seconds: Duration) -> int:
-    """Convert the arguments of expire() to ms; 0 means expire now. Raises InvalidArgument."""
-    ttl = renamed("ttl", ttl, NOT_GIVEN, seconds)
-    if ttl is NOT_GIVEN or ttl is None:
+def expiry_ms(ttl: Duration | None) -> int:
+    """Convert the ttl of expire() to ms; 0 means expire now. Raises InvalidArgument."""
+    if ttl is None:
         raise InvalidType("expire() needs a ttl; persist() removes one")
     return 0 if to_seconds(ttl, "ttl") == 0 else check_seconds(ttl, "ttl")
 
@@ -191,19 +189,6 @@ def check_no_ttl(ttl: Duration | None) -> None:
     """Raise InvalidArgument if a ttl is given together with keep_ttl=True."""
     if ttl is not None:
         raise InvalidArgument("ttl replaces the time to live, and keep_ttl keeps it: give only one")
-
-
-def renamed(name: str, given: Any, default: Any, former: Any) -> Any:
-    """Return an argument that has two names. Raises InvalidArgument if both were used.
-
-    given, default: the value of the parameter `name`, and its default.
-    former: the value of the parameter with the former name, or NOT_GIVEN.
-    """
-    if former is NOT_GIVEN:
-        return given
-    if given != default:
-        raise InvalidArgument(f"{name} is also given under its former name; give only {name}")
-    return former
 
 
 def scan_bounds(

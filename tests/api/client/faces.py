@@ -254,7 +254,7 @@ def wait_ended(directory: Path) -> None:
 def opened(face: str, directory: Path, **options: Any) -> Iterator[Any]:
     """A store in `directory` behind one of the faces; options: of the store."""
     with contextlib.ExitStack() as stack:
-        back_end, arguments = face.removeprefix("Async"), {"timeout_s": DEADLINE_S}
+        back_end, arguments = face.removeprefix("Async"), {"timeout": DEADLINE_S}
         if face == "DictDB":
             place = ForeignTarget("dict", ("here",), b"below/")
             yield Face(
@@ -263,7 +263,7 @@ def opened(face: str, directory: Path, **options: Any) -> Iterator[Any]:
             return
         if face in SHARED:
             stack.callback(wait_ended, directory / "data")
-            options = {**options, "shared": True, "linger_s": LINGER_S}
+            options = {**options, "shared": True, "linger": LINGER_S}
         if face in SHARED or back_end == "DB":
             address, arguments = directory / "data", options
         else:

@@ -59,7 +59,7 @@ def test_a_job_is_given_until_it_is_done_and_then_never_again(db):
     again = mails.take()
     assert (again.value, again.attempt) == (Mail("bob", "hello"), 2)
     again.done()
-    assert mails.take(timeout_s=0) is None
+    assert mails.take(timeout=0) is None
     assert db.count() == 0
     for late in (job, again):
         with pytest.raises(marram.JobLost):
@@ -72,7 +72,7 @@ def test_a_job_that_failed_too_often_is_dead_until_it_is_revived(db):
     jobs.take().retry(delay=0)
     with pytest.raises(ZeroDivisionError), jobs.take():
         raise ZeroDivisionError("by zero")
-    assert jobs.take(timeout_s=0) is None
+    assert jobs.take(timeout=0) is None
     dead = (id_, "dead", "x", 2, "ZeroDivisionError: by zero")
     assert [tuple(entry) for entry in jobs.entries()] == [dead]
     assert jobs.revive(id_) is True
@@ -148,7 +148,7 @@ def test_a_worker_that_lost_its_job_cannot_end_it(db):
         lost.done(on=plain(t))
     assert db.get(b"{x}n") is None
     db.delete(b"marram-queues/{x}/held/%s.2" % id_.encode())
-    assert jobs.take(timeout_s=0) is None
+    assert jobs.take(timeout=0) is None
     assert [(entry.state, entry.reason) for entry in jobs.entries()] == [
         ("dead", "its worker was lost")
     ]
@@ -237,7 +237,7 @@ def test_who_is_cancelled_while_it_takes_a_job_has_not_had_it(tmp_path):
                     await asyncio.sleep(0)
                 taker.cancel()
                 await asyncio.wait([taker])
-                job = await jobs.take(timeout_s=0) if taker.cancelled() else taker.result()
+                job = await jobs.take(timeout=0) if taker.cancelled() else taker.result()
                 assert job is not None
                 assert (job.value, job.attempt) == (turns, 1)
                 await job.done()
@@ -257,5 +257,5 @@ def test_a_job_whose_end_is_in_doubt_is_given_again_to_the_worker_that_has_it(
         job = jobs.take()
         with monkeypatch.context() as patched, pytest.raises(marram.OutcomeUnknown), job:
             patched.setattr("marram.api.recipes.stepping.Stepper.run", lost)
-        again = jobs.take(timeout_s=DEADLINE_S)
+        again = jobs.take(timeout=DEADLINE_S)
         assert (again and again.attempt, job.attempt) == (2, 1)

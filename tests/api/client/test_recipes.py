@@ -257,8 +257,8 @@ def test_a_lock_has_one_holder_at_a_time_and_its_token_grows(db):
 def test_a_taken_lock_is_waited_for_in_time_and_its_object_is_not_reentrant(db):
     with db.lock("a/{b}", ttl=5) as lock:
         other = db.lock("a/{b}")
-        assert other.acquire(timeout_s=0) is False
-        assert other.acquire(timeout_s=0.05) is False
+        assert other.acquire(timeout=0) is False
+        assert other.acquire(timeout=0.05) is False
         assert (other.token, other.key) == (0, b"")
         assert queue_of(db, "a%2F%7Bb%7D") == [lock.key]
         if not isinstance(db, Blocking):  # there each call is another task, which would wait
@@ -266,7 +266,7 @@ def test_a_taken_lock_is_waited_for_in_time_and_its_object_is_not_reentrant(db):
                 lock.acquire()
         with db.lock("a"), db.lock("b"):
             pass
-    assert other.acquire(timeout_s=DEADLINE_S)
+    assert other.acquire(timeout=DEADLINE_S)
     other.release()
     with pytest.raises(marram.LockLost):
         other.release()
@@ -279,7 +279,7 @@ def test_a_lock_that_does_not_wait_raises_locked_while_it_is_taken(db):
                 raise AssertionError("it has two holders")
         assert db.lock("nightly", wait=False).acquire() is False
         assert db.lock("nightly").acquire(timeout=0) is False
-        with pytest.raises(marram.InvalidArgument, match="former name"):
+        with pytest.raises(marram.InvalidArgument, match="by position and by name"):
             db.lock("nightly").acquire(0, timeout=0)
     with db.lock("nightly", wait=False) as lock:
         assert lock.token
@@ -410,7 +410,7 @@ def test_a_holder_that_is_cancelled_while_it_releases_a_lock_has_done_so(tmp_pat
                     await asyncio.sleep(0)
                 giver.cancel()
                 await asyncio.wait([giver])
-                assert await db.lock(str(turns)).acquire(timeout_s=0)
+                assert await db.lock(str(turns)).acquire(timeout=0)
 
     asyncio.run(main())
 

@@ -58,7 +58,7 @@ def url(running: Running) -> str:
 def test_a_write_with_acks_returns_once_the_replica_has_it(pair: Pair) -> None:
     primary, replica, _ = pair
     with marram.connect(url(primary)) as db, marram.connect(url(replica)) as reader:
-        wanted = marram.Acks(1, timeout_s=DEADLINE_S)
+        wanted = marram.Acks(1, timeout=DEADLINE_S)
         db.put(b"a", b"1", acks=wanted)
         db.put(b"b", b"2", ttl=1000.0, acks=1)
         db.put_many({b"c": b"3"}, acks=1)
@@ -86,7 +86,7 @@ def test_acks_that_cannot_be_had_are_refused_and_those_that_do_not_come_are_in_d
         assert db.get(b"k") == b"v"
         env.close_gate()
         with pytest.raises(marram.OutcomeUnknown, match="still replicating"):
-            db.put(b"k", b"w", acks=marram.Acks(1, timeout_s=0.1))
+            db.put(b"k", b"w", acks=marram.Acks(1, timeout=0.1))
         assert db.get(b"k") == b"w", "it is on the primary, and shown from then on"
         env.open_gate()
 
@@ -107,7 +107,7 @@ def test_at_least_reads_what_was_written(pair: Pair) -> None:
         env.close_gate()
         db.put(b"n", b"later")
     with (
-        marram.connect(url(replica), timeout_s=0.5) as hasty,
+        marram.connect(url(replica), timeout=0.5) as hasty,
         pytest.raises(marram.Behind, match="is still behind position 1-"),
     ):
         hasty.get(b"k", at_least=marram.Position(1, 10_000))
@@ -304,7 +304,7 @@ def test_a_number_of_replicas_that_is_none_is_refused(acks: Any) -> None:
 @pytest.mark.parametrize("timeout_s", [0, -1, float("nan"), 10**7])
 def test_a_time_limit_that_is_none_is_refused(timeout_s: float) -> None:
     with pytest.raises(marram.InvalidArgument):
-        marram.Acks(1, timeout_s=timeout_s)
+        marram.Acks(1, timeout=timeout_s)
 
 
 @pytest.mark.parametrize("position", ["1-2", (1,), (1, -2), (1, "2"), (True, 1), (1, 2**63)])
@@ -314,7 +314,7 @@ def test_a_position_that_is_none_is_refused(position: Any) -> None:
 
 
 def test_a_leveled_write_is_one_piece_with_its_level() -> None:
-    call = acked(calls.put(b"k", b"v", None), marram.Acks(2, on_disk=False, timeout_s=0.5))
+    call = acked(calls.put(b"k", b"v", None), marram.Acks(2, on_disk=False, timeout=0.5))
     assert [b" ".join(words) for words in call.commands] == [
         b"ACKS 2 RECEIVED TIMEOUT 500",
         b"SET k v",

@@ -154,14 +154,14 @@ def test_a_feed_covers_all_shards_and_resumes_after_any_event(db: Any) -> None:
     pairs = {b"%d" % number: b"v" for number in range(9)}
     db.put_many(pairs)
     db.clear()
-    events = list(db.watch(after=begin, timeout_s=0))
+    events = list(db.watch(after=begin, timeout=0))
     assert {event.key: event.value for event in events if event.kind == "put"} == pairs
     assert [event.kind for event in events].count("delete_range") == 2
     for number, event in enumerate(events, 1):
-        rest = [each[:4] for each in db.watch(after=event.position, timeout_s=0)]
+        rest = [each[:4] for each in db.watch(after=event.position, timeout=0)]
         assert sorted(rest) == sorted(each[:4] for each in events[number:])
     with pytest.raises(marram.Unsupported, match="several shards"):
-        list(db.keyspace(1).watch(timeout_s=0))
+        list(db.keyspace(1).watch(timeout=0))
 
 
 # -- while it changes ------------------------------------------------------------------------------
@@ -175,7 +175,7 @@ def test_a_client_goes_on_while_one_shard_is_split_in_two(tmp_path: Path, face: 
     with group(tmp_path / "one") as first, connected(face, first) as db:
         db.put_many(pairs)
         copy: dict[bytes, bytes] = {}
-        feed = iter(db.watch(snapshot=True, timeout_s=0))
+        feed = iter(db.watch(snapshot=True, timeout=0))
         next(feed).apply(copy)
         with group(tmp_path / "two", first) as second:
             await_groups(first, 2)
@@ -193,11 +193,11 @@ def test_a_client_goes_on_while_one_shard_is_split_in_two(tmp_path: Path, face: 
             db.put_many(dict.fromkeys(pairs, b"new"))
             assert {db.get(key) for key in pairs} == {b"new"}
             take(second, range(14000, 16384))
-            position = follow(db.watch(after=position, timeout_s=0), copy)
+            position = follow(db.watch(after=position, timeout=0), copy)
             assert copy == dict.fromkeys(pairs, b"new")
             db.clear()
             assert db.keys() == []
-            follow(db.watch(after=position, timeout_s=0), copy)
+            follow(db.watch(after=position, timeout=0), copy)
             assert copy == {}
             first.stop()  # it has no keys any more, and nobody needs it
             db.put(b"a", b"1")
@@ -329,7 +329,7 @@ def test_a_redirect_of_one_task_does_not_fail_the_calls_of_another(
 
     async def main(first: Running, second: Running) -> None:
         url = f"marram://{address_of(first)},{address_of(second)}"
-        async with marram.connect_async(url, timeout_s=DEADLINE_S) as db, AsyncExitStack() as stack:
+        async with marram.connect_async(url, timeout=DEADLINE_S) as db, AsyncExitStack() as stack:
             await db.put_many({b"a": b"stays", b"b": b"moves"})
             before = first.call(connections)
             if other != "put":
@@ -378,10 +378,10 @@ def test_a_client_follows_a_change_of_leader_in_one_shard(tmp_path: Path) -> Non
             stack.enter_context(group(tmp_path / name, second, joins=True))
         await_voters(second, 3)
         url = f"marram://{address_of(first)}"
-        db = stack.enter_context(marram.connect(url, timeout_s=DEADLINE_S))
+        db = stack.enter_context(marram.connect(url, timeout=DEADLINE_S))
         loop = LoopThread()
         stack.callback(loop.stop)
-        other = loop.run(awaited(marram.connect_async(url, timeout_s=DEADLINE_S)))
+        other = loop.run(awaited(marram.connect_async(url, timeout=DEADLINE_S)))
         stack.callback(lambda: loop.run(other.close()))
         db.put_many({b"a": b"1", b"b": b"1"})
         second.stop()
@@ -446,7 +446,7 @@ def test_after_a_write_in_doubt_the_next_one_asks_another_member(tmp_path: Path,
         url = f"{url_of(silent)},{url_of(other).removeprefix('marram://')}"
 
         async def put_twice() -> None:
-            async with marram.connect_async(url, timeout_s=0.5) as db:
+            async with marram.connect_async(url, timeout=0.5) as db:
                 with pytest.raises(marram.OutcomeUnknown):
                     await db.put(b"k", b"1")
                 await db.put(b"k", b"2")
@@ -456,7 +456,7 @@ def test_after_a_write_in_doubt_the_next_one_asks_another_member(tmp_path: Path,
         if face == "AsyncRemoteDB":
             asyncio.run(put_twice())
             return
-        with marram.connect(url, timeout_s=0.5) as db:
+        with marram.connect(url, timeout=0.5) as db:
             with pytest.raises(marram.OutcomeUnknown):
                 db.put(b"k", b"1")
             db.put(b"k", b"2")

@@ -101,7 +101,7 @@ class Workers(RuleBasedStateMachine):
     @rule(skew=SKEWS)
     def take(self, skew: int) -> None:
         self.clock.skew_ms = skew
-        job = self.queue.take(timeout_s=0)
+        job = self.queue.take(timeout=0)
         self.latest_ms = max(self.latest_ms, self.clock.wall_ms())
         alive = {held.job.id for held in self.held if held.until_ms > self.now_ms()}
         if job is None:

@@ -41,7 +41,7 @@ from marram.foundation.env.current import system
 from marram.server.node.reports.process import usage
 
 def count(path, both):
-    with marram.open(path, shared=True, linger_s=0.1) as db:
+    with marram.open(path, shared=True, linger=0.1) as db:
         db.increment(b"n")
         both.wait()
         both.wait()  # until then the owner has two clients, and so keeps the store
@@ -50,7 +50,7 @@ if __name__ == "__main__":
     assert system.__name__.endswith("macos")
     assert min(usage(posix_env()).resident_bytes, usage(posix_env()).user_s) > 0
     path = sys.argv[1]
-    with marram.open(path, engine="lsm", shared=True, linger_s=0.1) as db:
+    with marram.open(path, engine="lsm", shared=True, linger=0.1) as db:
         db.put(b"n", b"1")
         db.checkpoint()
         both = multiprocessing.Barrier(2, timeout=100)

@@ -89,7 +89,7 @@ db.checkpoint()
 snapshot, transaction, other, batch = db.snapshot(), db.transaction(), db.transaction(), db.batch()
 transaction.put(b"b", transaction.get(b"a"))
 batch.put(b"b", b"2")
-watch = db.watch(timeout_s=0)
+watch = db.watch(timeout=0)
 hold(db.store, db, snapshot, transaction, watch)
 check({
     "get": lambda: db.get(b"a"), "get_many": lambda: db.get_many([b"a"]),
@@ -102,7 +102,7 @@ check({
     "checkpoint": db.checkpoint, "compact": db.compact, "range": lambda: db.compact(b"a", b"b"),
     "sync": db.sync, "backup": lambda: db.backup(path + "-copy"), "verify": db.verify,
     "stats": db.stats, "snapshot": db.snapshot, "transaction": db.transaction,
-    "watch": lambda: next(db.watch(timeout_s=0)), "next event": lambda: next(watch),
+    "watch": lambda: next(db.watch(timeout=0)), "next event": lambda: next(watch),
     "snapshot.get": lambda: snapshot.get(b"a"), "snapshot.scan": lambda: list(snapshot.scan()),
     "transaction.get": lambda: transaction.get(b"c"), "commit": transaction.commit,
     "transaction.put": lambda: other.put(b"a", b"2"), "batch": lambda: batch.end(commits=True),

@@ -441,7 +441,7 @@ def test_a_watch_continues_at_the_new_owner_with_each_event_once(
     db.store.hand_over()
     assert [type(thread.exception()) for thread in threads] == [Moved, Moved]
     following = open_db()
-    seen += [event.key for event in following.watch(after=source.position, timeout_s=0)]
+    seen += [event.key for event in following.watch(after=source.position, timeout=0)]
     assert seen == list(following)
 
 

@@ -78,7 +78,7 @@ def test_text_that_is_no_size_is_refused_with_an_example(given):
 def test_a_background_owner_gets_such_sizes_and_the_stored_compression(tmp_path):
     data = tmp_path / "data"
     marram.open(data, compression="zlib").close()
-    options = {"max_bytes": 1e9, "memtable_bytes": "1mb", "linger_s": LINGER_S}
+    options = {"max_bytes": 1e9, "memtable_bytes": "1mb", "linger": LINGER_S}
 
     with marram.open(data, shared=True, **options) as db, visit(data):
         db[b"k"] = b"v"

@@ -238,7 +238,7 @@ def test_a_released_store_has_what_libraries_and_servers_kept(engine: str) -> No
     with tempfile.TemporaryDirectory() as scratch:
         with marram.open(unpacked("0.2.0", engine, scratch)) as db:
             assert db.typed(str, User, prefix="users/")["ada"] == User("Ada", 36)
-            job = db.queue("mails").take(timeout_s=5)
+            job = db.queue("mails").take(timeout=5)
             assert job is not None
             assert job.value == "first"
             calls = []

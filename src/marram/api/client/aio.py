@@ -19,30 +19,21 @@ from marram.api.client.schemes import FOREIGN, is_foreign
 from marram.api.client.url import Target, parse_url
 from marram.api.handles.awaitables import Opening
 from marram.errors import InvalidArgument
-from marram.foundation.arguments import (
-    FOR_EVER_S,
-    NOT_GIVEN,
-    Duration,
-    renamed,
-    to_seconds,
-)
+from marram.foundation.arguments import FOR_EVER_S, Duration, to_seconds
 
 TIMEOUT_S: Final = 10.0
 
 
-def connect_async(
-    url: str, *, timeout: Duration | None = TIMEOUT_S, timeout_s: Duration | None = NOT_GIVEN
-) -> Opening[AsyncRemoteDB]:
+def connect_async(url: str, *, timeout: Duration | None = TIMEOUT_S) -> Opening[AsyncRemoteDB]:
     """Connect to a server: `async with marram.connect_async("marram://host:port") as db`.
 
     url: as for connect(). An etcd:// or postgresql:// URL gives the same methods there.
     timeout: how long to wait for a server that sends nothing, in seconds; None for no limit.
-    timeout_s: the former name of `timeout`.
 
     Raises InvalidArgument at once. Awaiting the result raises ConnectionLost if no server answers,
     and ServerError if the password is wrong.
     """
-    timeout_s = server_timeout(timeout, timeout_s)
+    timeout_s = server_timeout(timeout)
     to: AsyncRemoteDB | Target
     to = import_module(FOREIGN).opened(url, timeout_s) if is_foreign(url) else parse_url(url)
 
@@ -58,12 +49,8 @@ def connect_async(
     return Opening(connected)
 
 
-def server_timeout(timeout: Duration | None, timeout_s: Duration | None) -> float | None:
-    """Return the seconds that connect() was given as `timeout` or `timeout_s`; None for no limit.
-
-    Raises InvalidArgument.
-    """
-    timeout = renamed("timeout", timeout, TIMEOUT_S, timeout_s)
+def server_timeout(timeout: Duration | None) -> float | None:
+    """Return the timeout of connect() in seconds; None for no limit. Raises InvalidArgument."""
     seconds = None if timeout is None else to_seconds(timeout, "timeout")
     if seconds is not None and not seconds > 0:
         raise InvalidArgument(f"timeout must be positive, or None for no limit; not {timeout!r}")

@@ -21,15 +21,11 @@ from marram.api.client.remote import RemoteDB
 from marram.api.client.schemes import FOREIGN, is_foreign
 from marram.api.client.url import Target, parse_url
 from marram.errors import InvalidArgument
-from marram.foundation.arguments import NOT_GIVEN, Duration
+from marram.foundation.arguments import Duration
 
 
 def connect(
-    url: str,
-    *,
-    timeout: Duration | None = TIMEOUT_S,
-    max_connections: int = 16,
-    timeout_s: Duration | None = NOT_GIVEN,
+    url: str, *, timeout: Duration | None = TIMEOUT_S, max_connections: int = 16
 ) -> RemoteDB:
     """Connect to the server at `url`: marram://[:password@]host[:port][/keyspace].
 
@@ -44,12 +40,11 @@ def connect(
     timeout: how long to wait for a server that sends nothing, in seconds; None for no limit.
     max_connections: how many calls may be in flight at once; further threads wait. Each open
     snapshot or transaction has a connection in addition to these.
-    timeout_s: the former name of `timeout`.
 
     Raises InvalidArgument, ConnectionLost if no server answers, and ServerError if the password is
     wrong.
     """
-    db = handle(url, server_timeout(timeout, timeout_s), max_connections)
+    db = handle(url, server_timeout(timeout), max_connections)
     try:
         db.ping()
     except BaseException:

@@ -22,7 +22,7 @@ class Acks:
     on_disk: they must have it on disk; if False, it is enough that they have applied it.
     timeout: how long to wait for them, in seconds; None for the server's `ack_timeout_s`, which
         is also the limit.
-    timeout_s: its former name.
+    timeout_s: the field that holds `timeout`, as dataclasses.replace() and stored values name it.
     """
 
     replicas: int
@@ -33,8 +33,9 @@ class Acks:
         self,
         replicas: int,
         on_disk: bool = True,
-        timeout_s: float | None = None,
         timeout: Duration | None = None,
+        *,
+        timeout_s: float | None = None,
     ) -> None:
         given = timeout_s if timeout is None else timeout
         seconds = None if given is None else to_seconds(given, "timeout")

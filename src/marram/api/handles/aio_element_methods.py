@@ -13,7 +13,7 @@ from marram.api.handles import element_calls as calls
 from marram.api.handles.element_calls import MISSING, Items, Scores
 from marram.api.handles.keyed import AsyncRun, Keyed
 from marram.errors import ServerError, StoreFull
-from marram.foundation.arguments import NOT_GIVEN, Duration
+from marram.foundation.arguments import Duration
 
 
 class AsyncHashMethods(Keyed[AsyncRun]):
@@ -64,15 +64,12 @@ class AsyncHashMethods(Keyed[AsyncRun]):
         """
         return await self._run(calls.hash_increment(self.key, field, by))
 
-    async def expire(
-        self, field: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
-    ) -> bool:
+    async def expire(self, field: bytes, ttl: Duration) -> bool:
         """Make `field` expire in `ttl` seconds, or now for 0; return whether it exists.
 
         Setting the field again removes its time to live. The time is capped at a thousand years.
-        seconds: another name of `ttl`.
         """
-        return await self._run(calls.hash_expire(self.key, field, seconds, ttl=ttl))
+        return await self._run(calls.hash_expire(self.key, field, ttl))
 
     async def persist(self, field: bytes) -> bool:
         """Remove the time to live of `field`; return whether it had one."""

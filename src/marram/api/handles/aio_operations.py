@@ -53,7 +53,6 @@ from marram.errors import BackupFailed, Conflict, InvalidArgument, NotFound, Uns
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
     MISSING,
-    NOT_GIVEN,
     Columns,
     Duration,
     check_keyspace,
@@ -249,20 +248,16 @@ class AsyncOperations(AsyncHandleOperators):
         """
         return await self._ttl(checked_key(key))
 
-    async def expire(
-        self, key: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
-    ) -> bool:
+    async def expire(self, key: bytes, ttl: Duration) -> bool:
         """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
 
-            async with marram.open_async("example") as db:
-                await db.put(b"session/7", b"ada")
-                print(await db.expire(b"session/7", ttl=60))  # True
-                print(await db.expire(b"session/8", ttl=60))  # False
-
-        seconds: another name of `ttl`.
+        async with marram.open_async("example") as db:
+            await db.put(b"session/7", b"ada")
+            print(await db.expire(b"session/7", ttl=60))  # True
+            print(await db.expire(b"session/8", ttl=60))  # False
         """
         note_write(self)
-        return await self._expire(checked_key(key), expiry_ms(ttl, seconds))
+        return await self._expire(checked_key(key), expiry_ms(ttl))
 
     async def expire_many(self, keys: Sequence[bytes], ttl: Duration) -> list[bool]:
         """Like expire() for each key, in one call; return whether each key exists.
@@ -272,7 +267,7 @@ class AsyncOperations(AsyncHandleOperators):
         wanted = [checked_key(key) for key in keys]
         different = list(dict.fromkeys(wanted))
         note_write(self)
-        found = await self._expire_many(different, expiry_ms(ttl, NOT_GIVEN))
+        found = await self._expire_many(different, expiry_ms(ttl))
         exists = dict(zip(different, found, strict=True))
         return [exists[key] for key in wanted]
 
@@ -426,7 +421,6 @@ class AsyncOperations(AsyncHandleOperators):
         *,
         snapshot: bool = False,
         timeout: Duration | None = None,
-        timeout_s: Duration | None = NOT_GIVEN,
     ) -> AsyncWatch:
         """Iterate over the changes of keys with the prefix: in commit order, each exactly once.
 
@@ -442,7 +436,6 @@ class AsyncOperations(AsyncHandleOperators):
         snapshot: if `after` is None or no longer in the log, start with a copy of all keys. A
         "delete_range" event comes before the copy.
         timeout: end the iteration if no event arrives for so many seconds; None waits for ever.
-        timeout_s: its former name.
         Raises LogGone if the changes after `after` are no longer kept; the option replica_log_bytes
         sets how much log is kept. Iterating raises LogGone, too, if the reader falls that far
         behind, and ConnectionLost if no server answers within the handle's timeout.
@@ -451,7 +444,7 @@ class AsyncOperations(AsyncHandleOperators):
         from marram.api.handles.watch import checked_timeout
 
         check_stack()
-        timeout_s, prefix = checked_timeout(timeout, timeout_s), to_bytes(prefix, "prefix")
+        timeout_s, prefix = checked_timeout(timeout), to_bytes(prefix, "prefix")
         return AsyncWatch(self._watch_source(prefix, after, copies=snapshot), timeout_s)
 
     # -- batches, snapshots and transactions -------------------------------------------------------

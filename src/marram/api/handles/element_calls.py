@@ -30,7 +30,7 @@ from marram.errors import (
     ServerError,
 )
 from marram.foundation.arguments import MISSING as MISSING  # noqa: PLC0414 - re-exported
-from marram.foundation.arguments import NOT_GIVEN, Duration, expiry_ms, to_bytes
+from marram.foundation.arguments import Duration, expiry_ms, to_bytes
 from marram.foundation.protocol.replies import ErrorReply, Reply, SetReply
 
 T = TypeVar("T")
@@ -111,11 +111,9 @@ def hash_increment(key: bytes, field: bytes, by: int = 1) -> Call[int]:
     return _changes(key, [b"HINCRBY", key, _field(field), _whole(by, "by")], _int)
 
 
-def hash_expire(
-    key: bytes, field: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
-) -> Call[bool]:
+def hash_expire(key: bytes, field: bytes, ttl: Duration) -> Call[bool]:
     """See AsyncHash.expire()."""
-    left_ms = min(expiry_ms(ttl, seconds), _LONGEST_MS)
+    left_ms = min(expiry_ms(ttl), _LONGEST_MS)
     command = [b"HPEXPIRE", key, b"%d" % left_ms, *_one(field)]
     return _changes(key, command, lambda reply: _first(reply) > 0)
 

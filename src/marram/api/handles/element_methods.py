@@ -14,7 +14,7 @@ from marram.api.handles import element_calls as calls
 from marram.api.handles.element_calls import MISSING, Items, Scores
 from marram.api.handles.keyed import Keyed, Run
 from marram.errors import ServerError, StoreFull
-from marram.foundation.arguments import NOT_GIVEN, Duration
+from marram.foundation.arguments import Duration
 
 
 class HashMethods(Keyed[Run]):
@@ -65,15 +65,12 @@ class HashMethods(Keyed[Run]):
         """
         return self._run(calls.hash_increment(self.key, field, by))
 
-    def expire(
-        self, field: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
-    ) -> bool:
+    def expire(self, field: bytes, ttl: Duration) -> bool:
         """Make `field` expire in `ttl` seconds, or now for 0; return whether it exists.
 
         Setting the field again removes its time to live. The time is capped at a thousand years.
-        seconds: another name of `ttl`.
         """
-        return self._run(calls.hash_expire(self.key, field, seconds, ttl=ttl))
+        return self._run(calls.hash_expire(self.key, field, ttl))
 
     def persist(self, field: bytes) -> bool:
         """Remove the time to live of `field`; return whether it had one."""

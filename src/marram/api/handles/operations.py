@@ -53,7 +53,6 @@ from marram.errors import BackupFailed, Conflict, InvalidArgument, NotFound, Uns
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
     MISSING,
-    NOT_GIVEN,
     Columns,
     Duration,
     check_keyspace,
@@ -245,20 +244,16 @@ class Operations(HandleOperators):
         """
         return self._ttl(checked_key(key))
 
-    def expire(
-        self, key: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
-    ) -> bool:
+    def expire(self, key: bytes, ttl: Duration) -> bool:
         """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
 
-            with marram.open("example") as db:
-                db.put(b"session/7", b"ada")
-                print(db.expire(b"session/7", ttl=60))  # True
-                print(db.expire(b"session/8", ttl=60))  # False
-
-        seconds: another name of `ttl`.
+        with marram.open("example") as db:
+            db.put(b"session/7", b"ada")
+            print(db.expire(b"session/7", ttl=60))  # True
+            print(db.expire(b"session/8", ttl=60))  # False
         """
         note_write(self)
-        return self._expire(checked_key(key), expiry_ms(ttl, seconds))
+        return self._expire(checked_key(key), expiry_ms(ttl))
 
     def expire_many(self, keys: Sequence[bytes], ttl: Duration) -> list[bool]:
         """Like expire() for each key, in one call; return whether each key exists.
@@ -268,7 +263,7 @@ class Operations(HandleOperators):
         wanted = [checked_key(key) for key in keys]
         different = list(dict.fromkeys(wanted))
         note_write(self)
-        found = self._expire_many(different, expiry_ms(ttl, NOT_GIVEN))
+        found = self._expire_many(different, expiry_ms(ttl))
         exists = dict(zip(different, found, strict=True))
         return [exists[key] for key in wanted]
 
@@ -420,7 +415,6 @@ class Operations(HandleOperators):
         *,
         snapshot: bool = False,
         timeout: Duration | None = None,
-        timeout_s: Duration | None = NOT_GIVEN,
     ) -> Watch:
         """Iterate over the changes of keys with the prefix: in commit order, each exactly once.
 
@@ -436,7 +430,6 @@ class Operations(HandleOperators):
         snapshot: if `after` is None or no longer in the log, start with a copy of all keys. A
         "delete_range" event comes before the copy.
         timeout: end the iteration if no event arrives for so many seconds; None waits for ever.
-        timeout_s: its former name.
         Raises LogGone if the changes after `after` are no longer kept; the option replica_log_bytes
         sets how much log is kept. Iterating raises LogGone, too, if the reader falls that far
         behind, and ConnectionLost if no server answers within the handle's timeout.
@@ -444,7 +437,7 @@ class Operations(HandleOperators):
         from marram.api.handles.watch import Watch, checked_timeout
 
         check_stack()
-        timeout_s, prefix = checked_timeout(timeout, timeout_s), to_bytes(prefix, "prefix")
+        timeout_s, prefix = checked_timeout(timeout), to_bytes(prefix, "prefix")
         return Watch(self._watch_source(prefix, after, copies=snapshot), timeout_s)
 
     # -- batches, snapshots and transactions -------------------------------------------------------

@@ -58,7 +58,7 @@ from marram.errors import (
     StoreFull,
 )
 from marram.former_names import former_module
-from marram.foundation.arguments import NOT_GIVEN, Duration, check_seconds, renamed
+from marram.foundation.arguments import NOT_GIVEN, Duration, check_seconds
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import fork_count
 from marram.foundation.native.stack import check_stack
@@ -169,7 +169,8 @@ class AsyncLock:
     @like_async_def
     def acquire(
         self,
-        timeout_s: Duration | None = NOT_GIVEN,
+        wait: Duration | None = NOT_GIVEN,
+        /,
         *,
         timeout: Duration | None = NOT_GIVEN,
         blocking: bool = True,
@@ -185,14 +186,15 @@ class AsyncLock:
                         await lock.release()
 
         timeout: 0 or False does not wait; None, True or -1 waits without a limit, as in threading.
-        The default is what lock() was given. timeout_s: its former name.
+        The default is what lock() was given.
+        wait: `timeout`, given by position. As in threading, acquire(True, timeout=5) works too.
         blocking: False does not wait, and takes no timeout.
 
         Raises InvalidArgument if this thread or task already holds the lock through this object.
         """
         # This method is not `async`, so that it runs in the caller's task even if the caller wraps
         # it in asyncio.wait_for().
-        return self._acquire_to_keep(self._askers.note(), timeout_s, timeout, blocking)
+        return self._acquire_to_keep(self._askers.note(), wait, timeout, blocking)
 
     async def renew(self) -> None:
         """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
@@ -287,14 +289,13 @@ class AsyncLock:
                 entry.lease.end()
 
     async def _acquire_to_keep(
-        self, asker: Asker, timeout_s: Duration | None, timeout: Duration | None, blocking: bool
+        self, asker: Asker, wait: Duration | None, timeout: Duration | None, blocking: bool
     ) -> bool:
         # Accept threading's forms acquire(True, timeout=5) and acquire(False, timeout=-1).
-        if timeout_s is True and timeout is not NOT_GIVEN:
-            timeout_s = NOT_GIVEN
-        elif timeout_s is False and timeout == -1:
-            timeout = NOT_GIVEN
-        timeout = renamed("timeout", timeout, NOT_GIVEN, timeout_s)
+        if timeout is NOT_GIVEN or (wait is False and timeout == -1):
+            timeout = wait
+        elif wait is not NOT_GIVEN and wait is not True:
+            raise InvalidArgument("acquire() got a timeout by position and by name; give only one")
         if not blocking:
             if timeout not in (NOT_GIVEN, None, -1, 0):
                 raise InvalidArgument("acquire(blocking=False) takes no timeout")

@@ -41,7 +41,8 @@ class Lock:
 
     def acquire(
         self,
-        timeout_s: Duration | None = NOT_GIVEN,
+        wait: Duration | None = NOT_GIVEN,
+        /,
         *,
         timeout: Duration | None = NOT_GIVEN,
         blocking: bool = True,
@@ -57,12 +58,13 @@ class Lock:
                         lock.release()
 
         timeout: 0 or False does not wait; None, True or -1 waits without a limit, as in threading.
-        The default is what lock() was given. timeout_s: its former name.
+        The default is what lock() was given.
+        wait: `timeout`, given by position. As in threading, acquire(True, timeout=5) works too.
         blocking: False does not wait, and takes no timeout.
 
         Raises InvalidArgument if this thread already holds the lock through this object.
         """
-        return finished(self._waited.acquire(timeout_s, timeout=timeout, blocking=blocking))
+        return finished(self._waited.acquire(wait, timeout=timeout, blocking=blocking))
 
     def renew(self) -> None:
         """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""

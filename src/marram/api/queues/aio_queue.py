@@ -53,7 +53,7 @@ from marram.api.recipes.stepping import Stepper
 from marram.commands import queue_steps as steps
 from marram.errors import InvalidArgument, InvalidType
 from marram.former_names import former_module
-from marram.foundation.arguments import NOT_GIVEN, Duration, renamed, to_seconds
+from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.coding.queue_keys import (
     STATES,
     QueueKeys,
@@ -227,14 +227,8 @@ class AsyncQueue(Generic[V]):
     @overload
     async def take(self) -> AsyncJob[V]: ...
     @overload
-    async def take(self, timeout_s: Duration | None) -> AsyncJob[V] | None: ...
-    @overload
-    async def take(
-        self, timeout_s: Duration | None = ..., *, timeout: Duration | None
-    ) -> AsyncJob[V] | None: ...
-    async def take(
-        self, timeout_s: Duration | None = NOT_GIVEN, *, timeout: Duration | None = None
-    ) -> AsyncJob[V] | None:
+    async def take(self, timeout: Duration | None) -> AsyncJob[V] | None: ...
+    async def take(self, timeout: Duration | None = None) -> AsyncJob[V] | None:
         """Wait for the next job and return it, or return None after `timeout` seconds.
 
             async with marram.open_async("example") as db:
@@ -246,7 +240,7 @@ class AsyncQueue(Generic[V]):
 
         The `with` block completes the job. A job that is not completed is delivered again.
 
-        timeout: 0 does not wait, and None waits without a limit. timeout_s: its former name.
+        timeout: 0 does not wait, and None waits without a limit.
 
         While the server is away, this keeps trying. It raises the last error, such as
         ConnectionLost, only if the server is still away at the timeout.
@@ -254,7 +248,7 @@ class AsyncQueue(Generic[V]):
         Raises WrongType if the job's value is not of the queue's type. That counts as a failed
         attempt, and the job is returned to the queue as by retry().
         """
-        found = await self._claims.take(self._values, renamed("timeout", timeout, None, timeout_s))
+        found = await self._claims.take(self._values, timeout)
         return None if found is None else AsyncJob(found)
 
     def __aiter__(self) -> Self:

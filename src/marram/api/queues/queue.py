@@ -26,7 +26,7 @@ from marram.api.queues.deliveries import Delivery
 from marram.api.queues.entries import Counts, Entry
 from marram.api.recipes.coroutines import AnyTransaction, Writer, finished
 from marram.former_names import former_module
-from marram.foundation.arguments import NOT_GIVEN, Duration, renamed
+from marram.foundation.arguments import Duration
 
 if TYPE_CHECKING:
     from marram.api.queues.tasks import Task
@@ -177,16 +177,9 @@ class Queue(Generic[V]):
     def take(self) -> Job[V]: ...
 
     @overload
-    def take(self, timeout_s: Duration | None) -> Job[V] | None: ...
+    def take(self, timeout: Duration | None) -> Job[V] | None: ...
 
-    @overload
-    def take(
-        self, timeout_s: Duration | None = ..., *, timeout: Duration | None
-    ) -> Job[V] | None: ...
-
-    def take(
-        self, timeout_s: Duration | None = NOT_GIVEN, *, timeout: Duration | None = None
-    ) -> Job[V] | None:
+    def take(self, timeout: Duration | None = None) -> Job[V] | None:
         """Wait for the next job and return it, or return None after `timeout` seconds.
 
             with marram.open("example") as db:
@@ -198,7 +191,7 @@ class Queue(Generic[V]):
 
         The `with` block completes the job. A job that is not completed is delivered again.
 
-        timeout: 0 does not wait, and None waits without a limit. timeout_s: its former name.
+        timeout: 0 does not wait, and None waits without a limit.
 
         While the server is away, this keeps trying. It raises the last error, such as
         ConnectionLost, only if the server is still away at the timeout.
@@ -206,7 +199,6 @@ class Queue(Generic[V]):
         Raises WrongType if the job's value is not of the queue's type. That counts as a failed
         attempt, and the job is returned to the queue as by retry().
         """
-        timeout = renamed("timeout", timeout, None, timeout_s)
         found = finished(self._waited._claims.take(self._waited._values, timeout))
         return None if found is None else Job(found)
 
