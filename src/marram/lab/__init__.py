@@ -2,7 +2,7 @@
 
 They use the machine's clocks, files and processes directly, and not through an `Env`.
 
-    bench/   `marram bench`: the load generator, and comparisons with other stores
+    bench/   `marram bench`: the load generator
     prove/   `marram prove`: faults in real processes, and the checkers of what clients saw
 
 Threading: see each folder.

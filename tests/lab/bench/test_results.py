@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from marram.lab.bench.comparisons.report import print_result
-from marram.lab.bench.report import short
+from marram.lab.bench.report import print_result, short
 from marram.lab.bench.results import beside_result, masked, spread
 from marram.lab.bench.target import parse_endpoint
 from tests.lab.bench.samples import about, load_of, load_sample, measured_sample

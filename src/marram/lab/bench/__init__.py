@@ -19,9 +19,11 @@
     server_info.py   asks a running server for its version and durability
     machine.py       describes the hardware and software of a run
     results.py       results as JSON
+    result_files.py  writes, reads and validates them
     report.py        results on a terminal
+    plot.py          results as pictures
     sizing.py        `marram bench sizing`: memory, disk and writes for a number of keys
-    comparisons/     comparisons with other servers and stores; replication benchmarks
+    resources.py     a process's memory, CPU time and disk use
 
 This package bypasses marram.foundation.env, because the machine's real clocks, files and processes
 are what it measures. Random numbers are seeded, so a run can be repeated.

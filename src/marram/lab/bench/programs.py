@@ -1,6 +1,6 @@
 """Starts and stops the server processes that are measured. They listen on loopback only.
 
-Not here: servers other than marram, which implement the same Program (comparisons/peers.py).
+Not here: servers other than marram, which implement the same Program (benchmarks/kit/peers.py).
 
 Threading: the main thread.
 """

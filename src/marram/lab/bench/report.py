@@ -21,7 +21,13 @@ _WIDTH = 200  # used if stdout is not a terminal
 _ABOUT = ("cpu", "cpus", "load_average", "file_system", "kernel", "python", "commit", "command")
 
 
-def console_for(result: Mapping[str, Any]) -> Console:
+def print_result(result: Mapping[str, Any]) -> None:
+    """Print the result of a load, on one server or on several."""
+    print_figures = _print_load if result["kind"] == "load" else _print_beside
+    print_figures(_console_for(result), result)
+
+
+def _console_for(result: Mapping[str, Any]) -> Console:
     """Print what the result was measured on, and return the console for the rest."""
     terminal = sys.stdout.isatty()
     console = Console(highlight=False, width=None if terminal else _WIDTH)
@@ -45,7 +51,7 @@ def short(ratio: float) -> str:
     return f"{ratio:.2f}" if ratio < 100 else f"{ratio:,.0f}"
 
 
-def spread_text(found: Mapping[str, float]) -> str:
+def _spread_text(found: Mapping[str, float]) -> str:
     """Format a median and its range: "median (min-max)"."""
     return f"{short(found['median'])} ({short(found['min'])}-{short(found['max'])})"
 
@@ -67,7 +73,7 @@ def load_line(result: Mapping[str, Any]) -> str:
     )
 
 
-def print_load(console: Console, result: Mapping[str, Any]) -> None:
+def _print_load(console: Console, result: Mapping[str, Any]) -> None:
     """Print the result of a load on one server."""
     console.print(load_line(result), markup=False, soft_wrap=True)
     if result["fill"]:
@@ -94,7 +100,7 @@ def print_load(console: Console, result: Mapping[str, Any]) -> None:
     console.print(table)
 
 
-def print_beside(console: Console, result: Mapping[str, Any]) -> None:
+def _print_beside(console: Console, result: Mapping[str, Any]) -> None:
     """Print the result of the same load on several servers."""
     servers = result["servers"]
     console.print(load_line(result), markup=False, soft_wrap=True)
@@ -109,7 +115,7 @@ def print_beside(console: Console, result: Mapping[str, Any]) -> None:
         if server != first:
             ratios = result["ratios"][server]
             cells = [
-                f"{cell} [{spread_text(ratios[name])}]"
+                f"{cell} [{_spread_text(ratios[name])}]"
                 for cell, name in zip(cells, names, strict=True)
             ]
         table.add_row(server, *map(escape, cells))

@@ -1,12 +1,11 @@
-"""Results as JSON. All kinds share one envelope, so they can be saved, compared and plotted later.
+"""Results as JSON. Both kinds share one envelope, so they can be saved, compared and plotted later.
 
-    {"marram_bench": 1, "kind": "load" | "beside" | ...,
+    {"marram_bench": 1, "kind": "load" | "beside",
      "about": {"cpu", "cpus", "memory_bytes", "file_system", "kernel", "python", "marram", "commit",
                "command", "started", "versions": {name: version}, "durability": text},
      "settings": {...}, ...}
 
-Owns the envelope and the figures of a load; each comparison adds its own members
-(docs/benchmarks.md).
+The other members are the figures, which docs/benchmarks.md lists.
 
 A result records the machine and the command line that produced it, but never a password.
 

@@ -160,15 +160,6 @@ class Watch:
         self._written = max(self._written, written)
 
 
-def resident_bytes(pid: int) -> int:
-    """Return the resident memory of a process and its descendants. Shared pages count in each."""
-    total = 0
-    for one in processes_below(pid):
-        with suppress(OSError):
-            total += int(_fields(f"/proc/{one}/status").get("VmRSS", "0 kB").split()[0]) * 1024
-    return total
-
-
 def cpu_seconds(pid: int) -> float:
     """Return the user and system CPU time of a process and its descendants, also reaped ones.
 

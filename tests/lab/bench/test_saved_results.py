@@ -1,4 +1,4 @@
-"""Results are kept whole, without secrets, and shown and drawn from what was kept."""
+"""Results are kept whole, without secrets, and drawn from what was kept."""
 
 from __future__ import annotations
 
@@ -6,46 +6,31 @@ import json
 import struct
 import zlib
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from marram.errors import InvalidArgument
-from marram.lab.bench.comparisons.compare_embedded import all_ratios
-from marram.lab.bench.comparisons.compare_servers import met
-from marram.lab.bench.comparisons.plot import footer, save_plot
-from marram.lab.bench.comparisons.report import print_result
-from marram.lab.bench.comparisons.results import check, read_result, write_result
-from marram.lab.bench.results import envelope
-from tests.benchmarks.samples import replication_sample, server_sample
-from tests.lab.bench.samples import about, load_sample
+from marram.lab.bench.plot import footer, save_plot
+from marram.lab.bench.result_files import check, read_result, write_result
+from marram.lab.bench.results import beside_result
+from marram.lab.bench.target import parse_endpoint
+from tests.cli.running import Cli
+from tests.lab.bench.samples import about, load_of, load_sample, measured_sample
+
+pytestmark = pytest.mark.slow
 
 
-def embedded_sample() -> dict[str, Any]:
-    one = {
-        "marram-memory": {"fillrandom": 1000.0, "open": 0.5, "settle": 0.1},
-        "lmdb": {"fillrandom": 500.0, "open": 1.0, "settle": 0.1},
-        "dict": {"fillrandom": 90_000.0},
-    }
-    rounds = [one, {**one, "lmdb": {"fillrandom": 250.0, "open": 1.0, "settle": 0.1}}]
-    return envelope(
-        "embedded",
-        about(versions={"lmdb": "1.6", "dict": ""}),
-        {"keys": 100, "rounds": 2, "memory_mb": 16},
-        stores={name: {"version": "1", "note": "single puts"} for name in one},
-        units={"fillrandom": "1/s"},
-        rounds=rounds,
-        ratios=all_ratios(rounds, list(one)),
-    )
+def beside_sample():
+    loads = [load_of(), load_of(parse_endpoint("redis://127.0.0.1:6379"))]
+    return beside_result(loads, [[measured_sample(2.0), measured_sample(4.0)]], about())
 
 
-SAMPLES = {
-    "load": load_sample,
-    "server": server_sample,
-    "one peer": lambda: server_sample(("redis-server",)),
-    "embedded": embedded_sample,
-    "replication": replication_sample,
-}
+SAMPLES = {"load": load_sample, "beside": beside_sample}
+
+
+@pytest.fixture
+def cli(monkeypatch, capfdbinary) -> Cli:
+    return Cli(monkeypatch, capfdbinary)
 
 
 def pixels(path: Path) -> tuple[int, int, bytes]:
@@ -112,72 +97,12 @@ def test_a_result_without_a_member_is_refused(member):
         check(result)
 
 
-def test_ratios_are_taken_pair_by_pair_and_compared_with_the_target():
-    rows = {row["name"]: row for row in server_sample()["rows"]}
-    assert rows["set-50"]["ratios"]["redis-server"] == {"median": 2.0, "min": 2.0, "max": 2.0}
-    assert rows["set-50"]["ratios"]["valkey-server"]["median"] == 1.0
-    assert met(rows["set-50"], "redis-server")
-    assert not met(rows["set-50"], "valkey-server")  # 1.0 of 1.2
-    assert met(rows["memory"], "redis-server")  # 0.5 of at most 1.3
-    assert rows["set-50"]["p99_ms"] == {"redis-server": 1.5, "valkey-server": 1.5, "marram": 1.0}
-
-
-def test_ratios_of_stores_are_taken_round_by_round():
-    found = embedded_sample()["ratios"]["marram-memory / lmdb"]
-    assert found["fillrandom"] == {"median": 3.0, "min": 2.0, "max": 4.0}
-    assert found["open"]["median"] == 0.5
-    assert "settle" not in found
-    assert set(embedded_sample()["ratios"]["marram-memory / dict"]) == {"fillrandom"}
-
-
-# -- on a terminal ---------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("name", "words"),
-    [
-        ("server", ["redis-server 1.2.3", "2.00 (2.00-2.00)", ">= 1.2", "<= 1.3", "15 of 15"]),
-        (
-            "replication",
-            [
-                "2 cores for a primary",
-                "0.90 (0.90-0.90)",
-                "costs 10% of the throughput",
-                "15%: met",
-                "+11% of the primary's",
-                "as a client sees it",
-                "8.0 (8.0)",
-                "21.5 (21.5)",
-                "15,000",
-                "51.5",
-                "the log",
-            ],
-        ),
-        ("embedded", ["fillrandom 1/s", "3.00 (2.00-4.00)", "0.500", "marram-memory / each other"]),
-    ],
-)
-def test_a_table_shows_the_figures_and_what_they_were_measured_on(capsys, name, words):
-    print_result(SAMPLES[name]())
-    out = capsys.readouterr().out
-    for word in words:
-        assert word in out
-    assert "\x1b" not in out  # no colours outside a terminal
-
-
-def test_a_missed_target_is_named(capsys):
-    result = server_sample()
-    result["rows"][0]["ratios"]["redis-server"]["median"] = 0.5
-    print_result(result)
-    assert "14 of 15 targets against redis-server met; missed: set-1" in capsys.readouterr().out
-
-
 # -- pictures --------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("name", SAMPLES)
-def test_every_kind_of_result_becomes_a_picture(tmp_path, name):
+def test_a_load_becomes_a_picture(tmp_path):
     path = tmp_path / "one.png"
-    save_plot([SAMPLES[name]()], str(path))
+    save_plot([load_sample()], str(path))
     width, height, data = pixels(path)
     assert width > 1000
     assert height > 200
@@ -196,7 +121,8 @@ def test_a_picture_follows_from_the_figures(tmp_path):
 
 
 def test_a_pictures_footer_has_what_is_needed_to_repeat_the_run():
-    lines = "\n".join(footer([server_sample()]))
+    found = {**load_sample()["about"], "versions": {"redis-server": "1.2.3"}}
+    lines = "\n".join(footer([{**load_sample(), "about": found}]))
     for word in (
         "2 x Some CPU",
         "8 GiB",
@@ -215,8 +141,8 @@ def test_several_loads_share_a_picture_and_their_footer_says_things_once(tmp_pat
     assert footer([load_sample(), load_sample()]) == footer([load_sample()])
 
 
-def test_results_that_do_not_go_together_are_refused(tmp_path):
-    for results in ([], [load_sample(), server_sample()], [server_sample(), server_sample()]):
+def test_only_the_load_of_one_server_is_drawn(tmp_path):
+    for results in ([], [beside_sample()], [load_sample(), beside_sample()]):
         with pytest.raises(InvalidArgument):
             save_plot(results, str(tmp_path / "x.png"))
     assert list(tmp_path.iterdir()) == []
@@ -228,3 +154,23 @@ def test_a_load_of_no_requests_can_be_drawn(tmp_path):
     result["timeline"] = []
     save_plot([result], str(tmp_path / "none.png"))
     assert pixels(tmp_path / "none.png")[0] > 1000
+
+
+def test_results_are_drawn_again(cli, tmp_path):
+    for name in "ab":
+        write_result(load_sample(), str(tmp_path / f"{name}.json"))
+    first, second = (str(tmp_path / f"{name}.json") for name in "ab")
+    text = cli.ok("bench", "plot", first, second)
+    pictures = [Path(line) for line in text.splitlines()]
+    assert [path.name for path in pictures] == ["a.png", "b.png"]
+    both = tmp_path / "both.png"
+    assert cli.ok("bench", "plot", first, second, "--plot", both) == f"{both}\n"
+    for path in (*pictures, both):
+        assert path.read_bytes().startswith(b"\x89PNG")
+
+
+def test_a_file_that_is_not_a_result_is_reported(cli, tmp_path):
+    path = tmp_path / "other.json"
+    path.write_text("{}")
+    done = cli("bench", "plot", path)
+    assert (done.code, done.error) == (1, f"Error: {path}: this is not a result of marram bench")
