@@ -35,7 +35,7 @@ The parts of the package, from top to bottom. A part imports only parts below it
     compiled.py   which modules Cython compiles, and whether they run compiled
     _library.c    the shared library that they are linked into
     version.py    the version number
-    former_names.py  the names under which earlier releases pickled classes
+    former_names.py  the names under which earlier releases stored classes
 """
 
 from __future__ import annotations

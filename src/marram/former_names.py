@@ -1,19 +1,18 @@
-"""The former names of modules, by which pickles and stored data name marram's classes.
+"""The former names of modules, by which stored data names marram's classes.
 
-A pickle names a class by its module. So do the format "plain" and the keys of memoized results.
-Therefore a class that programs can hold keeps the module's name under which it was released:
-
-* Importing a former name gives the present module, so what earlier releases wrote loads.
-* former_module() makes a class report that name, so earlier releases load what is written today.
+* A pickle names a class by its module, and any program may call pickle.loads(). So importing a
+  former name gives the present module. A new pickle has the present name, which the last release
+  knows too.
+* The format "plain" and the keys of memoized results compare names as text. So a class that has
+  moved is written there under the name that it had before.
 
 Not here: the finder that asks for these names (compiled.py).
-Threading: at import time.
+Threading: constants; the loader runs at import time.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Final
@@ -49,19 +48,29 @@ MOVED: Final = {
 }
 """For each former name, the module that has its classes now."""
 
-
-def former_module(*moved: Callable[..., object]) -> None:
-    """Make pickle name these classes and functions, all of one module, by its former name.
-
-    Call this in the module's last line: a thread that finds the former name in sys.modules does not
-    wait for the import to end.
-    """
-    module = sys.modules[moved[0].__module__]
-    former = next(name for name, present in MOVED.items() if present == module.__name__)
-    for each in moved:
-        each.__module__ = former
-    # inspect, typing and cloudpickle look a class's __module__ up in sys.modules.
-    sys.modules[former] = module
+STORED_AS: Final = {
+    f"marram.api.{present}.{name}": f"marram.api.{former}.{name}"
+    for present, former, names in (
+        ("codecs.codec", "recipes.codecs", "Codec"),
+        ("codecs.keys", "recipes.keys", "key_codec"),
+        ("codecs.plain", "recipes.plain", "NotAllowed NotPlain PlainCodec"),
+        ("codecs.values", "recipes.codecs", "value_codec"),
+        ("handles.acks", "client.ack_levels", "Acks"),
+        ("locks.aio_lock", "recipes.aio_lock", "AsyncLock"),
+        ("locks.lock", "recipes.lock", "Lock"),
+        ("queues.aio_jobs", "recipes.aio_jobs", "AsyncJob"),
+        ("queues.aio_queue", "recipes.aio_queue", "AsyncQueue"),
+        ("queues.entries", "recipes.entries", "Counts Entry Undecodable"),
+        ("queues.queue", "recipes.queue", "Job Queue"),
+        ("queues.workers.aio_worker", "workers.aio_worker", "AsyncWorker"),
+        ("queues.workers.worker", "workers.worker", "Worker"),
+        ("typed.aio_view", "recipes.aio_typed", "AsyncTypedDB"),
+        ("typed.coding", "recipes.typed_base", "TypedEvent"),
+        ("typed.view", "recipes.typed", "TypedDB"),
+    )
+    for name in names.split()
+}
+"""For each class or function that has moved, its name in "plain" values and in cache keys."""
 
 
 class _AliasLoader:

@@ -196,11 +196,3 @@ def test_options_and_acks_that_0_2_pickled_load():
 
     assert pickle.loads(options) == marram.Options("lsm", "none")
     assert pickle.loads(acks) == marram.Acks(2, on_disk=False)
-
-
-def test_the_pickle_of_a_codec_names_the_module_in_which_0_3_finds_it():
-    codec = marram.Codec(pickle.dumps, pickle.loads)
-    pickled = pickle.dumps(codec, protocol=0)
-
-    assert b"cmarram.api.recipes.codecs\nCodec\n" in pickled
-    assert pickle.loads(pickled) == codec

@@ -1,4 +1,4 @@
-"""Each of the two releases loads the views, locks, queues and codecs that the other has pickled."""
+"""Each of the two releases loads the objects of marram's classes that the other has stored."""
 
 from __future__ import annotations
 
@@ -29,6 +29,27 @@ with lock:
 print(plain.decode(plain.encode({1: (2,)})), text.encode("text"))
 """
 
+_SHARE = """
+import pickle, sys, marram
+from marram.api.queues.entries import Counts, Entry
+values = Counts(1, 2, 3, 4), Entry("1", "ready", 2, 0, ""), marram.Acks(2, timeout=3)
+with marram.open(sys.argv[1]) as db:
+    codec = marram.PlainCodec(map(type, values))
+    print(db.typed(str, codec, prefix="plain/").setdefault("k", values) == values)
+    pickles = db.typed(str, marram.Codec(pickle.dumps, pickle.loads), prefix="pickles/")
+    print(pickles.setdefault("k", values) == values)
+
+    def bind(jobs, lock, view, kind):
+        @db.memoize(track_code=False)
+        def first(counts: Counts, acks) -> Counts:
+            print("computed")
+            return jobs.counts() if (lock, view, kind) else counts
+        return first
+
+    first = bind(db.queue("jobs"), db.lock("lock"), db.typed(str, int), Counts)
+    first(values[0], values[2])
+"""
+
 
 def run(release: Release, program: str, *arguments: str, given: bytes = b"") -> bytes:
     command = [release.python, "-c", program, *arguments]
@@ -42,3 +63,11 @@ def test_a_release_loads_the_pickles_of_the_other(tmp_path, is_upgrade):
     printed = run(reader, _LOAD, given=run(writer, _DUMP, str(tmp_path / "data")))
 
     assert printed.splitlines() == [b"[2] job 1 job", b"{1: (2,)} b'text'"]
+
+
+@pytest.mark.parametrize("is_upgrade", [True, False])
+def test_a_release_finds_the_values_and_the_memoized_results_of_the_other(tmp_path, is_upgrade):
+    writer, reader = (released(), NEW) if is_upgrade else (NEW, released())
+
+    assert run(writer, _SHARE, str(tmp_path)).split() == [b"True", b"True", b"computed"]
+    assert run(reader, _SHARE, str(tmp_path)).split() == [b"True", b"True"]

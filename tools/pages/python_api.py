@@ -17,7 +17,6 @@ from pkgutil import resolve_name
 from textwrap import dedent
 
 import marram
-from marram.former_names import MOVED
 from tools.pages.markdown import contents, prose
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -200,14 +199,11 @@ def introduction(name: str) -> list[str]:
 @cache
 def definition(module: str, name: str) -> ast.ClassDef | Function:
     """Return the last definition of a name in a module's source; earlier ones are overloads."""
-    spec = find_spec(MOVED.get(module, module))
+    spec = find_spec(module)
     assert spec is not None and spec.origin is not None
     path = Path(spec.origin)
     source = path.with_name(f"{path.name.partition('.')[0]}.py").read_text()
     body = ast.parse(source).body
-    for each in body:  # for its pickles, a class may name a module that only imports it
-        if isinstance(each, ast.ImportFrom) and any(name == alias.asname for alias in each.names):
-            return definition(str(each.module), name)
     body += [inner for each in body if isinstance(each, ast.If) for inner in each.orelse]
     nodes = [each for each in body if isinstance(each, ast.ClassDef | Function)]
     return [each for each in nodes if each.name == name][-1]

@@ -27,7 +27,7 @@ from typing import Any, Final, NoReturn
 
 from marram.api.codecs.codec import Codec
 from marram.api.codecs.plain import NotAllowed, NotPlain, PlainCodec
-from marram.api.codecs.plain_classes import can_be_named, name_of
+from marram.api.codecs.plain_classes import can_be_named, full_name, name_of
 from marram.diskcache.names import MODE_PICKLE, MODE_PLAIN, MODE_SIGNED
 from marram.errors import InvalidArgument, InvalidType
 
@@ -122,7 +122,7 @@ class Policy:
         if name is not None:
             return b"%c%b" % (_NAME, name.encode())
         if not self._has_pickles:
-            _refuse("key", NotPlain(f"{name_of(type(part))} is not plain data", type(part)))
+            _refuse("key", NotPlain(f"{full_name(type(part))} is not plain data", type(part)))
         from pickletools import optimize
 
         return b"%c%b" % self._signed(optimize(pickle.dumps(part, _KEY_PROTOCOL)))

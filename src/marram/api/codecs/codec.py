@@ -25,7 +25,3 @@ class Codec(Generic[T]):
 
     encode: Callable[[T], bytes]
     decode: Callable[[bytes], T]
-
-
-# Pickles name the class by the module that had it in earlier releases (former_names.py).
-Codec.__module__ = "marram.api.recipes.codecs"

@@ -41,7 +41,6 @@ from marram.api.codecs.columns import BYTES, END, ESCAPED, INT, TEXT, datetimes,
 from marram.api.codecs.declared import real_class
 from marram.api.codecs.values import CODECS, Codec, T, value_codec
 from marram.errors import InvalidArgument, InvalidType
-from marram.former_names import former_module
 
 _INT_BYTES_MAX: Final = 100
 _SIGN: Final = 1 << 63
@@ -290,6 +289,3 @@ _ITEMS: Final[dict[type, _Item]] = {
     ),
     UUID: _Item(_encode_uuid, bytes((16,)), lambda column: [UUID(int=each) for each in column]),
 }
-
-
-former_module(key_codec)

@@ -26,7 +26,7 @@ from uuid import UUID  # noqa: TID251 - only the type
 from marram.api.codecs.arrays import Arrays, is_array, python_number
 from marram.api.codecs.columns import if_all
 from marram.api.codecs.declared import newest, real_class
-from marram.api.codecs.plain_classes import name_of
+from marram.api.codecs.plain_classes import full_name
 from marram.foundation.native.json_text import loads_many
 
 # This module may be imported while freezegun has replaced datetime.
@@ -90,7 +90,7 @@ def wrong_type(value: object, kind: type) -> ValueError:
 
     If the type is a subclass of `kind`, the message names it, because repr() may not show that.
     """
-    real = f", but a {name_of(type(value))}" if kind in type(value).__mro__ else ""
+    real = f", but a {full_name(type(value))}" if kind in type(value).__mro__ else ""
     return ValueError(f"{value!r:.60} is not of type {kind.__name__}{real}")
 
 

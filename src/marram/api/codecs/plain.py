@@ -32,11 +32,11 @@ from marram.api.codecs.plain_classes import (
     Named,
     can_be_named,
     classes_of,
+    full_name,
     name_of,
     redefinition_of,
 )
 from marram.errors import Error, InvalidArgument, InvalidType
-from marram.former_names import former_module
 from marram.foundation.env.installation import pip_command
 
 if TYPE_CHECKING:
@@ -103,7 +103,8 @@ class PlainCodec(Codec[Any]):
         super().__init__(self._encode, self._decode)
 
     def __repr__(self) -> str:
-        return f"<marram.PlainCodec types={list(self._by_name)} fallback={self._fallback}>"
+        names = [full_name(named.kind) for named in self._by_name.values()]
+        return f"<marram.PlainCodec types={names} fallback={self._fallback}>"
 
     def __reduce__(self) -> Any:
         types = [self._newest(name).kind for name in list(self._by_name)]
@@ -120,6 +121,19 @@ class PlainCodec(Codec[Any]):
         if kind is not None:
             self._allow([kind])
         return self._by_name[name]
+
+    def _moved(self, stored: str) -> str:
+        """Return the name in `types` of marram's class that another release has stored.
+
+        Such a class may have been in any of marram's modules. Raises NotAllowed.
+        """
+        if stored.startswith("marram."):
+            for name, named in self._by_name.items():
+                if name.startswith("marram.") and stored.endswith(f".{named.kind.__name__}"):
+                    return name
+        raise NotAllowed(
+            f"the value contains an object of the class {stored!r:.200}: name that class in types="
+        )
 
     def _encode(self, value: Any) -> bytes:
         try:
@@ -151,15 +165,14 @@ class PlainCodec(Codec[Any]):
                 return record.tag, record.fields_of(value)
             except ValueError as error:
                 why = f" ({error})"
-        name = name_of(kind)
-        older = self._by_name.get(name)
+        older = self._by_name.get(name_of(kind))
         if older is not None and newest(older.kind) is kind and can_be_named(kind):
             self._allow([kind])
             return self._split(value)
         if self._fallback is not None:
             return _FALLBACK, (self._fallback.encode(value),)
         how = f"types=[{kind.__name__}]" if can_be_named(kind) else "a fallback, such as pickle"
-        message = f"{name} is not plain data{why}{_ADVICE}{how}"
+        message = f"{full_name(kind)} is not plain data{why}{_ADVICE}{how}"
         raise NotPlain(message, kind)
 
     def _join(self, tag: int, fields: tuple[Any, ...]) -> Any:
@@ -169,12 +182,8 @@ class PlainCodec(Codec[Any]):
             return record.make(_class_of(record.name), *fields)
         if tag == _NAMED:
             _check(fields, (str, object))
-            if fields[0] not in self._by_name:
-                raise NotAllowed(
-                    f"the value contains an object of the class {fields[0]!r:.200}: name that "
-                    "class in types="
-                )
-            return self._newest(fields[0]).make(fields[1])
+            name = fields[0] if fields[0] in self._by_name else self._moved(fields[0])
+            return self._newest(name).make(fields[1])
         if tag != _FALLBACK:
             raise ValueError(f"the value has the unknown tag {tag:#x}")
         _check(fields, (bytes,))
@@ -333,6 +342,3 @@ _RECORDS: Final = (
 _BY_TAG: Final = {record.tag: record for record in _RECORDS}
 _BY_NAME: Final = {record.name: record for record in _RECORDS}
 _by_class: Final[dict[type, _Record]] = {}  # the records that were used so far
-
-
-former_module(NotPlain, NotAllowed, PlainCodec, _unpickled)

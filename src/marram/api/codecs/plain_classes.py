@@ -39,6 +39,7 @@ from marram.api.codecs.declared import (
 )
 from marram.api.codecs.differences import Part, differences
 from marram.errors import InvalidArgument, InvalidType
+from marram.former_names import STORED_AS
 
 
 class Named(NamedTuple):
@@ -56,6 +57,12 @@ class Named(NamedTuple):
 
 def name_of(kind: type | FunctionType) -> str:
     """Return the name under which objects of a class, or the results of a function, are stored."""
+    name = full_name(kind)
+    return STORED_AS.get(name, name)
+
+
+def full_name(kind: type | FunctionType) -> str:
+    """Return the module and the name of a class or a function, as a message shows them."""
     # In a child that multiprocessing has spawned, __main__ is called __mp_main__.
     module = "__main__" if kind.__module__ == "__mp_main__" else kind.__module__
     return f"{module}.{kind.__qualname__}"

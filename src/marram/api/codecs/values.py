@@ -49,7 +49,6 @@ from marram.api.codecs.declared import (
 )
 from marram.api.codecs.differences import nested_parts
 from marram.errors import Error, InvalidType, Unsupported
-from marram.former_names import former_module
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.env.installation import pip_command
 from marram.foundation.native.json_text import dumps, loads, loads_many
@@ -406,6 +405,3 @@ CODECS: Final[dict[str, Callable[[], _Functions]]] = {
     "plain": _plain,
 }
 """Maps each format's name to the function that builds its codec."""
-
-
-former_module(value_codec)

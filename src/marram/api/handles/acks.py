@@ -57,10 +57,6 @@ class Acks:
         return self.replicas > 0
 
 
-# Pickles name this module, because release 0.3 looks for the class there.
-Acks.__module__ = "marram.api.client.ack_levels"
-
-
 def checked_acks(acks: int | Acks) -> Acks:
     """Convert a number to Acks. Raises InvalidArgument."""
     return acks if isinstance(acks, Acks) else Acks(acks)

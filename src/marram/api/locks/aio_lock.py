@@ -57,7 +57,6 @@ from marram.errors import (
     ServerError,
     StoreFull,
 )
-from marram.former_names import former_module
 from marram.foundation.arguments import NOT_GIVEN, Duration, check_seconds
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import fork_count
@@ -500,6 +499,3 @@ class AsyncLock:
         if entry.is_new_name and is_sweep_due():
             with suppress(Error):  # the lock is released, and a later sweep does the rest
                 await sweep(self._db)
-
-
-former_module(AsyncLock)

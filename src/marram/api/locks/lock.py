@@ -11,7 +11,6 @@ from typing import Self
 from marram.api.handles.operations import Operations
 from marram.api.locks.aio_lock import AsyncLock
 from marram.api.recipes.coroutines import finished
-from marram.former_names import former_module
 from marram.foundation.arguments import NOT_GIVEN, Duration
 
 
@@ -80,6 +79,3 @@ class Lock:
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         finished(self._waited.__aexit__(kind, *_))
-
-
-former_module(Lock)

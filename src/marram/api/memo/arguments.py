@@ -22,7 +22,7 @@ from functools import lru_cache
 from types import CellType, CodeType, FunctionType
 from typing import Any, Final
 
-from marram.api.codecs.plain_classes import name_of
+from marram.api.codecs.plain_classes import full_name, name_of
 from marram.api.handles.warning import warn
 from marram.api.memo.bound import Bound, BoundForms, Keyless
 from marram.api.memo.classes import attributes_of
@@ -87,7 +87,8 @@ class ArgumentForms(BoundForms):
         return *super()._fields_of(kind), attributes
 
     def _unknown(self, value: Any, path: str) -> Form:
-        return self._by_pickle(value, path, f"is of type {name_of(type(value))}, which has no key")
+        why = f"is of type {full_name(type(value))}, which has no key"
+        return self._by_pickle(value, path, why)
 
     def _parts(self, layers: list[Any], path: str) -> tuple[list[Form], list[Bound]]:
         names, bound = super()._parts(layers, path)

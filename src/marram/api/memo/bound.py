@@ -41,7 +41,7 @@ from typing import Any, Final, NamedTuple, get_args, get_origin
 
 from marram.api.codecs.aliases import is_alias, unaliased
 from marram.api.codecs.declared import has_fields
-from marram.api.codecs.plain_classes import name_of
+from marram.api.codecs.plain_classes import full_name, name_of
 from marram.api.codecs.signatures import signature_of
 from marram.api.handles.warning import warn
 from marram.api.memo.classes import annotation_form, attributes_of, fields_form
@@ -468,7 +468,7 @@ class BoundForms(Forms):
         is_hidden = self._keyless is Keyless.IN_LIBRARY and is_foreign(value)
         is_output = value is sys.stdout or value is sys.stderr
         if not (is_hidden or is_output or self._keyless is Keyless.QUIET):
-            self._doubts[path] = f"{name_of(type(value))} has no key"
+            self._doubts[path] = f"{full_name(type(value))} has no key"
         return ["object", name_of(type(value))] if self._keyless is Keyless.BY_CLASS else NOTHING
 
     def _function(self, function: Any, path: str) -> Form:

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, Final
 
 from marram.api.codecs.plain import PlainCodec
-from marram.api.codecs.plain_classes import classes_in, name_of
+from marram.api.codecs.plain_classes import classes_in, full_name
 from marram.api.codecs.values import Codec, encoded
 from marram.api.memo.forms import digest_of, package_of
 from marram.api.memo.layers import return_type
@@ -78,7 +78,7 @@ class _ArgumentPickler(pickle.Pickler):
         is_iterator = isinstance(part, Iterator) and not isinstance(part, io.IOBase)
         for base in type(part).__mro__:
             if is_iterator or base.__name__ in _RANDOM.get(package_of(base), ()):
-                raise TypeError(f"a stored result would not advance a {name_of(type(part))}")
+                raise TypeError(f"a stored result would not advance a {full_name(type(part))}")
             if package_of(base) == "marram":
-                raise TypeError(f"the pickle of a {name_of(type(part))} lacks its content")
+                raise TypeError(f"the pickle of a {full_name(type(part))} lacks its content")
         return NotImplemented

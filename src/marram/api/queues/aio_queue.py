@@ -52,7 +52,6 @@ from marram.api.recipes.leases import checked_ttl
 from marram.api.recipes.stepping import Stepper
 from marram.commands import queue_steps as steps
 from marram.errors import InvalidArgument, InvalidType
-from marram.former_names import former_module
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.coding.queue_keys import (
     STATES,
@@ -383,6 +382,3 @@ class AsyncQueue(Generic[V]):
                 "on= belongs to another store or keyspace, so the job goes there, and not to this "
                 "queue's workers; begin the transaction or batch on the queue's own handle"
             )
-
-
-former_module(AsyncQueue)

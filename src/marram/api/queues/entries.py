@@ -13,7 +13,6 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from marram.api.codecs.values import Codec, decoded
 from marram.api.handles.scans import Pair
 from marram.api.recipes.coroutines import AnySnapshot, done, rows
-from marram.former_names import former_module
 from marram.foundation.coding.queue_keys import (
     QueueKeys,
     due_of,
@@ -122,6 +121,3 @@ def _value_of(values: Codec[V], data: bytes, id_: str) -> V | Undecodable:
 
 def _time(time_ms: int) -> datetime | None:
     return _EPOCH + timedelta(milliseconds=time_ms) if 0 < time_ms < 10**14 else None
-
-
-former_module(Counts, Undecodable, Entry)

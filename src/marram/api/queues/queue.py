@@ -25,7 +25,6 @@ from marram.api.queues.aio_queue import KEEP_S, AsyncQueue
 from marram.api.queues.deliveries import Delivery
 from marram.api.queues.entries import Counts, Entry
 from marram.api.recipes.coroutines import AnyTransaction, Writer, finished
-from marram.former_names import former_module
 from marram.foundation.arguments import Duration
 
 if TYPE_CHECKING:
@@ -321,6 +320,3 @@ class Job(Generic[V]):
 
     def __repr__(self) -> str:
         return f"<marram.Job {self.id} attempt {self.attempt}: {self.value!r:.60}>"
-
-
-former_module(Queue, Job)

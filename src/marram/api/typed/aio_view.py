@@ -32,7 +32,6 @@ from marram.api.typed.coding import (
     Writes,
 )
 from marram.errors import InvalidArgument
-from marram.former_names import former_module
 from marram.foundation.arguments import Duration
 
 D = TypeVar("D")
@@ -227,6 +226,3 @@ class AsyncTypedDB(AsyncTypedMethods[K, V], _AsyncReads[K, V]):
             pairs = (self._pair(item, next(numbers)) async for item in source)
             return await self._db.load(pairs, ttl)
         return await self._db.load(self._pairs(items), ttl)
-
-
-former_module(AsyncTypedDB)

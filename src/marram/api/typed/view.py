@@ -29,7 +29,6 @@ from marram.api.typed.coding import (
 from marram.api.typed.methods import TypedMethods
 from marram.api.typed.scans import chunks_of
 from marram.errors import NotFound
-from marram.former_names import former_module
 from marram.foundation.arguments import MISSING, Duration
 
 D = TypeVar("D")
@@ -224,6 +223,3 @@ class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
     def on(self, part: Transaction | Snapshot | Batch | Operations) -> TypedPart[K, V]:
         """Return this view on a transaction, snapshot or batch of the same handle."""
         return TypedPart(part, self._keys, self._values, self._prefix)  # type: ignore[arg-type]  # see _Part
-
-
-former_module(TypedDB)

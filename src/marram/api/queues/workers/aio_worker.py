@@ -28,7 +28,6 @@ from marram.api.queues.workers.schedules import Schedule, times_of
 from marram.api.queues.workers.shell import CLEAN_UP_S, Shell, Work, check_has_run
 from marram.api.queues.workers.slots import Slot
 from marram.errors import InvalidType
-from marram.former_names import former_module
 from marram.foundation.arguments import NOT_GIVEN, Duration
 from marram.foundation.env.forks import exit_child, fork_count
 
@@ -167,6 +166,3 @@ def _frames_of(awaited: object) -> Iterator[tuple[FrameType, int]]:
     while isinstance(awaited, CoroutineType) and awaited.cr_frame is not None:
         yield awaited.cr_frame, awaited.cr_frame.f_lineno
         awaited = awaited.cr_await
-
-
-former_module(AsyncWorker)

@@ -22,7 +22,6 @@ from marram.api.queues.workers.schedules import Schedule, times_of
 from marram.api.queues.workers.threads import SameThread, Threads
 from marram.api.recipes.coroutines import finished
 from marram.errors import InvalidArgument, InvalidType
-from marram.former_names import former_module
 from marram.foundation.arguments import NOT_GIVEN, Duration
 
 T = TypeVar("T")
@@ -130,6 +129,3 @@ def _checked(given: Queue[T]) -> AsyncQueue[T]:
     if not isinstance(given, Queue):
         raise InvalidType(f"a worker needs what db.queue() returns, not {given!r:.60}")
     return given._waited
-
-
-former_module(Worker)
