@@ -28,7 +28,8 @@ from marram.foundation.env import forks
 
 def is_patched() -> bool:
     """Whether new threads are greenlets."""
-    return type(_thread.start_new_thread) is not BuiltinFunctionType
+    # Don't test start_new_thread(), because the debuggers of VS Code and PyCharm wrap it too.
+    return type(_thread.get_ident) is not BuiltinFunctionType
 
 
 class GreenTask:
