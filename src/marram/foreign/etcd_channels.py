@@ -43,6 +43,7 @@ from marram.errors import (
 )
 from marram.foreign import etcd_pb2 as messages
 from marram.foreign.url import ForeignTarget
+from marram.foundation.env.descriptors import fill_standard
 from marram.foundation.env.forks import fork_count
 
 T = TypeVar("T")
@@ -319,6 +320,7 @@ class EtcdChannels:
         self.check_open()
         channel = self._channels[member]
         if channel is None:
+            fill_standard()
             host = self._target.hosts[member]
             if self._credentials is None:
                 channel = grpc.insecure_channel(host, self._options)

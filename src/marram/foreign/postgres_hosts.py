@@ -28,6 +28,7 @@ from marram.foreign.postgres_connection import Address, Connection, Session
 from marram.foreign.postgres_errors import TOO_MANY, Refused, first_line
 from marram.foreign.postgres_url import PostgresTarget
 from marram.foundation.env import posix_env
+from marram.foundation.env.descriptors import fill_standard
 
 _WANTED: Final = "target_session_attrs"
 _UNFIT: Final = {"read-write": ("standby", "read-only"), "primary": ("standby",)}
@@ -99,6 +100,7 @@ class Hosts:
             share_s = ceil(min(max(1, time_left() / (len(attempts) - tried)), 2**20))
             attempt.setdefault("connect_timeout", share_s if self._timeout_s else 0)
             address = _address(attempt)
+            fill_standard()
             try:
                 session = Session.connect(make_conninfo("", **attempt))
                 opened = Connection(session, address, unfit, self._target, self._timeout_s)

@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager
 from typing import Any, Final
 
 from marram.api.recipes.coroutines import countdown
-from marram.foundation.env.descriptors import socket_above_standard
+from marram.foundation.env.descriptors import fill_standard
 from marram.foundation.env.forks import keep_from_children
 from marram.foundation.env.tcp import set_options
 
@@ -71,7 +71,8 @@ class Dialing:
 
 def new_socket(address: Address) -> socket.socket:
     """Return a socket that can connect to an address. Raises OSError."""
-    return keep_from_children(socket_above_standard(socket.socket(*address[:3])))
+    fill_standard()
+    return keep_from_children(socket.socket(*address[:3]))
 
 
 def connected(

@@ -3,7 +3,10 @@
 Rule not-standard-streams: a daemon may have closed its standard streams, and the next files to be
 opened get their numbers. The program's print() would then overwrite a log, or reach a server as a
 command. Redirecting a stream would replace marram's file, and so would the streams of a child
-process.
+process. So code that creates a descriptor first calls fill_standard(). Moving the descriptor
+afterwards would be too late, because another thread can print in between.
+
+This module is compiled, because the log calls it during a write, where no signal handler may run.
 
 Threading: any thread.
 """
@@ -11,27 +14,25 @@ Threading: any thread.
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from socket import socket
-
-STANDARD_MAX: Final = 2
+_STANDARD_MAX: Final = 2
 
 
-def above_standard(fd: int) -> int:
-    """Return the newly opened `fd`, moved to a number above 2 if necessary. Raises OSError."""
-    if fd > STANDARD_MAX:
-        return fd
-    try:
-        return above_standard(os.dup(fd))
-    finally:
-        os.close(fd)
+def fill_standard() -> None:
+    """Open /dev/null for each standard stream that is closed, as SQLite does. Raises OSError.
 
-
-def socket_above_standard(sock: socket) -> socket:
-    """Like above_standard(), for a new socket without TLS."""
-    if sock.fileno() > STANDARD_MAX:
-        return sock
-    with sock:
-        return socket_above_standard(sock.dup())
+    Writes to such a stream keep failing, and a new program that is started still finds it closed.
+    """
+    for standard in range(_STANDARD_MAX + 1):
+        try:
+            os.get_inheritable(standard)
+        except OSError:
+            try:
+                fd = os.open(os.devnull, os.O_RDONLY)
+            except FileNotFoundError:
+                # After chroot() there may be no /dev.
+                fd = os.open("/", os.O_RDONLY)
+            # Another thread may have taken the stream's number meanwhile.
+            if fd > _STANDARD_MAX:
+                os.close(fd)

@@ -20,7 +20,7 @@ from threading import get_ident
 from typing import Any, Final
 
 from marram.foundation.env.api import MappedRange
-from marram.foundation.env.descriptors import STANDARD_MAX
+from marram.foundation.env.descriptors import fill_standard
 from marram.foundation.env.uninterrupted import own_threads
 from marram.foundation.knobs import knob
 from marram.foundation.native.pages import cached, expect, read_ahead, write_back
@@ -178,19 +178,17 @@ class PosixFile:
     def window(self, offset: int, size: int) -> MappedRange | None:
         if not self._has_windows:
             return None
-        # Before Python 3.13, mmap() duplicates the descriptor. Map nothing if the duplicate would
-        # get the number 0, 1 or 2 (rule not-standard-streams).
-        if not _NO_COPY and _would_be_standard(self.fd):
-            return None
         # Write the range once with pwrite(), so that any failure happens here, where it can be
         # reported, and without the GIL. This also brings the pages into memory: copying 192 bytes
         # into the window then takes 0.2 us on average instead of 0.6.
         self._fill(offset, offset + size)
         skip = offset % mmap.ALLOCATIONGRANULARITY
         try:
+            # Before Python 3.13, mmap() duplicates the descriptor (rule not-standard-streams).
+            fill_standard()
             mapped = mmap.mmap(self.fd, skip + size, offset=offset - skip, **_NO_COPY)
         except (OSError, ValueError):
-            # The process is out of memory, or has reached its limit of mappings.
+            # The process is out of memory, or has reached its limit of mappings or descriptors.
             return None
         return memoryview(mapped)[skip:]
 
@@ -248,16 +246,6 @@ class PosixFile:
         """Write zeros over [start, stop), the file's new end; holes before `start` stay holes."""
         for offset in range(start, stop, len(_ZEROS)):
             self.write(memoryview(_ZEROS)[: stop - offset], offset)
-
-
-def _would_be_standard(fd: int) -> bool:
-    """Whether dup(fd) would fail, or return the number of a standard stream."""
-    try:
-        copy = os.dup(fd)
-    except OSError:
-        return True
-    os.close(copy)
-    return copy <= STANDARD_MAX
 
 
 @functools.cache

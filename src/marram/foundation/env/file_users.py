@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from marram.foundation.env.current import system
-from marram.foundation.env.descriptors import above_standard
+from marram.foundation.env.descriptors import fill_standard
 from marram.foundation.env.layout import TABLES
 
 _FILE_MODE: Final = 0o600
@@ -26,10 +26,7 @@ _DIRECTORY_MODE: Final = 0o700
 
 def open_file(path: str, flags: int, *, dir_fd: int | None = None) -> int:
     """Like os.open(), but new files get mode 0600 and the right owner. Raises OSError."""
-    return above_standard(_opened(path, flags, dir_fd))
-
-
-def _opened(path: str, flags: int, dir_fd: int | None) -> int:
+    fill_standard()
     if not flags & os.O_CREAT or os.geteuid():
         return os.open(path, flags, _FILE_MODE, dir_fd=dir_fd)
     flags |= os.O_NOFOLLOW

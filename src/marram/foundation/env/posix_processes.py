@@ -33,7 +33,7 @@ from marram.errors import Unsupported
 from marram.foundation.env import forks
 from marram.foundation.env.children import ISOLATED, is_python, isolated_variables, module_paths
 from marram.foundation.env.current import system
-from marram.foundation.env.descriptors import above_standard, socket_above_standard
+from marram.foundation.env.descriptors import fill_standard
 from marram.foundation.env.file import NO_FD
 from marram.foundation.env.file_users import admit_to_socket, open_file
 from marram.foundation.env.polling import wait_readable
@@ -99,7 +99,8 @@ class Descriptor:
 
     def socket(self) -> socket.socket:
         """Return a copy of a socket's descriptor, which the caller closes. Raises OSError."""
-        return socket.socket(fileno=above_standard(os.dup(self.fd)))
+        fill_standard()
+        return socket.socket(fileno=os.dup(self.fd))
 
     def close(self) -> None:
         """Close it; idempotent."""
@@ -122,7 +123,8 @@ class Descriptor:
 def _keep(make: Callable[[], Sequence[int]]) -> list[Descriptor]:
     """Call make() while no other thread can fork, and wrap the descriptors that it opens."""
     with forks.postponed():
-        return [Descriptor(above_standard(fd)) for fd in make()]
+        fill_standard()
+        return [Descriptor(fd) for fd in make()]
 
 
 def _forget_in_child() -> None:
@@ -221,7 +223,8 @@ def listen(directory: str, name: str) -> Descriptor:
 
 def reach(directory: str, name: str) -> socket.socket | None:
     """Connect to the Unix socket; return None if no process listens there. Raises OSError."""
-    sock = socket_above_standard(socket.socket(socket.AF_UNIX))
+    fill_standard()
+    sock = socket.socket(socket.AF_UNIX)
     try:
         with _short(directory) as folder:
             sock.connect(f"{folder}/{name}")

@@ -26,6 +26,7 @@ from ctypes.wintypes import DWORD
 from typing import Final, TypeVar
 
 from marram.foundation.env.api import FileBusy
+from marram.foundation.env.descriptors import fill_standard
 from marram.foundation.env.file import PosixFile
 from marram.foundation.env.windows import calls
 
@@ -164,6 +165,7 @@ def open_handle(
     security: calls.SecurityAttributes | None = None,
 ) -> int:
     """Call CreateFileW() once; return a descriptor, in binary mode. Raises OSError."""
+    fill_standard()
     attributes = None if security is None else byref(security)
     handle = calls.CreateFileW(checked(path), access, share, attributes, how, flags, None)
     try:
