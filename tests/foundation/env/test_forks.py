@@ -146,7 +146,7 @@ assert next(watch).key == b"w"
 
 
 @FORKS
-def test_the_lock_of_a_read_only_handle_ends_with_the_parents_close_alone(tmp_path, fork):
+def test_the_lock_of_a_read_only_handle_lasts_while_any_process_can_read(tmp_path, fork):
     program = """
 marram.open(place).close()
 db = marram.open(place, read_only=True)
@@ -154,14 +154,16 @@ waits, opens = os.pipe()
 def is_locked():
     try:
         marram.open(place)
-    except marram.Locked:
-        return True
+    except marram.Locked as error:
+        return str(error)
 join(start(db.close))
 join(start(lambda: is_locked() or os._exit(1)))
 pid = start(lambda: (len(db), os.read(waits, 1)))
 db.close()
-marram.open(place).close()
+assert (why := is_locked())
+assert "a child that this process forked" in why or not os.path.exists("/proc/locks"), why
 os.write(opens, b".")
 join(pid)
+marram.open(place).close()
 """
     check_runs(program, fork, tmp_path / "db")

@@ -36,6 +36,10 @@ _REUSE = (
     "use the handle that has it, or close that first. To repeat open(), as a notebook's cell "
     "does, give shared=True each time"
 )
+_CHILD = (
+    "a child that this process forked while it had the store open with read_only=True: end that "
+    "child, or close the handle there too, or fork before you open the store"
+)
 
 
 class CloseNote(NamedTuple):
@@ -78,6 +82,8 @@ class DirectoryLock:
                 pid = error.pid if isinstance(error, DirectoryBusy) else 0
                 if isinstance(error, DirectoryBusy) and error.is_stopped:
                     raise stopped(directory, pid) from None
+                if isinstance(error, DirectoryBusy) and error.is_inherited:
+                    raise Locked(f"{directory} is in use by {_CHILD}", pid) from None
                 if pid != env.pid() or lost is None or lost is before or lost._leaving is None:
                     raise _locked(env, directory, pid) from None
                 before = lost
