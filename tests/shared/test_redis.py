@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import pickle
+import select
 import shutil
 import signal
 import socket
@@ -167,6 +168,90 @@ def test_a_client_takes_the_store_from_a_handle_and_replaces_a_killed_owner(tmp_
         kill_owner(client)
         assert client.get("k") == b"vw"
         assert client.config_get("appendfsync") == {"appendfsync": "everysec"}
+
+
+@pytest.mark.slow
+def test_idle_clients_do_not_notice_that_the_owner_is_replaced(tmp_path: Path) -> None:
+    path = tmp_path / "data"
+
+    async def main(pooled: redis.Redis, single: redis.Redis) -> None:
+        async with (
+            marram.redis_async(path, store=STORE) as aio,
+            marram.redis_async(path, store=STORE, single_connection_client=True) as aio_single,
+            marram.redis_async(path, store=STORE) as aio_piped,
+        ):
+            with pooled.pubsub() as news:
+                news.subscribe("news")
+                for _ in range(2):
+                    assert news.get_message(timeout=DEADLINE_S)["type"] == "subscribe"
+                    assert pooled.publish("news", "hello") == 1
+                    assert news.get_message(timeout=DEADLINE_S)["data"] == b"hello"
+                    single.incr("n")
+                    await aio.incr("n")
+                    await aio_single.incr("n")
+                    await aio_piped.pipeline().incr("n").execute()
+                    # The event loop does not run meanwhile, so it has not seen the owner's end.
+                    kill_owner(pooled)
+        assert pooled.get("n") == b"8"
+
+    with (
+        marram.redis(path, store=STORE) as pooled,
+        marram.redis(path, store=STORE, single_connection_client=True) as single,
+    ):
+        asyncio.run(main(pooled, single))
+
+
+def lose_the_reply_to(name: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Have the next request with this command run, and its connection end before the reply."""
+    names = [name]
+
+    def losing(send: Callable[..., Any]) -> Callable[..., Any]:
+        def call(sock: socket.socket, data: Any, *more: Any) -> Any:
+            text = b"".join(data) if isinstance(data, list) else bytes(data)
+            sent = send(sock, data, *more)
+            if names and b"\n%b\r" % name in text:
+                names.clear()
+                assert select.select([sock], [], [], DEADLINE_S)[0]
+                sock.recv(1 << 16)
+                sock.shutdown(socket.SHUT_RDWR)
+            return sent
+
+        return call
+
+    for method in ("send", "sendall"):
+        monkeypatch.setattr(socket.socket, method, losing(getattr(socket.socket, method)))
+    # From Python 3.12 on, asyncio passes an iterator to sendmsg().
+    sendmsg = losing(socket.socket.sendmsg)
+    monkeypatch.setattr(socket.socket, "sendmsg", lambda sock, parts: sendmsg(sock, list(parts)))
+
+
+WRITES: dict[str, Callable[[Any], Any]] = {
+    "command": lambda client: client.incr("once"),
+    "pipeline": lambda client: client.pipeline(transaction=False).incr("once").execute(),
+    "watched": lambda client: client.transaction(lambda t: (t.multi(), t.incr("once")), "once"),
+}
+
+
+@pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
+def test_a_write_whose_reply_is_lost_raises_and_is_not_repeated(
+    data: Path, write: Callable[[Any], Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with marram.redis_async(data, store=STORE) as client:
+            lose_the_reply_to(b"INCRBY", monkeypatch)
+            with pytest.raises(redis.ConnectionError):
+                await write(client)
+            lose_the_reply_to(b"GET", monkeypatch)
+            assert await client.get("once") == b"2"
+
+    with marram.redis(data, store=STORE) as client:
+        client.delete("once")
+        lose_the_reply_to(b"INCRBY", monkeypatch)
+        with pytest.raises(redis.ConnectionError):
+            write(client)
+        lose_the_reply_to(b"GET", monkeypatch)
+        assert client.get("once") == b"1"
+    asyncio.run(main())
 
 
 @pytest.mark.slow
