@@ -94,6 +94,8 @@ MODULES: Final = (
     "marram.foundation.coding.live",
     "marram.foundation.coding.queue_keys",
     "marram.foundation.coding.streams",
+    "marram.foundation.env.brief_lock",
+    "marram.foundation.env.descriptors",
     "marram.foundation.env.file",
     "marram.foundation.env.key_versions",
     "marram.foundation.env.shared_values",

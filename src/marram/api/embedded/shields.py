@@ -36,6 +36,7 @@ from marram.api.handles.bypasses import OPEN, note_write
 from marram.foundation.coding.position import Position
 from marram.foundation.env import uninterrupted
 from marram.foundation.env.api import Env
+from marram.foundation.env.brief_lock import refuse_inside
 from marram.foundation.env.uninterrupted import shielded
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.store.store import Store
@@ -98,6 +99,7 @@ def _deferring(
     def call(self: S, *args: P.args, **kwargs: P.kwargs) -> T:
         if OPEN and note is not None:
             note(self)
+        refuse_inside()
         store, work = self._store, partial(method, self, *args, **kwargs)
         run, group_commit = store.env.uninterrupted, store.group_commit
         if run is not uninterrupted.run or (writes and group_commit.sync_each):

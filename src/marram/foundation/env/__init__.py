@@ -27,6 +27,7 @@
     uninterrupted.py  running a call where signal handlers cannot interrupt it
     deferred_signals.py  the same for a brief call, without a second thread
     long_work.py      holding a lock during long work, so that a finalizer cannot deadlock on it
+    brief_lock.py     a lock for brief work, on which a finalizer cannot deadlock either
     alarms.py         telling a signal handler's TimeoutError from a failure of the system
     resource.py       close() as a state, for every kind of handle
     layout.py         the file names in a store's directory, and the switch between generations

@@ -32,6 +32,7 @@ from threading import main_thread
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 from marram.compiled import state
+from marram.foundation.env.brief_lock import refuse_inside
 from marram.foundation.env.forks import in_child, notice_fork
 from marram.foundation.env.green import is_patched
 from marram.foundation.native.stack import check_stack
@@ -196,6 +197,7 @@ def _shielded(
     def call(self: S, *args: P.args, **kwargs: P.kwargs) -> T:
         if checks_stack:
             check_stack()
+        refuse_inside()
         return self._env.uninterrupted(partial(method, self, *args, **kwargs))
 
     # For mypy, call() has another type only because its first parameter has a name.

@@ -42,7 +42,7 @@ from marram.errors import Corruption, InvalidArgument, LogGone
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
-from marram.foundation.env.forks import freed_lock
+from marram.foundation.env.brief_lock import BriefLock
 from marram.foundation.env.watch_files import watch_positions
 from marram.foundation.knobs import knob
 from marram.foundation.options import Options
@@ -157,7 +157,7 @@ class History:
         self._limit_bytes = options.replica_log_bytes
         self._limit_ms = options.replica_log_age_s * 1000
         self._positions = positions
-        self._lock = freed_lock()
+        self._lock = BriefLock()
         # `_lock` guards all of the following fields. Only unhold() changes one without the lock.
         self._logs: list[KeptLog] = []
         self._holds: dict[str, int] = {}  # each reader's position, by its name
@@ -584,7 +584,7 @@ class LogTail:
         self._history = history
         # This lock guards the following fields, because another thread closes the file when it
         # removes the log.
-        self._lock = freed_lock()
+        self._lock = BriefLock()
         self._log = log
         self._scan = scan
         self._file: FrameSource | None = scan.file

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
 from random import Random
 
@@ -131,11 +132,11 @@ def test_a_weighed_row_that_a_compaction_then_removes_is_subtracted_once() -> No
         assert_counts_are_right(db)
 
 
-def test_a_write_that_interrupts_a_count_does_not_wait_for_it() -> None:
+def test_a_write_during_a_count_does_not_wait_for_it() -> None:
     with open_lsm(**ROOMY) as db:
         db.put(b"first", b"")
-        with engine_of(db).map.counting:  # as a signal handler finds it
-            db.put(b"second", b"")
+        with engine_of(db).map.counting, ThreadPoolExecutor() as other:
+            other.submit(db.put, b"second", b"").result()
         assert len(db) == 2
 
 

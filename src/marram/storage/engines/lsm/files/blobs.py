@@ -26,7 +26,7 @@ from types import EllipsisType
 from marram.errors import Closed, Corruption
 from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, Entry, Stored, entry_of, stored
 from marram.foundation.env.api import File, FileSource
-from marram.foundation.env.forks import freed_lock
+from marram.foundation.env.brief_lock import BriefLock
 from marram.foundation.env.layout import blob_path, open_required
 from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.files.blob import (
@@ -75,7 +75,7 @@ class OpenBlobs:
         self._store_id = store_id
         self._max_open = max_open
         self._wrapped = wrapped
-        self._lock = freed_lock()
+        self._lock = BriefLock()
         self._blobs: dict[int, Blob] = {}  # changed under _lock
         self._closed = False  # guarded by _lock
 

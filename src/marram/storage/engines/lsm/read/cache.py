@@ -44,7 +44,7 @@ from typing import Any, NamedTuple
 from marram.errors import Closed, InvalidArgument
 from marram.foundation.coding.entry import Stored
 from marram.foundation.env.api import FileSource
-from marram.foundation.env.forks import freed_lock
+from marram.foundation.env.brief_lock import BriefLock
 from marram.foundation.env.layout import open_required
 from marram.storage.engines.sstable.block import CacheEntry, DataBlock
 from marram.storage.engines.sstable.reader import BlockStore, Table, table_of
@@ -94,7 +94,7 @@ class BlockCache(BlockStore):
             raise InvalidArgument(f"capacity_bytes must be 0 or more, not {capacity_bytes}")
         self.capacity_bytes: int = capacity_bytes
         self._own_bytes = capacity_bytes
-        self._lock = freed_lock()
+        self._lock = BriefLock()
         self._clock = _Clock()  # guarded by _lock
         self._blocks: dict[int, DataBlock] = self._clock.entries  # for get(), without the lock
         self._ends: dict[int, int] = {}  # by table: the id after its highest cached block
@@ -207,7 +207,7 @@ class RowCache:
         self.old: dict[bytes, Stored] = {}
         self.hits: int = 0
         self.misses: int = 0
-        self._lock = freed_lock()
+        self._lock = BriefLock()
         self._bytes = 0  # the size of `young`; guarded by _lock
         self._old_bytes = 0  # guarded by _lock
 
@@ -302,7 +302,7 @@ class TableCache:
         self._check_table = check
         self._store_id = store_id
         self._block_cache = blocks
-        self._lock = freed_lock()
+        self._lock = BriefLock()
         self._clock = _Clock()  # guarded by _lock
         self._tables: dict[int, Table] = self._clock.entries  # for get(), without the lock
         self.open_tables: dict[int, Table] = self._tables

@@ -16,7 +16,7 @@ from weakref import ref
 
 from marram.errors import Closed
 from marram.foundation.env.api import File, FileSource
-from marram.foundation.env.forks import freed_lock
+from marram.foundation.env.brief_lock import BriefLock
 from marram.foundation.env.layout import open_required
 from marram.foundation.env.limits import max_descriptors
 from marram.foundation.env.wrappers import FileWrapper
@@ -36,7 +36,7 @@ class PooledFiles:
     def __init__(self, source: FileSource) -> None:
         self.uninterrupted = source.uninterrupted
         self.pause = source.pause
-        self._lock = freed_lock()
+        self._lock = BriefLock()
         self._source: FileSource | None = source  # guarded by _lock
 
     def open(self, path: str) -> File:

@@ -30,7 +30,9 @@ from weakref import WeakSet
 from marram.foundation.coding.entry import Stored, entry_of
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
+from marram.foundation.env.brief_lock import BriefLock
 from marram.foundation.env.forks import freed_lock
+from marram.foundation.env.long_work import working
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.files.blob import is_pointed
@@ -134,7 +136,7 @@ class Tables:
             self._files, directory, store_id, max_open_tables, cache_bytes=table_cache_bytes // 4
         )
         self._removing = freed_lock()  # one collect() at a time
-        self._lock = freed_lock()
+        self._lock = BriefLock()
         self._versions: WeakSet[Version] = WeakSet()  # guarded by _lock
         self._obsolete: set[int] = set()  # guarded by _lock
         # For each table that warm() has yet to load: the next block. Guarded by _lock.
@@ -196,7 +198,7 @@ class Tables:
 
         The call ends early when is_over() returns True. Removing a large file takes up to 60 ms.
         """
-        with self._removing:
+        with working(self._removing, self._env):
             for number in self._removable():
                 if is_over():
                     break
@@ -255,7 +257,7 @@ class Tables:
 
         Obsolete files stay in the directory; the next opening removes them as orphans.
         """
-        with self._removing, self._lock:
+        with working(self._removing, self._env), self._lock:
             self._obsolete.clear()
             versions = list(self._versions) if is_pinned else []
         numbers: set[int] = set()
