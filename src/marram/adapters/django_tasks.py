@@ -18,12 +18,11 @@ result. A task that raises completes its job too: it counts as failed, and does 
 marram.Worker does everything else. Each step of priority orders a task as if it had been enqueued
 an hour earlier.
 
-Up to 0.5 the job was empty, and the TaskResult was at the key PREFIX + its id. Workers of those
-releases would discard a job without such a key, so the queues now have other names. Current workers
-serve the former queues, too.
+Up to 0.5 the queues had other names, a job was empty, and its TaskResult was at the key PREFIX +
+its id. A worker moves such jobs when it starts. The results of finished tasks stay at those keys.
 
 Threading: any thread. main() and work() run tasks on the calling thread; the result of worker()
-runs them on its own threads.
+runs them on its own threads. A timer repeats a move that could not be finished.
 """
 
 from __future__ import annotations
@@ -32,11 +31,13 @@ import argparse
 import json
 import logging
 import os
+import re
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
 from copy import deepcopy
 from datetime import datetime
+from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final
@@ -48,6 +49,8 @@ from django.utils.module_loading import import_string
 import marram
 from marram.adapters.location import Location
 from marram.api.queues import hosting
+from marram.api.queues.moving import move_jobs
+from marram.foundation.env import posix_env
 
 _TASKS: Final = "django.tasks" if find_spec("django.tasks") else "django_tasks"
 _base: Any = import_module(f"{_TASKS}.base")
@@ -70,6 +73,9 @@ _UNLOADED = "cannot be loaded"
 # The backoff is long, so that a task that can't be imported is retried after a deployment has
 # ended.
 _BACKOFF_S = 60.0
+_MOVE_AGAIN_S = 1.0
+# A get_result() that has looked into the queue just before a job arrived still needs its record.
+_MOVED_RECORD_S = 60.0
 
 
 class MarramBackend(BaseTaskBackend):
@@ -99,6 +105,7 @@ class MarramBackend(BaseTaskBackend):
         }
         self._location = Location._lasting(options.pop("location"), PREFIX, **options)
         self._queue_prefix = f"django/{alias}/"
+        self._worked_on: set[str] = set()
 
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
         self.validate_task(task)
@@ -143,7 +150,11 @@ class MarramBackend(BaseTaskBackend):
 
     def work(self, name: str, timeout: Any = None) -> bool:
         """Run the next task of a queue; return False if there was none within `timeout`."""
-        job = hosting.take(self._former_jobs(name), self._jobs(name), timeout)
+        jobs = self._jobs(name)
+        if name not in self._worked_on:
+            self._worked_on.add(name)
+            self._move_former_jobs(name)
+        job = jobs.take(timeout)
         if job is None:
             return False
         with job:
@@ -155,21 +166,44 @@ class MarramBackend(BaseTaskBackend):
     ) -> marram.Worker:
         """Return a Worker for these task queues, or for "default"; see marram.Worker."""
         served = dict.fromkeys(names or ["default"])
-        queues = [of(name) for name in served for of in (self._former_jobs, self._jobs)]
-        handlers = dict.fromkeys(queues, self._handle)
+        handlers = dict.fromkeys(map(self._jobs, served), self._handle)
         worker = marram.Worker(handlers, concurrency=concurrency, grace=grace, **options)
         for name, schedule in self._schedules.items():
             times = dict(schedule)
             task = import_string(times.pop("task"))
             result = self._new_result(task, times.pop("args", ()), times.pop("kwargs", {}), None)
             worker.schedule(self._jobs(task.queue_name), name, _written(result), **times)
+        for name in served:
+            self._move_former_jobs(name)
         return worker
 
     def _jobs(self, name: str) -> marram.Queue[bytes]:
         return self._location.db.queue(self._queue_prefix + name, bytes, **self._terms)
 
-    def _former_jobs(self, name: str) -> marram.Queue[bytes]:
-        return self._location.db.queue(f"{PREFIX}{self.alias}/{name}", bytes, **self._terms)
+    def _move_former_jobs(self, name: str, has_failed: bool = False) -> None:
+        """Move the jobs of a queue's former name, and try again later while some remain.
+
+        A job remains while a worker of the last release runs it, and may then be given back.
+        """
+
+        def value_of(id_: str) -> bytes | None:
+            record = self._location.view.get(id_)
+            return record and re.sub(rb'^{"function":', b'{"task":', record)
+
+        def expire_record(id_: str) -> None:
+            self._location.view.expire(id_, min(_MOVED_RECORD_S, self._keep_ms / 1000))
+
+        former, present = f"{PREFIX}{self.alias}/{name}", self._queue_prefix + name
+        try:
+            if move_jobs(self._location.db, former, present, value_of, expire_record):
+                return
+        except marram.Error as error:
+            # The worker must start all the same, for example to drain a store that is full.
+            if not has_failed:
+                _logger.warning("the tasks of %s cannot be moved yet: %s", former, error)
+            has_failed = True
+        again = partial(self._move_former_jobs, name, has_failed)
+        posix_env().later(_MOVE_AGAIN_S, "marram-move-tasks", again)
 
     def _stored_queues(self) -> list[str]:
         prefix, names = self._queue_prefix, self._location.db.queues()
@@ -190,12 +224,8 @@ class MarramBackend(BaseTaskBackend):
 
     def _handle(self, job: marram.Job[bytes]) -> None:
         """Run a job's task, and complete the job with its result."""
-        data = self._location.view.get(job.id) if _is_former(job) else job.value
-        if data is None:
-            _logger.error("task %s cannot be run: its record was evicted or deleted", job.id)
-            return
         try:
-            result = _read(job.id, data)
+            result = _read(job.id, job.value)
         except Exception as error:
             # Retry later, because a worker with newer code may be able to import the task.
             _logger.error("task %s cannot be loaded: %s", job.id, error)
@@ -230,24 +260,12 @@ class MarramBackend(BaseTaskBackend):
         _set(result, status=_Status.RUNNING, last_attempted_at=now)
         _set(result, started_at=result.started_at or now)
         result.worker_ids.append(f"{socket.gethostname()}/{_pid()}")
-        if _is_former(job):
-            self._location.view[job.id] = _written(result, "function")
-        else:
-            hosting.update(job, _written(result))
+        hosting.update(job, _written(result))
 
     def _finish(self, job: marram.Job[bytes], result: Any, status: Any) -> None:
-        def end_former(transaction: marram.Transaction) -> None:
-            view = self._location.view.on(transaction)
-            view.put(job.id, _written(result, "function"), self._keep_s)
-            job.done(on=transaction)
-
         _set(result, status=status, finished_at=timezone.now())
-        if _is_former(job):
-            is_stored = hosting.complete(job, lambda: self._location.db.run(end_former))
-        else:
-            hosting.set_result(job, result.task.module_path, _written(result), self._keep_ms)
-            is_stored = hosting.complete(job, job.done)
-        if is_stored or self._is_stored(result):
+        hosting.set_result(job, result.task.module_path, _written(result), self._keep_ms)
+        if hosting.complete(job) or self._is_stored(result):
             _signals.task_finished.send(type(self), task_result=result)
 
     def _is_stored(self, result: Any) -> bool:
@@ -256,10 +274,6 @@ class MarramBackend(BaseTaskBackend):
             stored = self.get_result(result.id)
             return (stored.status, stored.finished_at) == (result.status, result.finished_at)
         return False
-
-
-def _is_former(job: marram.Job[bytes]) -> bool:
-    return job.value == b"null"
 
 
 def _call(result: Any) -> Any:
@@ -292,12 +306,12 @@ def _error(error: BaseException) -> Any:
     )
 
 
-def _written(result: Any, path_member: str = "task") -> bytes:
+def _written(result: Any) -> bytes:
     """Return a TaskResult in JSON. Its first members are those of a job of Queue.task()."""
     task = result.task
     times = {name: getattr(result, name) for name in _TIMES} | {"run_after": task.run_after}
     record = {
-        path_member: task.module_path,
+        "task": task.module_path,
         "args": result.args,
         "kwargs": result.kwargs,
         "queue_name": task.queue_name,

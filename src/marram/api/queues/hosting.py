@@ -9,19 +9,15 @@ Threading: as the queue, the job or the worker that is passed.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 
 from marram.api.queues import deliveries
-from marram.api.queues.outages import Outage
 from marram.api.queues.queue import Job, Queue
 from marram.api.queues.results import Found, look_up
 from marram.api.queues.workers.worker import Worker
-from marram.api.recipes.coroutines import countdown, finished
-from marram.api.recipes.passing import is_away
+from marram.api.recipes.coroutines import finished
 from marram.errors import Error
 from marram.foundation.arguments import Duration, check_seconds
-from marram.foundation.env import posix_env
 
 traceback_of = deliveries.traceback_of
 
@@ -29,21 +25,6 @@ traceback_of = deliveries.traceback_of
 def find(queue: Queue[bytes], job_id: str) -> Found | None:
     """Return a job's status with its value, or its result; None if it has neither."""
     return finished(look_up(queue._waited._terms, job_id))
-
-
-def take(former: Queue[bytes], queue: Queue[bytes], timeout: Duration | None) -> Job[bytes] | None:
-    """As queue.take(), but first, and then once a second, look for a job of the former queue."""
-    time_left, outage = countdown(timeout), Outage(queue.name)
-    while True:
-        try:
-            job = former.take(0) or queue.take(max(0, min(time_left(), 1)))
-            if job is not None or time_left() <= 0:
-                return job
-        except Error as error:
-            if not (is_away(error) and time_left() > 0):
-                raise
-            outage.note(error)
-            posix_env().wait(max(0, min(time_left(), outage.pause_s())))
 
 
 def last_reason(job: Job[bytes]) -> str:
@@ -69,14 +50,14 @@ def set_result(job: Job[bytes], task: str, record: bytes, keep_ms: int) -> None:
     delivery.task, delivery.record, delivery.keep_ms = task, record, keep_ms
 
 
-def complete(job: Job[bytes], commit: Callable[[], object]) -> bool:
-    """Call commit(), which completes the job, and retry it after transient errors.
+def complete(job: Job[bytes]) -> bool:
+    """Complete a job, and retry that after transient errors.
 
-    Returns True if commit() has returned. After False, the job may or may not be complete.
+    Returns True if done() has returned. After False, the job may or may not be complete.
     """
 
     async def end() -> bool:
-        commit()
+        job.done()
         return True
 
     return bool(finished(job._delivery.patiently(end, gives_up=lambda: False)))
