@@ -5,7 +5,6 @@ library. Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted. The com
 `prove` are in `marram.lab`.
 
     main.py       the entry point; names the extra to install if one is missing
-    quick.py      `marram get` in its shortest form, without click
     commands.py   the table of commands, and the help that lists them
     app.py        finding a command, and errors printed as one line
     options.py    options that commands share, and opening the store that they name

@@ -13,7 +13,6 @@ import io
 import os
 import sys
 
-from marram.cli import quick
 from marram.errors import UnsupportedSystem
 from marram.version import __version__
 
@@ -26,6 +25,7 @@ _EXTRAS = {
     "uvicorn": "server",
     "prometheus_client": "server",
     "matplotlib": "bench",
+    "uvloop": "bench",
 }
 
 
@@ -46,8 +46,6 @@ def main() -> None:
             from marram.cli.run import run_program
 
             code = run_program(arguments[1:])
-        elif arguments[:1] == ["get"] and quick.get(arguments[1:]):
-            code = 0
         elif arguments == ["--version"]:
             print(__version__)
             code = 0

@@ -5,7 +5,8 @@ The algorithm is CRC-32 (IEEE). A file or frame stores a kind byte next to its c
 algorithm can change. There are three implementations, which all give the same values
 (tests/foundation/coding/test_checksum.py):
 
-* zlib, or the faster isal if it is installed.
+* zlib, or isal if it is installed. With isal an interpreted put() is 1.15 times as fast for a value
+  of 4 KiB, and 1.45 times for 1 MB.
 * Compiled, a table-driven loop for short inputs, where a call of zlib costs more than the work.
 * Compiled, and if the processor has an instruction for it (folding.pxd), that loop with folding for
   inputs of any length. This is as fast as isal, which is then not loaded.

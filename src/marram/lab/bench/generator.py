@@ -26,6 +26,8 @@ from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from typing import Any
 
+import uvloop
+
 from marram.api.client.tls import Tls, arguments, reason
 from marram.api.client.url import Target
 from marram.errors import ConnectionLost, InvalidArgument, ServerError
@@ -225,25 +227,13 @@ def run_load(load: Load, progress: Progress | None = None, *, in_workers: bool =
     Raises ConnectionLost if the server is unreachable, disconnects or stops replying; ServerError
     if it refuses every request.
     """
-    with asyncio.Runner(loop_factory=loop_factory()) as runner:
-        return runner.run(_run(load, progress, in_workers or load.processes > 1))
+    return uvloop.run(_run(load, progress, in_workers or load.processes > 1))
 
 
 def run_fill(endpoint: Endpoint, workload: Workload) -> Measured:
     """Put the records and nothing else. Raises as run_load() does."""
     load = Load(endpoint, workload, clients=FILL_CLIENTS)
-    with asyncio.Runner(loop_factory=loop_factory()) as runner:
-        return runner.run(fill(load, connect_to(endpoint)))
-
-
-def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """uvloop's loop factory if it is installed, else None."""
-    try:
-        import uvloop
-    except ImportError:
-        return None
-    made: Callable[[], asyncio.AbstractEventLoop] = uvloop.new_event_loop
-    return made
+    return uvloop.run(fill(load, connect_to(endpoint)))
 
 
 async def _run(load: Load, progress: Progress | None, in_workers: bool) -> Measured:

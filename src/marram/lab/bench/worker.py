@@ -14,8 +14,10 @@ import signal
 import sys
 from typing import Any
 
+import uvloop
+
 from marram.errors import Error
-from marram.lab.bench.generator import Load, connect_to, drive, loop_factory, stream_of
+from marram.lab.bench.generator import Load, connect_to, drive, stream_of
 
 
 def _send(**what: Any) -> None:
@@ -48,7 +50,7 @@ def main() -> int:
     """Run the load that is given on standard input; return the exit status."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent process handles Ctrl-C
     try:
-        with asyncio.Runner(loop_factory=loop_factory()) as runner:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(_work(json.loads(sys.stdin.readline())))
     except (Error, OSError) as error:
         _send(error=str(error))
