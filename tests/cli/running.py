@@ -45,7 +45,7 @@ class Cli:
         self._capture = capture
 
     def __call__(self, *arguments: object, stdin: bytes = b"") -> Done:
-        source = io.TextIOWrapper(io.BytesIO(stdin))
+        source = io.TextIOWrapper(io.BufferedReader(io.BytesIO(stdin)))
         self._monkeypatch.setattr("sys.stdin", source)
         self._capture.readouterr()
         code = self._run([str(argument) for argument in arguments])

@@ -65,7 +65,7 @@ def test_every_form_of_a_file_gives_the_same_records(cli):
         f'{{"meta": {{"id": 1}}, "data": {{"tags": [1], "users": {ARRAY}}}, "total": 2}}',
     ]
     files = [text.encode() for text in texts]
-    for encoding in ("utf-8-sig", "utf-16", "utf-16-be", "cp1252"):
+    for encoding in ("utf-8-sig", "utf-16", "utf-32"):
         files += [GERMAN.encode(encoding), gzip.compress(ARRAY.encode(encoding))]
     for number, data in enumerate(files):
         done = cli("load", "--key", "id", "--prefix", "u:", "--dir", number, stdin=data)
@@ -211,7 +211,6 @@ def test_json_is_stored_with_its_digits(cli):
 
 def test_assumptions_about_a_file_are_reported(cli):
     notes = {
-        GERMAN.encode("cp1252"): "read as Windows-1252, as in 'Müller'",
         b"ID,n\n1,2\nTotal,2": "line 3 looks like a row of totals",
         f"Title\n{TABLE}".encode(): "the header is on line 2",
         f'{{"a": {ARRAY}, "b": [{{}}]}}'.encode(): "the objects in 'b' are not loaded",
@@ -221,7 +220,7 @@ def test_assumptions_about_a_file_are_reported(cli):
 
 
 @pytest.mark.parametrize("padding", [PIECE_BYTES - 11, 2 * HEAD_BYTES])
-@pytest.mark.parametrize("encoding", ["cp1252", "utf-8"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 def test_the_first_accent_may_come_late_or_at_the_end_of_a_piece(cli, padding, encoding):
     name = "x" * padding + "é"
     assert cli("load", "--key", "id", stdin=f"id,name\n1,{name}\n".encode(encoding)).code == 0
@@ -229,13 +228,39 @@ def test_the_first_accent_may_come_late_or_at_the_end_of_a_piece(cli, padding, e
 
 
 @pytest.mark.parametrize(
-    ("name", "encoding"), [("Иван", "cp1251"), ("Michała", "cp1250"), ("Müller", "mac-roman")]
+    ("name", "encoding"),
+    [
+        ("Müller", "cp1252"),
+        ("Dvořák", "cp1250"),
+        ("Иван", "cp1251"),
+        ("Müller", "mac-roman"),
+        ("Ada", "utf-16-le"),
+        ("Ada", "utf-16-be"),
+    ],
 )
 def test_another_encoding_is_refused_until_it_is_named(cli, name, encoding):
-    data = f"id,name\n1,a\n2,{name}\n".encode(encoding)
-    assert "line 3: not UTF-8" in cli("load", "--key", "id", stdin=data).error
-    cli.ok("load", "--key", "id", "--encoding", encoding, stdin=data)
-    assert stored()["2"]["name"] == name
+    record = f'{{"id": "2", "name": "{name}"}}'
+    row = json.dumps({"key": "2", "value": record}, ensure_ascii=False)
+    files = {f"id,name\n1,a\n2,{name}\n": ("--key", "id"), record: ("--key", "id"), row: ()}
+    for number, (text, options) in enumerate(files.items()):
+        load = ("load", *options, "--dir", number)
+        done = cli(*load, stdin=text.encode(encoding))
+        assert (done.code, "--encoding" in done.error) == (1, True)
+        assert not os.path.exists(str(number))
+        cli.ok(*load, "--encoding", encoding, stdin=text.encode(encoding))
+        assert stored(str(number))["2"]["name"] == name
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_byte_order_mark_counts_more_than_the_named_encoding(cli, encoding):
+    cli.ok("load", "--key", "id", "--encoding", "cp1252", stdin=GERMAN.encode(encoding))
+    assert stored() == USERS
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_the_shell_reads_a_script_in_the_encoding_of_its_byte_order_mark(cli, encoding):
+    cli.ok("shell", "--dir", "data", stdin="put a Ċü\r\nput b 2\r\n".encode(encoding))
+    assert [cli.ok("get", "--dir", "data", key) for key in "ab"] == ["Ċü", "2"]
 
 
 @pytest.mark.slow

@@ -22,8 +22,6 @@ FORMS = [
     ("\ufeff", "utf-8"),
     ("\ufeff", "utf-16-le"),
     ("\ufeff", "utf-16-be"),
-    ("", "utf-16-le"),
-    ("", "utf-16-be"),
     ("\ufeff", "utf-32-le"),
 ]
 
@@ -65,6 +63,10 @@ def test_a_file_in_another_encoding_is_refused_with_the_remedy(tmp_path):
     for flags, path in (({}, str(file)), ({"password_file": str(file)}, None)):
         with pytest.raises(InvalidArgument, match="line 1 is not UTF-8; save it as UTF-8"):
             load(flags, {}, path)
+    for unmarked in ("utf-16-le", "utf-16-be"):
+        file.write_bytes("canary\r\n".encode(unmarked))
+        with pytest.raises(InvalidArgument, match=r"password_file .*; save it as UTF-8"):
+            load({"password_file": str(file)}, {})
     file.write_bytes("canary".encode("utf-16")[:-1])
     with pytest.raises(InvalidArgument, match="not valid UTF-16"):
         load({"password_file": str(file)}, {})

@@ -23,7 +23,7 @@ names a file of passwords, users, keys or certificates that is not there, the se
 beside `marram.toml`.
 
 These files may be saved as UTF-8, with or without a byte order mark. All but the TLS files may also
-be UTF-16.
+be UTF-16 with a byte order mark.
 
 The password is the whole first line of its file. Spaces at its ends are part of it, and the server
 logs a warning about them. Clients need not send a byte order mark, but between servers it counts as

@@ -145,7 +145,7 @@ def _encoding(_: click.Context, __: click.Parameter, name: str | None) -> str | 
     "--encoding",
     metavar="NAME",
     callback=_encoding,
-    help="The file's encoding [UTF-8, UTF-16, or for records Windows-1252].",
+    help="The encoding of a file without a byte order mark, such as cp1252 [UTF-8].",
 )
 @click.option(
     "--quotes/--no-quotes",
@@ -215,7 +215,7 @@ def load(
         stack.callback(gc.set_threshold, *gc.get_threshold())
         gc.set_threshold(_GC_THRESHOLD)
         try:
-            head, stream = open_text(pieces, encoding, None if plan is None else report.note)
+            head, stream = open_text(pieces, encoding)
             beginning = head.decode(errors="surrogateescape")
             if plan is None:
                 _load_dump(stream, beginning, sink, report)

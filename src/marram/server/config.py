@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from marram import compiled
 from marram.errors import InvalidArgument
-from marram.foundation.coding.text import BYTE_ORDER_MARK, utf8_of
+from marram.foundation.coding.text import BYTE_ORDER_MARK, encoding_of, utf8_of
 from marram.foundation.env.paths import expand_home, is_url
 from marram.foundation.options import (
     AUTO,
@@ -630,8 +630,8 @@ def read_password(path: str, name: str) -> str:
     try:
         with open(path, "rb") as file:
             data = file.readline(_FILE_MAX + 1)
-            if b"\0" in data or data >= b"\xfe":
-                # The file may be UTF-16, in which the byte 0x0A need not end a line. Read the rest.
+            if encoding_of(data) != "UTF-8":
+                # In UTF-16 the byte 0x0A need not end a line, so read the rest.
                 data += file.read(_FILE_MAX + 1 - len(data))
     except OSError as error:
         raise InvalidArgument(f"cannot read {name} {path}: {error.strerror}") from None
@@ -646,12 +646,16 @@ def read_password(path: str, name: str) -> str:
 def _decoded(data: bytes, failure: str) -> str:
     """Return a file's text. Raises InvalidArgument, whose message begins with `failure`."""
     try:
-        return utf8_of(data).decode()
+        text = utf8_of(data).decode()
     except UnicodeDecodeError as error:
         line = error.object.count(b"\n", 0, error.start) + 1
         raise InvalidArgument(f"{failure}: line {line} is not UTF-8; save it as UTF-8") from None
     except ValueError as error:
         raise InvalidArgument(f"{failure}: {error}") from None
+    # UTF-16 without a byte order mark can be valid UTF-8, and would give another password.
+    if "\0" in text:
+        raise InvalidArgument(f"{failure}: it has zero bytes, as UTF-16 has; save it as UTF-8")
+    return text
 
 
 def is_loopback(host: str) -> bool:

@@ -12,10 +12,11 @@ Threading: the main thread.
 
 from __future__ import annotations
 
+import io
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import click
 
@@ -31,7 +32,8 @@ from marram.cli.options import (
 from marram.cli.sharing import directly_or_shared
 from marram.cli.shell.parse import BadLine, quote
 from marram.cli.shell.session import Session
-from marram.foundation.coding.text import BYTE_ORDER_MARK
+from marram.errors import InvalidArgument
+from marram.foundation.coding.text import encoding_of
 
 if TYPE_CHECKING:
     from marram.cli.shell.backends import Backend
@@ -141,7 +143,7 @@ def _run_one(backend: Backend, command: str, *, as_json: bool) -> int:
 def _run_piped(backend: Backend, *, as_json: bool) -> None:
     session = Session(backend, PlainPrinter(as_json=as_json, errors_to_stderr=False))
     failed = 0
-    for line in _lines(sys.stdin.buffer):
+    for line in _piped_lines():
         failed += not session.execute(line)
         sys.stdout.flush()
         if session.finished:
@@ -151,9 +153,16 @@ def _run_piped(backend: Backend, *, as_json: bool) -> None:
         click.echo(f"{failed} of the commands failed", err=True)
 
 
-def _lines(source: Iterable[bytes]) -> Iterator[str]:
-    for line in source:
-        yield line.removeprefix(BYTE_ORDER_MARK).decode("utf-8", "surrogateescape")
+def _piped_lines() -> Iterator[str]:
+    """Yield the lines of stdin. Bytes that are not UTF-8 stay as they are, in keys and values."""
+    stdin = cast("io.TextIOWrapper[io.BufferedReader]", sys.stdin)
+    encoding = encoding_of(stdin.buffer.peek(4))
+    stdin.reconfigure(encoding=encoding, errors="surrogateescape", newline="\n")
+    try:
+        for line in stdin:
+            yield line.removeprefix("\ufeff")
+    except UnicodeError:
+        raise InvalidArgument(f"the input is not valid {encoding}; save it as UTF-8") from None
 
 
 def _run_interactive(backend: Backend, keyspace: int) -> None:

@@ -1,7 +1,8 @@
 """Text files that people write: configuration, passwords, users, keys, and what `load` reads.
 
-Editors and shells of Windows begin such a file with a byte order mark, or save it as UTF-16. Every
-reader passes the file's bytes through as_utf8(), and then has to understand only UTF-8.
+Editors and shells of Windows begin such a file with a byte order mark, or save it as UTF-16. The
+mark decides the encoding, and a file without one is UTF-8. No encoding is guessed. A reader passes
+the file's bytes through as_utf8(), and then refuses what is not UTF-8, with the number of the line.
 
 Not here: opening files.
 Threading: pure functions.
@@ -10,35 +11,37 @@ Threading: pure functions.
 from __future__ import annotations
 
 import codecs
-import re
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final
 
 BYTE_ORDER_MARK: Final = codecs.BOM_UTF8
 
-# UTF-16 without a byte order mark is recognized by the zero bytes in its first two ASCII
-# characters. UTF-32 must be tested first, because its mark begins with the mark of UTF-16.
-_BEGINNINGS: Final = (
-    (rb"\xff\xfe\0\0|\0\0\xfe\xff", "UTF-32"),
-    (rb"\xff\xfe|\xfe\xff", "UTF-16"),
-    (rb"([\t-~]\0){2}", "UTF-16-LE"),
-    (rb"(\0[\t-~]){2}", "UTF-16-BE"),
-)
+# UTF-32 must be tested first, because its mark begins with the mark of UTF-16.
+_MARKS: Final = {
+    (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE): "UTF-32",
+    (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE): "UTF-16",
+    (BYTE_ORDER_MARK,): "UTF-8",
+}
+
+
+def encoding_of(beginning: bytes, unmarked: str = "UTF-8") -> str:
+    """Return the encoding that a file's byte order mark names, or `unmarked` if it has none."""
+    return next((name for marks, name in _MARKS.items() if beginning.startswith(marks)), unmarked)
 
 
 def as_utf8(pieces: Iterable[bytes], encoding: str | None = None) -> Iterator[bytes]:
-    """Yield a file's text in UTF-8, without a byte order mark.
+    """Yield a file's text in UTF-8, without a byte order mark. UTF-8 is passed on unchecked.
 
     pieces: the file's bytes. The first piece has at least four bytes, unless the file is shorter.
-    encoding: None to detect UTF-16 and UTF-32, and to pass any other bytes on unchecked.
-    Raises ValueError, naming the encoding, if the bytes are not valid in that encoding.
+    encoding: that of a file without a byte order mark; None for UTF-8.
+    Raises ValueError, naming the encoding, if the bytes are not valid in another encoding.
     """
     pieces = iter(pieces)
     first = next(pieces, b"")
-    encoding = encoding or next((name for how, name in _BEGINNINGS if re.match(how, first)), None)
+    encoding = encoding_of(first, encoding or "UTF-8")
     pieces = chain([first], pieces)
-    if encoding is not None:
+    if encoding != "UTF-8":
         pieces = map(str.encode, codecs.iterdecode(pieces, encoding))
     try:
         yield next(pieces, b"").removeprefix(BYTE_ORDER_MARK)

@@ -95,7 +95,10 @@ def parse_line(line: bytes, number: int) -> Row:
     except MemoryError:
         raise _no_memory(number, len(line)) from None
     except UnicodeDecodeError as error:
-        raise InvalidArgument(f"line {number}: not UTF-8 at byte {error.start}") from error
+        raise InvalidArgument(
+            f"line {number}: not UTF-8 at byte {error.start}. Save the file as UTF-8, or name its "
+            "encoding with --encoding"
+        ) from error
     except json.JSONDecodeError as error:
         raise InvalidArgument(
             f"line {number}: not JSON: {error.msg.removesuffix(' at')} at character {error.pos + 1}"

@@ -12,13 +12,13 @@ from __future__ import annotations
 import io
 import re
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from marram.errors import InvalidArgument
-from marram.foundation.coding.text import BYTE_ORDER_MARK, as_utf8
+from marram.foundation.coding.text import as_utf8
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -36,26 +36,14 @@ _NOT_TEXT: Final = {
     rb"\xfd7zXZ": "compressed: use `xzcat FILE | marram load`",
     rb"\x28\xb5\x2f\xfd": "compressed: use `zstdcat FILE | marram load`",
 }
-_NOT_ASCII: Final = re.compile(rb"[\x80-\xff]")
-_WORD: Final = re.compile(rb"\w*[\x80-\xff][\w\x80-\xff]*")
-_UTF8: Final = rb"[\xc2-\xdf][\x80-\xbf]|[\xe0-\xf4][\x80-\xbf]{2}"
-# These patterns show that a text is not Windows-1252: UTF-8 sequences, the five bytes that
-# Windows-1252 does not use, whole words outside ASCII (Cyrillic, Greek, Asian), and symbols within
-# words (Mac Roman, Central European).
-_NOT_WESTERN: Final = re.compile(
-    _UTF8 + rb"|[\x81\x8d\x8f\x90\x9d]|[\x80-\xff]{4}"
-    rb"|[a-z][\x83\x86-\x8e\x9f]|[A-Za-z][\x83\x86-\x8e\x9f\xa1-\xa6\xb3\xb9\xbe\xbf][a-z]"
-)
 
 
-def open_text(
-    pieces: Iterator[bytes], encoding: str | None, on_guess: Callable[[str], None] | None
-) -> tuple[bytes, io.BufferedReader]:
+def open_text(pieces: Iterator[bytes], encoding: str | None) -> tuple[bytes, io.BufferedReader]:
     """Return the first HEAD_BYTES or more of the text, and a stream of all of it.
 
     pieces: the input; only the last piece may be shorter than PIECE_BYTES.
-    on_guess: receives a message if the text is guessed to be Windows-1252; None disables that.
-    Bytes that are of no known encoding are passed on, for the reader to report with their line.
+    encoding: that of a file without a byte order mark; None for UTF-8.
+    Bytes that are not UTF-8 are passed on, for the reader to refuse with their line.
     This and the stream raise InvalidArgument.
     """
     first = next(pieces, b"")
@@ -66,13 +54,14 @@ def open_text(
         if re.match(beginning, first):
             raise InvalidArgument(f"the file is {what}")
     pieces = _converted(chain([first], pieces), encoding)
-    if on_guess is not None and encoding is None and not first.startswith(BYTE_ORDER_MARK):
-        pieces = _or_windows_1252(pieces, on_guess)
     head = b""
     while len(head) < HEAD_BYTES and (piece := next(pieces, None)) is not None:
         head += piece
     if b"\0" in head[:100].partition(b"\n")[0]:
-        raise InvalidArgument("the file is not text: give a CSV file, a JSON file or a dump")
+        raise InvalidArgument(
+            "the file is not text in UTF-8: give a CSV file, a JSON file or a dump. If it is "
+            "UTF-16 without a byte order mark, add --encoding utf-16-le or --encoding utf-16-be"
+        )
     return head, io.BufferedReader(_Stream(chain([head], pieces)), PIECE_BYTES)
 
 
@@ -93,28 +82,6 @@ def _converted(pieces: Iterable[bytes], encoding: str | None) -> Iterator[bytes]
         raise
     except ValueError as error:
         raise InvalidArgument(str(error)) from None
-
-
-def _or_windows_1252(pieces: Iterator[bytes], on_guess: Callable[[str], None]) -> Iterator[bytes]:
-    """Convert from Windows-1252 if the first character beyond ASCII is not UTF-8."""
-    for piece in pieces:
-        if piece.isascii():
-            yield piece
-            continue
-        # Add the next piece, because a multibyte character may span both pieces.
-        text = piece + next(pieces, b"")
-        start = next(_NOT_ASCII.finditer(text)).start()
-        if not _NOT_WESTERN.search(text):
-            word = next(_WORD.finditer(text[max(0, start - 20) : start + 20]))[0].decode("cp1252")
-            on_guess(
-                f"the file is not UTF-8, and is read as Windows-1252, as in {word!r}; "
-                "if that looks wrong, load it again with --encoding"
-            )
-        while text and not _NOT_WESTERN.search(text):
-            yield text.decode("cp1252").encode()
-            text = next(pieces, b"")
-        yield text
-        yield from pieces
 
 
 class _Stream(io.RawIOBase):
