@@ -194,7 +194,7 @@ class ServerSink:
             writes = Writes()
             for index in part:
                 writes.put_until(*strings[index][1:4])
-            return writes.commit_if(0)
+            return writes.commit_if()
 
         self._server.keyspace(rows[0][0])._send_by_shard([row[1] for row in strings], put)
 
