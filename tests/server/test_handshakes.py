@@ -1,4 +1,4 @@
-"""Today's servers and those of earlier releases: recorded frames, by tests/upgrade/record.py.
+"""Today's servers and those of the last release: recorded frames, by tests/upgrade/record.py.
 
 The other end of each connection is the recording. If one of these tests fails, servers of that
 release and of this one would refuse each other in the middle of an upgrade:
@@ -39,26 +39,26 @@ from marram.foundation.protocol.frames import (
 )
 from marram.foundation.protocol.resp import RequestParser
 from marram.foundation.protocol.resp_client import ReplyParser
-from marram.shared.connect import READY
+from marram.shared.connect import LOADED, READY
+from marram.version import PREVIOUS
 from tests.server.serving import DEADLINE_S, serving, wire
 
 pytestmark = pytest.mark.slow
 
-FOLDER: Final = Path(__file__).parents[1] / "golden/handshakes"
-RELEASES: Final = sorted(path.name for path in FOLDER.iterdir())
+FOLDER: Final = Path(__file__).parents[1] / "golden/handshakes" / PREVIOUS
 
 # Kinds that come whenever something is to be told: how many there are is up to time.
 _ACK, _PULSE, _REQUEST, _RESPONSE = 4, 68, 72, 73
-_AT_ANY_TIME: Final = {_ACK, 5, 20, _PULSE, 69, 74}
+_AT_ANY_TIME: Final = {_ACK, 5, 20, _PULSE, 69, _REQUEST, 74}
 
 Frames = list[tuple[str, bytes]]
 
 
-def recorded(release: str, name: str) -> list[Frames]:
+def recorded(name: str) -> list[Frames]:
     """The connections of a file."""
     return [
         [(line[0], bytes.fromhex(line[2:])) for line in block.splitlines()]
-        for block in (FOLDER / release / f"{name}.txt").read_text().split("\n\n")
+        for block in (FOLDER / f"{name}.txt").read_text().split("\n\n")
     ]
 
 
@@ -69,12 +69,9 @@ def message_in(frame: bytes) -> Any:
     return message
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_each_recorded_message_is_read_and_written_to_the_byte(release: str) -> None:
+def test_each_recorded_message_is_read_and_written_to_the_byte() -> None:
     kinds = set()
-    for arrow, frame in [
-        f for n in ("replica", "members") for c in recorded(release, n) for f in c
-    ]:
+    for arrow, frame in [f for n in ("replica", "members") for c in recorded(n) for f in c]:
         if arrow == ">" and b"marramRP" in frame:
             (request,) = FrameParser(1 << 20).feed(frame)
             hello = encode_hello(decode_hello(request.value))
@@ -133,37 +130,31 @@ class Peer:
         return data
 
 
-def known_to(release: str) -> set[int]:
+def known_kinds() -> set[int]:
     """Kinds in the recordings, and two that are rare: Preparing and Parted."""
     names = ("replica", "members")
-    return {f[4] for name in names for c in recorded(release, name) for _, f in c} | {5, 75}
+    return {f[4] for name in names for c in recorded(name) for _, f in c} | {5, 75}
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_a_replica_of_an_earlier_release_follows_todays_primary(
-    tmp_path: Path, release: str
-) -> None:
-    frames = recorded(release, "replica")[0]
+def test_a_replica_of_the_last_release_follows_todays_primary(tmp_path: Path) -> None:
+    frames = recorded("replica")[0]
     with serving(tmp_path, frame_port=0) as running, running.connect() as client:
         client.ask(b"SET", b"k", b"v")
         with socket.create_connection(running.address("frame")) as sock:
-            for frame in Peer(sock, known_to(release)).play(frames, ">"):
+            for frame in Peer(sock, known_kinds()).play(frames, ">"):
                 if frame[4] == 23:  # it has the copy
                     client.ask(b"SET", b"k", b"w")
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_todays_replica_follows_a_primary_of_an_earlier_release(
-    tmp_path: Path, release: str
-) -> None:
-    frames = recorded(release, "replica")[0]
+def test_todays_replica_follows_a_primary_of_the_last_release(tmp_path: Path) -> None:
+    frames = recorded("replica")[0]
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.settimeout(DEADLINE_S)
         upstream = f"127.0.0.1:{listener.getsockname()[1]}"
         with serving(tmp_path, replica_of=upstream) as running, running.connect() as client:
             sock, _ = listener.accept()
             with sock:
-                for _ in Peer(sock, known_to(release)).play(frames, "<"):
+                for _ in Peer(sock, known_kinds()).play(frames, "<"):
                     pass
                 while client.ask(b"GET", b"k") != b"w":
                     pass
@@ -180,9 +171,8 @@ def moved_to(frame: bytes, port: int) -> bytes:
     return encode_message(Reception(word.proof, word.shard_id, word.node_id, False, address))
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_members_of_an_earlier_release_and_of_today_meet(tmp_path: Path, release: str) -> None:
-    knows, connections = known_to(release), recorded(release, "members")
+def test_members_of_the_last_release_and_of_today_meet(tmp_path: Path) -> None:
+    knows, connections = known_kinds(), recorded("members")
     hello, challenge, introduction, reception = connections[0][:4]
     # The leader may have sent its first heartbeat on a connection that it has made itself.
     pulse = next(("<", frame) for each in connections for _, frame in each if frame[4] == _PULSE)
@@ -211,9 +201,8 @@ def owner_of_slot_0(slot_map: bytes) -> bytes:
     return str(known["groups"][known["slots"][0][3]][0]).encode()
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_a_shard_of_an_earlier_release_takes_slots_of_todays(tmp_path: Path, release: str) -> None:
-    frames = next(c for c in recorded(release, "members") if any(b"GIVE" in f for _, f in c))
+def test_a_shard_of_the_last_release_takes_slots_of_todays(tmp_path: Path) -> None:
+    frames = next(c for c in recorded("members") if any(b"GIVE" in f for _, f in c))
     asked = [message_in(frame) for _, frame in frames if frame[4] == _REQUEST]
     responses = [message_in(frame) for _, frame in frames if frame[4] == _RESPONSE]
     refused = {each.number for each in responses if each.reply.startswith(b"-")}
@@ -229,7 +218,7 @@ def test_a_shard_of_an_earlier_release_takes_slots_of_todays(tmp_path: Path, rel
         with running.connect() as client:
             assert client.ask(b"GET", b"k") is None, "once it leads"
         port = listener.getsockname()[1]
-        peer = Peer(sock, known_to(release))
+        peer = Peer(sock, known_kinds())
         hello, challenge, (_, introduction), reception = frames[:4]
         for _ in peer.play([hello, challenge, (">", moved_to(introduction, port)), reception], ">"):
             pass
@@ -253,9 +242,8 @@ def test_a_shard_of_an_earlier_release_takes_slots_of_todays(tmp_path: Path, rel
     assert json.loads(given[1])["slots"][0][:2] == [0, 99]
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_the_framed_protocol_answers_as_ever(tmp_path: Path, release: str) -> None:
-    (frames,) = recorded(release, "client")
+def test_the_framed_protocol_answers_as_ever(tmp_path: Path) -> None:
+    (frames,) = recorded("client")
     with serving(tmp_path, frame_port=0) as running, running.connect("frame") as client:
         for arrow, frame in frames:
             if arrow == ">":
@@ -264,10 +252,9 @@ def test_the_framed_protocol_answers_as_ever(tmp_path: Path, release: str) -> No
                 assert client.read(len(frame)) == frame
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_a_process_of_an_earlier_release_starts_todays_owner(tmp_path: Path, release: str) -> None:
+def test_a_process_of_the_last_release_starts_todays_owner(tmp_path: Path) -> None:
     # As where marram is upgraded in place: the process goes on with the modules that it has loaded.
-    about = json.loads((FOLDER / release / "owner.json").read_text())
+    about = json.loads((FOLDER / "owner.json").read_text())
     directory = str(tmp_path)
     listening, (told, tells) = socket.socket(socket.AF_UNIX), os.pipe()
     listening.bind(f"{directory}/owner.sock")
@@ -275,16 +262,15 @@ def test_a_process_of_an_earlier_release_starts_todays_owner(tmp_path: Path, rel
     listener = listening.detach()
     argument = {**about["argument"], "directory": directory, "listener": listener, "tells": tells}
     log = f"{directory}/owner.log"
-    passed, expected = [listener, tells], READY
-    if "waits_for" in argument:  # from 0.3 on: the starter has the store, and hands it over
-        argument["waits_for"], handed_over = os.pipe()
-        os.close(handed_over)
-        passed, expected = [*passed, argument["waits_for"]], b"+" + READY
+    # The starter has the store, and hands it over.
+    argument["waits_for"], handed_over = os.pipe()
+    os.close(handed_over)
+    passed = [listener, tells, argument["waits_for"]]
     start_detached(about["module"], json.dumps(argument), tuple(passed), log)
     for descriptor in passed:
         os.close(descriptor)
     with open(told, "rb") as status:
-        assert status.read() == expected, Path(log).read_text()
+        assert status.read() == LOADED + READY, Path(log).read_text()
     told_now = json.loads((tmp_path / "owner.lock").read_text())
     assert about["owner.lock"].keys() <= told_now.keys()
     with socket.socket(socket.AF_UNIX) as sock:

@@ -2,11 +2,13 @@
 
     .venv/bin/python -m tests.upgrade.record [COMMIT or PATH]
 
-Do that once for each release, and keep the files. It runs real processes of that release with a
-relay in each connection. All protocols between servers have frames that begin with their length. A
-line of a file is one frame in hexadecimal digits, `>` from the end that made the connection, and an
-empty line is between connections. owner.json has what starts the owner of a shared directory, and
-what that writes about itself.
+Do that once for each release, and delete the files of the release before it. The script runs real
+processes of that release with a relay in each connection.
+
+All protocols between servers have frames that begin with their length. A line of a file is one
+frame in hexadecimal digits, `>` from the end that made the connection, and an empty line is between
+connections. owner.json has what starts the owner of a shared directory, and what that writes about
+itself.
 """
 
 from __future__ import annotations

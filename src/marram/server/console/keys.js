@@ -3,7 +3,7 @@
 // The URL has the search (prefix and type), the key and the database.
 
 import { html, useEffect, useState } from "./preact-htm-3.1.1.js";
-import { databasesOf, shards } from "./api.js";
+import { shards } from "./api.js";
 import { bytesOf, idOf, keyOf, wireOf } from "./bytes.js";
 import { NewKey } from "./key-dialogs.js";
 import { KeyList } from "./key-list.js";
@@ -71,7 +71,7 @@ export function Keys({ params, stats }) {
 
 /** The databases that hold anything; with database 0 alone there is nothing to choose. */
 export function Databases({ now, stats, onChoose }) {
-  const used = stats ? databasesOf(stats).map(([number]) => number) : [];
+  const used = stats ? Object.keys(stats.keyspaces) : [];
   const numbers = [...new Set(["0", now, ...used])].sort((a, b) => a - b);
   return numbers.length > 1 && html`<select aria-label="Database" value=${now}
       onChange=${(event) => onChoose(event.target.value)}>

@@ -1,7 +1,7 @@
 // What is on disk, and what is done about it: log, checkpoints, levels, compactions.
 
 import { html, useState } from "./preact-htm-3.1.1.js";
-import { ask, databasesOf, request } from "./api.js";
+import { ask, request } from "./api.js";
 import { count, moment, size, span } from "./format.js";
 import { Facts, Notice, Panel, Problem, Share, Table } from "./parts.js";
 
@@ -49,7 +49,7 @@ export function Storage({ stats }) {
     <${Panel} title="Databases">
       <${Table} label="Databases" columns=${[["Number"], ["Keys", "number"],
         ["Expiring", "number"], ["Keys and values", "number"]]}
-        rows=${databasesOf(stats.data).map(([number, space]) =>
+        rows=${Object.entries(stats.data.keyspaces).map(([number, space]) =>
           [number, count(space.keys), count(space.volatile_keys), size(space.data_bytes)])} /><//></div>`;
 }
 

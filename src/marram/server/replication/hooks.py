@@ -80,6 +80,7 @@ class Mismatch(Enum):
 
     PASSWORD = auto()
     TLS = auto()
+    RELEASE = auto()
 
 
 class PeerEnd(Protocol):

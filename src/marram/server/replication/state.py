@@ -14,6 +14,8 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 import hashlib
+from collections import deque
+from typing import Final
 
 from marram.foundation.coding.batch import changes_of
 from marram.foundation.env.layout import diverged_epoch
@@ -26,6 +28,8 @@ from marram.server.replication.secrets import Secrets
 from marram.storage.log.tail import Frame
 from marram.storage.store.write.frames import batches_of, may_change_own_row
 
+_OLD_RUNS_MAX: Final = 1024
+
 
 class ReplicationState:
     """This node's identity, its means of reaching other servers, and its receive counters."""
@@ -37,6 +41,8 @@ class ReplicationState:
         self.address = ""
         """Where this server is reached: "resp=host:port http=host:port ..."."""
         self.run_id: bytes = node.env.random_bytes(16)
+        self.old_runs: deque[bytes] = deque(maxlen=_OLD_RUNS_MAX)
+        """The run ids of nodes whose release has turned out to be too old (shard/peers.py)."""
         # The node id is derived from the store's location instead of being stored, so that a copied
         # directory counts as a new replica.
         where = f"{node.env.hostname()}\0{store.directory}".encode("utf-8", "surrogateescape")

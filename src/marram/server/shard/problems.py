@@ -33,6 +33,7 @@ from marram.server.replication.record import HOW_TO_REJOIN, removal
 from marram.server.shard.health import AWAIT_FOLLOWER, NO_MAJORITY, NOT_FOLLOWING
 from marram.server.shard.membership import Membership
 from marram.server.shard.shard import HOW_TO_ALLOW_SHARDS
+from marram.version import HOW_TO_UPGRADE
 
 _FIX_VOTERS: Final = "If that lasts, fix the other voters: `marram cluster status` says how"
 _AFTER_CLONING: Final = "To add a cloned machine to the shard, start it with an empty directory"
@@ -45,6 +46,7 @@ _MISMATCHES: Final = {
         "tls_refused",
         "Check the certificates and --tls-ca of both nodes: changed files are reloaded",
     ),
+    Mismatch.RELEASE: ("node_down", HOW_TO_UPGRADE),
 }
 
 
@@ -71,6 +73,7 @@ def find_problems(membership: Membership, own: Iterable[Problem]) -> Iterator[Pr
         yield from _of_leadership(membership)
         yield from _of_changes(membership)
         yield from _of_shard(membership)
+        yield from _of_old_shards(membership)
         yield from _of_strangers(membership)
         yield from _of_contact(membership)
         yield from _of_mode(membership)
@@ -297,6 +300,14 @@ def _of_changes(membership: Membership) -> Iterator[Problem]:
         yield Problem("slots_stuck", text, advice)
 
 
+def _of_old_shards(membership: Membership) -> Iterator[Problem]:
+    """Yield a problem for each other shard that is refused because its release is too old."""
+    for shard_id, failure in membership.shard.connections.failures():
+        if failure.mismatch is Mismatch.RELEASE:
+            reason, advice = _MISMATCHES[failure.mismatch]
+            yield Problem(reason, f"a node of shard {shard_id.hex()[:8]} {failure.why}", advice)
+
+
 def _of_strangers(membership: Membership) -> Iterator[Problem]:
     """Yield a problem for each shard that is refused by rule recovered-writes-stay."""
     leader = membership.shard_leader
@@ -345,8 +356,10 @@ def _of_shard(membership: Membership) -> Iterator[Problem]:
     elif shard.joins_others and shard.slot_map.is_blank:
         failure = membership.mesh.failures.get(shard.connections.contact)
         why = "no other shard has answered" if failure is None else failure.why
-        text = f"{name} has not joined its cluster at {shard.connections.contact} yet: {why}"
         advice = "Check the password, and that --cluster names the frame port of a running node"
+        if failure is not None and failure.mismatch is not None:
+            why, advice = f"that node {why}", _MISMATCHES[failure.mismatch][1]
+        text = f"{name} has not joined its cluster at {shard.connections.contact} yet: {why}"
         yield Problem("not_joined", text, advice)
     elif shard.is_idle and not shard.slot_map.present:
         text = f"{name} serves nothing until it has reached another shard of its cluster"
