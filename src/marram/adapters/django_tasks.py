@@ -49,8 +49,6 @@ from django.utils.module_loading import import_string
 import marram
 from marram.adapters.location import Location
 from marram.api.queues import hosting
-from marram.api.queues.moving import move_jobs
-from marram.foundation.env import posix_env
 
 _TASKS: Final = "django.tasks" if find_spec("django.tasks") else "django_tasks"
 _base: Any = import_module(f"{_TASKS}.base")
@@ -73,7 +71,6 @@ _UNLOADED = "cannot be loaded"
 # The backoff is long, so that a task that can't be imported is retried after a deployment has
 # ended.
 _BACKOFF_S = 60.0
-_MOVE_AGAIN_S = 1.0
 # A get_result() that has looked into the queue just before a job arrived still needs its record.
 _MOVED_RECORD_S = 60.0
 
@@ -195,15 +192,14 @@ class MarramBackend(BaseTaskBackend):
 
         former, present = f"{PREFIX}{self.alias}/{name}", self._queue_prefix + name
         try:
-            if move_jobs(self._location.db, former, present, value_of, expire_record):
+            if hosting.move_jobs(self._location.db, former, present, value_of, expire_record):
                 return
         except marram.Error as error:
             # The worker must start all the same, for example to drain a store that is full.
             if not has_failed:
                 _logger.warning("the tasks of %s cannot be moved yet: %s", former, error)
             has_failed = True
-        again = partial(self._move_former_jobs, name, has_failed)
-        posix_env().later(_MOVE_AGAIN_S, "marram-move-tasks", again)
+        hosting.move_later(partial(self._move_former_jobs, name, has_failed))
 
     def _stored_queues(self) -> list[str]:
         prefix, names = self._queue_prefix, self._location.db.queues()

@@ -9,17 +9,27 @@ Threading: as the queue, the job or the worker that is passed.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 
-from marram.api.queues import deliveries
+from marram.api.queues import deliveries, moving
 from marram.api.queues.queue import Job, Queue
 from marram.api.queues.results import Found, look_up
 from marram.api.queues.workers.worker import Worker
 from marram.api.recipes.coroutines import finished
 from marram.errors import Error
 from marram.foundation.arguments import Duration, check_seconds
+from marram.foundation.env import posix_env
 
 traceback_of = deliveries.traceback_of
+move_jobs = moving.move_jobs
+
+_MOVE_AGAIN_S = 1.0
+
+
+def move_later(move: Callable[[], None]) -> None:
+    """Call `move` in a second, on a thread that does not keep the process alive."""
+    posix_env().later(_MOVE_AGAIN_S, "marram-move-jobs", move)
 
 
 def find(queue: Queue[bytes], job_id: str) -> Found | None:
