@@ -106,7 +106,7 @@ def test_a_new_shard_does_not_take_over_the_bucket_of_another(tmp_path: Path) ->
     uploaded = sorted((tmp_path / "bucket").rglob("*"))
     with (
         pytest.raises(marram.InvalidArgument, match="a bucket URL of its own"),
-        serving(tmp_path / "b", cluster=contact, group="new", **options),
+        serving(tmp_path / "b", cluster=contact, shard="new", **options),
     ):
         pass
     assert sorted((tmp_path / "bucket").rglob("*")) == uploaded
@@ -513,7 +513,7 @@ def test_a_shard_that_has_not_joined_asks_for_no_slots(cli: Cli, tmp_path: Path)
     """It would take all of them as soon as it has joined."""
     with group(tmp_path / "a") as first:
         wrong_port = address_of(first, "resp")
-        with serving(tmp_path / "b", cluster=wrong_port, group="new", frame_port=0) as new:
+        with serving(tmp_path / "b", cluster=wrong_port, shard="new", frame_port=0) as new:
             await_groups(new, 1)
             done = cli("cluster", "rebalance", "--connect", address_of(new), "--yes")
             assert "no shard serves 16384 slots" in done.error

@@ -212,7 +212,7 @@ def _elect(nodes: list[Running]) -> Running:
 def _two_shards(trial: Trial) -> tuple[Running, Running]:
     """The shard that has all slots, to which all clients are connected, and a new one."""
     source = _found(trial)
-    target = _found(trial, "b", cluster=source.server.addresses["frame"], group="new")
+    target = _found(trial, "b", cluster=source.server.addresses["frame"], shard="new")
     for node in (source, target):
         until(lambda node=node: _count_shards(node) == 2, "the shards to know each other")
     trial.add_user(target)

@@ -189,7 +189,7 @@ def test_the_manual_lists_what_each_back_end_lacks() -> None:
 
 
 def test_the_configuration_names_the_second_flag_of_an_option() -> None:
-    assert "`--group` or `--shard`" in configuration.page()
+    assert "`--replica-of` or `--backup-of`" in configuration.page()
 
 
 def test_the_reference_pages_are_current() -> None:

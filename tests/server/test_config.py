@@ -354,7 +354,7 @@ def test_options_that_would_break_a_clusters_guarantees_are_refused() -> None:
         ({"min_acks": 1}, "min_acks"),
         ({"replica_of": "other:7381"}, "replica_of"),
         ({"frame_port": OFF}, "frame_port"),
-        ({"group": "new"}, "another shard"),
+        ({"shard": "new"}, "another shard"),
     ):
         with pytest.raises(InvalidArgument, match=named):
             ServerConfig(cluster="new", **options)
@@ -362,7 +362,7 @@ def test_options_that_would_break_a_clusters_guarantees_are_refused() -> None:
 
 def test_a_second_shard_cannot_be_started_with_the_cluster_mode_disabled() -> None:
     with pytest.raises(InvalidArgument, match="needs --cluster-mode compatible"):
-        ServerConfig(cluster="other:7381", group="new", cluster_mode="disabled")
+        ServerConfig(cluster="other:7381", shard="new", cluster_mode="disabled")
 
 
 @pytest.mark.parametrize("service", ["MARRAM", "MARRAM_HTTP"])

@@ -53,7 +53,7 @@ def test_config_knows_every_redis_name_and_none_is_declared_twice() -> None:
 
 
 def test_each_name_of_a_flag_also_works_in_the_file_and_as_a_variable() -> None:
-    samples = {"group": ("new", {"cluster": "127.0.0.1:1"}), "replica_of": ("none", {})}
+    samples = {"replica_of": ("none", {})}
     for option in OPTIONS:
         for alias in flags_of(option)[1:]:
             name = alias.removeprefix("--").replace("-", "_")
@@ -68,6 +68,20 @@ def test_both_names_of_an_option_in_one_source_are_refused() -> None:
             values_of(f'{alias} = "new"\n{name} = ""'.encode(), "file")
         with pytest.raises(InvalidArgument, match="are the same option"):
             load({}, {as_variable(alias): "new", as_variable(name): ""})
+
+
+@pytest.mark.parametrize(("name", "replacement"), [("group", "shard"), ("io_uring", "loop")])
+def test_a_removed_option_is_refused_with_its_replacement(name: str, replacement: str) -> None:
+    with pytest.raises(InvalidArgument, match=f"file: {name} was removed: use {replacement} "):
+        values_of(f'{name} = "new"'.encode(), "file")
+    with pytest.raises(InvalidArgument, match=f"was removed: use {as_variable(replacement)} "):
+        load({}, {as_variable(name): "new"})
+
+
+def test_a_removed_flag_is_refused_with_its_replacement(capsys: pytest.CaptureFixture[str]) -> None:
+    for flag, replacement in ("--group=new", "--shard"), ("--no-io-uring", "--loop"):
+        assert serve([flag]) == 2
+        assert f"was removed: use {replacement} " in capsys.readouterr().err
 
 
 def test_a_name_of_redis_is_refused_with_the_way_to_set_it() -> None:

@@ -11,6 +11,7 @@ import json
 import os
 import re
 import socket
+import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -29,7 +30,7 @@ from marram.cluster.replication.member_messages import (
     Reception,
     Request,
 )
-from marram.foundation.env.processes import start_detached
+from marram.foundation.env.processes import peer_of, start_detached
 from marram.foundation.protocol.frames import (
     FrameParser,
     FrameReplyParser,
@@ -252,7 +253,10 @@ def test_the_framed_protocol_answers_as_ever(tmp_path: Path) -> None:
                 assert client.read(len(frame)) == frame
 
 
-def test_a_process_of_the_last_release_starts_todays_owner(tmp_path: Path) -> None:
+def test_a_process_of_the_last_release_starts_todays_owner(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("MARRAM_IO_URING", "false")
     # As where marram is upgraded in place: the process goes on with the modules that it has loaded.
     about = json.loads((FOLDER / "owner.json").read_text())
     directory = str(tmp_path)
@@ -275,5 +279,8 @@ def test_a_process_of_the_last_release_starts_todays_owner(tmp_path: Path) -> No
     assert about["owner.lock"].keys() <= told_now.keys()
     with socket.socket(socket.AF_UNIX) as sock:
         sock.connect(f"{directory}/owner.sock")
+        if sys.platform == "linux":
+            descriptors = Path(f"/proc/{peer_of(sock)[0]}/fd").iterdir()
+            assert "anon_inode:[io_uring]" not in {each.resolve().name for each in descriptors}
         sock.sendall(b"*1\r\n$8\r\nSHUTDOWN\r\n")  # as a newer version has an older owner end
         assert sock.recv(100) == b""

@@ -94,8 +94,8 @@ def test_a_crowd_of_clients_is_answered_each_in_order(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not HAVE_EPOLL, reason="only Linux has io_uring")
-def test_with_io_uring_off_the_server_opens_no_ring(tmp_path: Path) -> None:
-    with ServerProcess(tmp_path, "--no-io-uring") as server:
+def test_with_asyncios_loop_the_server_opens_no_ring(tmp_path: Path) -> None:
+    with ServerProcess(tmp_path, "--loop", "asyncio") as server:
         files = [fd.resolve().name for fd in Path(f"/proc/{server.pid}/fd").iterdir()]
         assert "anon_inode:[eventpoll]" in files and "anon_inode:[io_uring]" not in files
 

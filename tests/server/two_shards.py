@@ -24,7 +24,7 @@ def two_shards(
     with serving(directory / "a", cluster="new", **options) as first:
         contact = first.server.addresses["frame"]
         options["http_port"] = second_http_port
-        with serving(directory / "b", cluster=contact, group="new", **options) as second:
+        with serving(directory / "b", cluster=contact, shard="new", **options) as second:
             target = Target(*first.address())
 
             def have_leaders() -> bool:

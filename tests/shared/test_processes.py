@@ -121,15 +121,24 @@ def test_a_starter_that_is_killed_meanwhile_blocks_no_other_process(tmp_path: Pa
 
 @pytest.mark.slow
 @linux_only("io_uring")
-def test_with_io_uring_off_the_owner_opens_no_ring(
+def test_with_asyncios_loop_the_owner_opens_no_ring(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("MARRAM_IO_URING", "false")
+    monkeypatch.setenv("MARRAM_LOOP", "asyncio")
     with open_shared(tmp_path) as db:
         db[b"k"] = b"v"
         descriptors = Path(f"/proc/{owner_of(tmp_path / 'data')}/fd").iterdir()
         files = [os.path.basename(os.path.realpath(fd)) for fd in descriptors]
     assert "anon_inode:[eventpoll]" in files and "anon_inode:[io_uring]" not in files
+
+
+def test_the_removed_variable_for_io_uring_is_refused_at_the_opening(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("MARRAM_IO_URING", "false")
+    with pytest.raises(marram.InvalidArgument, match="was removed: use MARRAM_LOOP"):
+        marram.open(tmp_path / "data", shared=True)
+    assert not (tmp_path / "data").exists()
 
 
 def test_a_process_without_standard_streams_starts_an_owner(tmp_path: Path) -> None:

@@ -57,7 +57,6 @@ OF_SERVERS: Table = {
     "acl_log_entries": (0,),
     "max_tracked_keys": (1,),
     "loop": ("asyncio", "uvloop"),
-    "io_uring": (False,),
     "huge_pages": (False,),
 }
 
@@ -91,7 +90,7 @@ OF_SYSTEMS = {
     "min_acks",
     "ack_timeout_s",
     "cluster",
-    "group",
+    "shard",
     "election_timeout_ms",
     "read_lease_ms",
     "backup_dir",

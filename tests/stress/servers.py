@@ -255,14 +255,14 @@ class Shards(Cluster):
     def start(self) -> None:
         self._names = iter("cdefghijklmnopqrst")
         self._join("a")
-        self._join("b", group="new")
+        self._join("b", shard="new")
         self.await_shards()
         self.connect()
 
     def new_shard(self, contact: Server | None) -> Server:
         """A server that has not started. Without a contact it founds a cluster."""
         name = next(self._names)
-        role = {"cluster": contact.at("frame"), "group": "new"} if contact else {"cluster": "new"}
+        role = {"cluster": contact.at("frame"), "shard": "new"} if contact else {"cluster": "new"}
         server = self.servers.new(name, self._any_engine(), backup_dir=self.backups(name), **role)
         server.set_slow(0)
         return server

@@ -188,7 +188,7 @@ def _record_members(release: Release, directory: Path) -> list[Frames]:
             "three voters",
         )
         ask(first, b"PUBLISH", b"channel", b"message")
-        other = start("d", "--cluster", told, "--group", "new")
+        other = start("d", "--cluster", told, "--shard", "new")
         until(lambda: len(status(other)["groups"]) == 2, "the shards to know each other")
         until(lambda: ask(other, b"CLUSTER", b"TAKE", b"0-99") == b"OK", "it to take slots")
         until(lambda: ask(other, b"CLUSTER", b"SHARE") == b"0-99", "the slots to move")

@@ -35,7 +35,7 @@ class Site(Nodes):
         return status_of(self.target(name))["groups"][0]
 
     def start(self, name: str, release: Release, beside: str = "", directory: str = "") -> None:
-        joins = [self.contact(beside), "--group", "new"] if beside else ["new"]
+        joins = [self.contact(beside), "--shard", "new"] if beside else ["new"]
         options = ("--cluster", *joins, "--backup-dir", str(self.directory / "backups"))
         self.serve(name, *options, folder=directory, **release.program)
         until(lambda: self.entry(name)["leader"], f"{name} to lead")

@@ -163,7 +163,7 @@ def test_slots_move_between_shards_of_both_releases(tmp_path: Path, old: Release
         if name in servers:
             code, errors = servers[name].stop()
             assert code == 0, errors
-        joins = ("new",) if name == "a" else (nodes.contact("a"), "--group", "new")
+        joins = ("new",) if name == "a" else (nodes.contact("a"), "--shard", "new")
         nodes.serve(name, "--cluster", *joins, **release.program)
         until(lambda: ask(servers[name], b"CLUSTER", b"SHARE") is not None, f"{name} to lead")
 

@@ -67,7 +67,7 @@ _GROUPS: Final = {
         "max_tracked_",
     ),
     "Backups": ("backup_", "restore_"),
-    "Cluster": ("cluster", "group", "election_", "read_lease_"),
+    "Cluster": ("cluster", "shard", "election_", "read_lease_"),
     "Replication": ("replica_", "primary_", "min_acks", "ack_", "max_replicas", "sync_rate"),
     "Logging": ("log_", "slowlog_", "latency_"),
     "Process": ("",),

@@ -201,12 +201,9 @@ class ServerConfig:
         10.0, "how long running commands may take to finish when the server stops", **_SECONDS,
     )
     loop: str = option(
-        "auto", "the event loop; auto: uvloop if it is installed and `io_uring` is on",
-        choices=("auto", "asyncio", "uvloop"),
-    )
-    io_uring: bool = option(
-        True, "let `loop` choose uvloop, which opens an io_uring. marram itself opens none. The "
-        "variable also applies to the background owner of a shared directory",
+        "auto", "the event loop; auto: uvloop if it is installed. uvloop opens an io_uring, and "
+        "asyncio opens none. The variable also applies to the background owner of a shared "
+        "directory", choices=("auto", "asyncio", "uvloop"),
     )
     huge_pages: bool = option(True, "keep keys and values in huge pages, if the kernel has them")
 
@@ -219,7 +216,7 @@ class ServerConfig:
         "", "be a node of a cluster. new: found one with the data of this store. HOST:PORT: join "
         "the shard of the node with that frame port. A node stays one without this option",
     )
-    group: str = option(
+    shard: str = option(
         "", "new: found a new shard in the cluster that `cluster` names, instead of joining an "
         "existing shard. It has no slots until some are moved to it", choices=("", "new"),
     )
@@ -312,9 +309,9 @@ class ServerConfig:
     def _check_cluster(self) -> None:
         if self.read_lease_ms * 2 > self.election_timeout_ms:
             raise InvalidArgument("read_lease_ms must be at most half of election_timeout_ms")
-        if self.group and self.cluster in ("", "new"):
+        if self.shard and self.cluster in ("", "new"):
             raise InvalidArgument("--shard new needs --cluster HOST:PORT, a node of another shard")
-        if self.group and self.cluster_mode == "disabled":
+        if self.shard and self.cluster_mode == "disabled":
             raise InvalidArgument(
                 "--shard new needs --cluster-mode compatible on all nodes of the cluster, because "
                 "only Redis Cluster's clients reach several shards"
@@ -397,8 +394,16 @@ OPTIONS: Final[tuple[Declaration, ...]] = tuple(
 
 _BY_NAME: Final = {each.name: each for each in OPTIONS}
 
-ALIASES: Final = {"backup_of": "replica_of", "shard": "group"}
+ALIASES: Final = {"backup_of": "replica_of"}
 """Second names of options. Each works as a flag, as a variable and in the file."""
+
+_NO_RING: Final = "; its value asyncio opens no io_uring"
+_REMOVED: Final = {
+    "group": ("shard", ""),
+    "io_uring": ("loop", _NO_RING),
+    "no_io_uring": ("loop", _NO_RING),
+}
+"""The options of the previous release that are gone, each with its replacement and a remark."""
 
 _REDIS_NAMES: Final = {
     "aclfile": "users_file",
@@ -590,6 +595,11 @@ def _find(name: str, where: str, written: Callable[[str], str]) -> Declaration:
 
     where: the start of the error message. written: spells a name as that source does.
     """
+    if name in _REMOVED:
+        replacement, remark = _REMOVED[name]
+        raise InvalidArgument(
+            f"{where}{written(name)} was removed: use {written(replacement)} instead{remark}"
+        )
     found = _BY_NAME.get(ALIASES.get(name, name))
     if found is None:
         shown = name[:_SHOWN_MAX]

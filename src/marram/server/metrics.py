@@ -345,16 +345,6 @@ class Metrics:
             ("start_time_seconds", "When the server started, since 1970.", self._started_s),
         ):
             yield GaugeMetricFamily(f"process_{name}", help, value=float(value))
-        yield _counter(
-            "process_cpu_seconds",
-            "process_cpu_seconds_total, for older dashboards.",
-            used.user_s + used.system_s,
-        )
-        yield _gauge(
-            "process_resident_bytes",
-            "process_resident_memory_bytes, for older dashboards.",
-            used.resident_bytes,
-        )
         yield _gauge(
             "memory_fill_ratio",
             "Share of the control group's memory limit that is used or reserved; 0 without one.",

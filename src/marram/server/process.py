@@ -69,9 +69,7 @@ def serve(config: ServerConfig, live: Life | None = None) -> int:
             warn_of_padded_passwords(config)
             config = _raise_file_limit(config)
             tune_heap()
-            # uvloop opens an io_uring of its own, and has no switch for that.
-            loop = "asyncio" if config.loop == "auto" and not config.io_uring else config.loop
-            with asyncio.Runner(loop_factory=_loop_factory(loop)) as runner:
+            with asyncio.Runner(loop_factory=_loop_factory(config.loop)) as runner:
                 return runner.run((live or _main)(config))
         except InvalidArgument as error:
             return _complain(error, EXIT_USAGE)

@@ -28,7 +28,7 @@ def group(
     """A group of its own; contact: one whose keys it may share, or that it joins as a member."""
     more = {"cluster": "new"}
     if contact is not None:
-        more = {"cluster": address_of(contact, "frame"), "group": "" if joins else "new"}
+        more = {"cluster": address_of(contact, "frame"), "shard": "" if joins else "new"}
     with Running(config_for(directory, frame_port=0, **more)) as running:
         yield running
 

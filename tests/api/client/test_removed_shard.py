@@ -253,7 +253,7 @@ def test_a_watch_goes_on_when_a_later_shard_of_its_url_takes_all_slots(
             # The cancelled wait leaves a request, which the old shard answers without events.
             with suppress(TimeoutError):
                 await asyncio.wait_for(anext(watch), 0.01)
-            joining = {"cluster": address_of(old, "frame"), "group": "new", "frame_port": 0}
+            joining = {"cluster": address_of(old, "frame"), "shard": "new", "frame_port": 0}
             with serving(tmp_path / "new", resp_port=port, **joining) as new:
                 await_groups(old, 2)
                 take(new, range(SLOTS))
@@ -275,7 +275,7 @@ def test_a_watch_waits_for_its_shard_although_a_later_one_of_its_url_answers(
     port = free_port()
     with group(tmp_path / "old") as old:
         await_groups(old, 1)
-        joining = {"cluster": address_of(old, "frame"), "group": "new", "frame_port": 0}
+        joining = {"cluster": address_of(old, "frame"), "shard": "new", "frame_port": 0}
         with connected(face, old, f"localhost:{port}", timeout=1) as db:
             db.put(b"a", b"1")
             watch = db.watch(timeout=0)
