@@ -1,186 +1,302 @@
-"""A transaction or batch that ends unused warns, if its own thread or task wrote past it."""
+"""Inside a transaction or a batch, a write that bypasses it raises, and changes nothing."""
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import threading
-import warnings
+import inspect
+import operator
+import re
+from functools import partial
 
 import pytest
 
 import marram
 from marram.api.handles import bypasses
-from marram.api.recipes.coroutines import done, finished
+from marram.api.recipes.coroutines import done, finished, rows
 from tests.api.client.faces import Blocking
-from tests.contract.backends import needs
+from tests.contract.backends import BACK_END_OF, LACKS, needs
+
+K, ID = b"{t}k", object()
+"""In the arguments below, ID stands for the id of a job."""
+
+_MAPPING = {
+    "__setitem__": (K, b"2"),
+    "__delitem__": (K,),
+    "put": (K, b"2"),
+    "update": ({K: b"2"},),
+    "delete": (K,),
+    "pop": (K,),
+    "popitem": (),
+    "setdefault": (b"{t}new", b"2"),
+    "increment": (K,),
+    "expire": (K, 0),
+    "persist": (K,),
+    "clear": (),
+}
+_MANY = {"put_many": ({K: b"2"},), "load": ({K: b"2"},)}
+_NUMBERS = {"__setitem__": (K, 2), "put": (K, 2), "update": ({K: 2},), "setdefault": (b"new", 2)}
+_OF_SETS = "__ior__", "__isub__", "__iand__", "__ixor__", "update", "difference_update"
 
 WRITES = {
-    "put": lambda db: db.put(b"k", b"1"),
-    "compare_and_set": lambda db: db.compare_and_set(b"k", b"1", b"2"),
-    "increment": lambda db: db.increment(b"k"),
-    "expire": lambda db: db.expire(b"k", 60),
-    "expire_many": lambda db: db.expire_many([b"k"], 60),
-    "persist": lambda db: db.persist(b"k"),
-    "pop": lambda db: db.pop(b"k"),
-    "setdefault": lambda db: db.setdefault(b"k", b"1"),
-    "popitem": lambda db: db.popitem(),
-    "put_many": lambda db: db.put_many({b"k": b"1"}),
-    "load": lambda db: db.load({b"k": b"1"}),
-    "commit_if": lambda db: db.commit_if({}, {b"k": b"2"}),
-    "delete": lambda db: db.delete(b"k"),
-    "a dict": lambda db: db.dict("users").put("ada", 1),
-    "a dict's update": lambda db: db.dict("users").update("ada", lambda number: number + 1),
-    "a dict's clear": lambda db: db.dict("{users}").clear(),
-    "a queue": lambda db: db.queue("jobs").put(1),
-    "a unique job": lambda db: db.queue("jobs").put(1, unique="one"),
-    "clear": lambda db: db.clear(),
+    "handle": _MAPPING
+    | _MANY
+    | {
+        "compare_and_set": (K, b"1", b"2"),
+        "commit_if": ({}, {K: b"2"}),
+        "expire_many": ([K], 0),
+    },
+    "dict": _MAPPING
+    | _NUMBERS
+    | {
+        "put_many": ({K: 2},),
+        "load": ({K: 2},),
+        "edit": (K, lambda number: None),
+        "delete_range": (None, None),
+    },
+    "queue": {"put": (1,), "put_many": ([1],), "drop": (ID,), "revive": (ID,)},
+    "hash": _MAPPING | {"delete_many": ([K],)},
+    "list": dict.fromkeys(("append", "appendleft", "remove"), (K,))
+    | {name: ([K],) for name in ("extend", "extendleft")}
+    | dict.fromkeys(("pop", "popleft", "clear"), ())
+    | {"__setitem__": (0, b"2"), "put": (0, b"2"), "trim": (1,)},
+    "set": dict.fromkeys(("add", "discard", "remove"), (K,))
+    | {name: ([b"other"],) for name in _OF_SETS}
+    | {"pop": (), "clear": ()},
+    "sorted_set": {name: _MAPPING[name] for name in _MAPPING.keys() - {"expire", "persist"}}
+    | _NUMBERS
+    | dict.fromkeys(("popmin", "popmax", "remove_by_rank", "remove_by_score"), ()),
 }
+"""For each kind of object, the arguments of each method that writes."""
+
+OTHERS = """
+    __init__ __init_subclass__ __iter__ at backup batch blocking by_rank
+    by_score cached checkpoint close compact contains copy count counts dict entries follow get
+    get_many hash index isdisjoint items key keys keys_of keyspace list lock max_connections memoize
+    name number on ping position promote queue queues range rank run sample scan scan_chunks set
+    snapshot sorted_set stats sync take target task timeout_s transaction ttl typed values verify
+    watch
+"""
+"""The names that change no key, or that begin a block, or whose writes go on."""
+
+COLLECTIONS = "hash", "list", "set", "sorted_set"
 
 
-@contextlib.asynccontextmanager
-async def entered(block):
+class Entered:
     """`with` or `async with`, whichever the block takes."""
-    async with contextlib.AsyncExitStack() as stack:
-        if hasattr(block, "__aenter__"):
-            yield await stack.enter_async_context(block)
-        else:
-            yield stack.enter_context(block)
+
+    def __init__(self, block):
+        self._block = block
+
+    async def __aenter__(self):
+        enter = getattr(self._block, "__aenter__", None) or self._block.__enter__
+        return await done(enter())
+
+    async def __aexit__(self, *about):
+        leave = getattr(self._block, "__aexit__", None) or self._block.__exit__
+        await done(leave(*about))
 
 
-def warnings_of(face, program):
-    """Run program(handle) in one thread or task, and return the texts of its warnings."""
-    with warnings.catch_warnings(record=True) as warned:
-        warnings.simplefilter("always", RuntimeWarning)
-        if isinstance(face, Blocking):
-            face._loop.run(program(face._thing))
-        else:
-            finished(program(face._db))
-    assert {each.filename for each in warned} <= {__file__, contextlib.__file__}
-    return [str(each.message) for each in warned]
+def in_one_task(face, program):
+    """Run program(handle) in one thread or task."""
+    if isinstance(face, Blocking):
+        face._loop.run(program(face._thing))
+    else:
+        finished(program(face._db))
 
 
-def past(kind, write):
+async def inside(db, block, body):
+    """Await body(t) inside a block of this kind."""
+    if block == "run":
+        await done(db.run(body))
+        return
+    opened = db.batch() if block == "batch" else db.transaction(exclusive=block == "exclusive")
+    async with Entered(opened) as t:
+        await body(t)
+
+
+async def filled(db, has_collections):
+    """Return an object of each kind with one element, and the id of a job."""
+    things = {"handle": db, "dict": db.typed(bytes, int, "{t}/"), "queue": db.queue("jobs")}
+    await done(db.put(K, b"1", ttl=3600))
+    await done(things["dict"].put(K, 1))
+    if has_collections:
+        things |= {kind: getattr(db, kind)(kind.encode()) for kind in COLLECTIONS}
+        await done(things["hash"].put(K, b"1"))
+        await done(things["list"].append(K))
+        await done(things["set"].add(K))
+        await done(things["sorted_set"].put(K, 1))
+    return things, await done(things["queue"].put(1))
+
+
+async def contents(things):
+    db = things["handle"]
+    copies = [await done(things[kind].copy()) for kind in COLLECTIONS if kind in things]
+    return await rows(db.scan()), await done(db.ttl(K)) is None, copies
+
+
+def writers_of(thing):
+    """Return the public names and the assigning operators, except those known not to write."""
+    names = {name for name in dir(thing) if re.match("[a-z]|__(setitem|delitem|i)", name)}
+    return names - set(OTHERS.split())
+
+
+@pytest.mark.parametrize(
+    "block", ["transaction", "batch", "run", pytest.param("exclusive", marks=needs("exclusive"))]
+)
+def test_each_method_that_writes_is_refused_inside_a_block(db, face, block):
     async def program(db):
-        async with entered(getattr(db, kind)()):
-            await done(write(db))
+        things, job_id = await filled(db, BACK_END_OF[face] not in LACKS["collections"].errors)
+        before, tasks = await contents(things), db.queue("tasks")
+        task = tasks.task(name="nothing")(_async_nothing if db._is_async else _nothing)
+        writes = {
+            "unique job": lambda: things["queue"].put(1, unique="one"),
+            "job on the handle": lambda: things["queue"].put(1, on=db, unique="one"),
+            "task": task.enqueue,
+            "update by a function": lambda: things["dict"].update(K, operator.neg),
+            "put with keep_ttl": lambda: db.put(K, b"2", keep_ttl=True),
+        }
+        for kind, thing in things.items():
+            for name in writers_of(thing):
+                # A class for asyncio has [] only to say that it has none.
+                if not (db._is_async and name.endswith("item__")):
+                    args = [job_id if each is ID else each for each in WRITES[kind][name]]
+                    writes[kind, name] = partial(getattr(thing, name), *args)
 
-    return program
+        async def body(t):
+            passed = []
+            for name, write in writes.items():
+                try:
+                    await done(write())
+                    passed.append(name)
+                except marram.InvalidArgument as error:
+                    assert "but not part of it" in str(error), name
+            assert not passed
+
+        await inside(db, block, body)
+        assert await contents(things) == before
+        await done(db.put(K, b"after"))
+
+    in_one_task(db, program)
 
 
-def test_each_write_past_an_unused_batch_warns(db):
-    for name, write in WRITES.items():
-        found = warnings_of(db, past("batch", write))
-        assert len(found) == 1 and "`with db.batch() as b:`" in found[0], name
+def _nothing() -> None:
+    pass
 
 
-@needs("collections")
-def test_only_a_write_to_a_collection_warns(db):
-    assert warnings_of(db, past("batch", lambda db: db.list(b"k").append(b"1")))
-    assert not warnings_of(db, past("batch", lambda db: db.hash(b"h").get(b"f")))
+async def _async_nothing() -> None:
+    pass
 
 
-def test_an_unused_transaction_warns_however_it_ends_and_the_write_stays(db):
-    async def failing(db):
-        with pytest.raises(KeyError):
-            async with entered(db.transaction()):
-                await done(db.put(b"debit", b"30"))
-                raise KeyError
-
-    async def by_run(db):
-        await done(db.run(lambda t: db.put(b"k", b"1")))
-
-    for program in (past("transaction", WRITES["a dict"]), failing, by_run):
-        found = warnings_of(db, program)
-        assert len(found) == 1 and "`with db.transaction() as t:`" in found[0]
-    assert db.get(b"debit") == b"30"
-
-
-def test_a_block_is_quiet_if_it_is_used_or_the_write_is_not_past_it(db, tmp_path):
+def test_the_error_ends_the_block_and_shows_both_ways_out(db):
     async def program(db):
-        async with entered(db.transaction()) as t:
-            await done(t.get(b"a"))
-            await done(db.put(b"k", b"1"))
-        async with entered(db.batch()) as batch:
-            batch.delete(b"a")
-            await done(db.put(b"k", b"2"))
-        async with entered(db.batch()):
-            await done(db.get(b"k"))
-            await done(db.queue("jobs").counts())
-            other.put(b"k", b"1")
-        await done(db.put(b"k", b"3"))
+        async def body(t):
+            t.put(b"debit", b"30")
+            await done(db.put(b"credit", b"30"))
 
-    with marram.open(tmp_path, durability="none") as other:
-        assert not warnings_of(db, program)
+        for block, name in (("transaction", "t"), ("run", "t"), ("batch", "b")):
+            with pytest.raises(marram.InvalidArgument, match=rf"on={name}\).*db.batch\(\) as"):
+                await inside(db, block, body)
+
+    in_one_task(db, program)
+    assert db.count() == 0
 
 
-def test_what_could_not_be_part_of_the_block_is_quiet(db):
+def test_reads_and_what_could_not_be_part_of_the_block_go_on(db, tmp_path):
     async def double(number):
         return 2 * number
 
     async def program(db):
         jobs = db.queue("jobs")
-        await done(jobs.put(1))
-        async with entered(db.batch()):
-            async with entered(db.lock("import")):
-                await done(db.memoize()(double if db._is_async else abs)(1))
-            job = await done(jobs.take(timeout=0))
-            await done(job.renew())
-            await done(job.done())
-            async with entered(db.batch()) as inner:
-                inner.put(b"k", b"1")
-            await done(db.run(lambda t: t.put(b"k", b"2")))
+        await done(jobs.put_many([1, 2]))
 
-    assert not warnings_of(db, program)
+        async def body(t):
+            async with Entered(db.lock("import")):
+                memoized = db.memoize()(double if db._is_async else abs)
+                assert await done(memoized(1)) == await done(memoized(1))
+                await done(memoized.forget(1))
+            for end in ("release", "done", "retry"):
+                job = await done(jobs.take(timeout=0))
+                await done(job.renew())
+                await done(getattr(job, end)())
+            async with Entered(db.batch()) as beside:
+                beside.put(b"by a batch", b"1")
+            await done(db.run(lambda t: t.put(b"by run", b"2")))
+            assert await done(db.get_many([b"by a batch", b"by run"])) == [b"1", b"2"]
+            other.put(b"k", b"1")
 
+        await inside(db, "transaction", body)
+        assert sum(await done(jobs.counts())) == 1
 
-@pytest.mark.parametrize("kind", ["batch", "transaction"])
-def test_a_generator_s_block_is_quiet_about_the_writes_of_its_consumer(tmp_path, kind):
-    def rows():
-        with getattr(db, kind)():
-            yield b"k"
-
-    with marram.open(tmp_path, durability="none") as db, warnings.catch_warnings(action="error"):
-        for key in rows():
-            db.put(key, b"1")
-        assert db.get(b"k") == b"1"
+    with marram.open(tmp_path, durability="none") as other:
+        in_one_task(db, program)
 
 
-@pytest.mark.parametrize("kind", ["batch", "transaction"])
-def test_the_warning_does_not_take_the_place_of_a_cancellation(tmp_path, kind):
-    async def main():
-        opening = marram.open_async(tmp_path, durability="none")
-        async with opening as db, asyncio.timeout(None) as limit, getattr(db, kind)():
-            await db.put(b"k", b"1")
-            limit.reschedule(0)
-            await asyncio.Event().wait()
+def test_the_writes_of_a_memoized_function_itself_are_refused(db):
+    async def program(db):
+        def write():
+            db.put(b"k", b"1")
 
-    with warnings.catch_warnings(action="error"), pytest.raises(TimeoutError):
-        asyncio.run(main())
-
-
-def test_the_write_of_another_thread_or_task_is_quiet(tmp_path):
-    async def main():
-        async def write():
+        async def async_write():
             await db.put(b"k", b"1")
 
-        async with marram.open_async(tmp_path, durability="none") as db:
-            task = asyncio.create_task(write())
-            thread = threading.Thread(target=db.blocking.put, args=(b"k", b"2"))
-            async with db.transaction(), db.batch():
-                await task
-                thread.start()
-                thread.join()
-                await asyncio.create_task(write())  # these two copy the block's context
-                await asyncio.to_thread(db.blocking.put, b"k", b"3")
-            assert await db.get(b"k") == b"3"
+        memoized = db.memoize(ignore=("db",))(async_write if db._is_async else write)
+        with pytest.raises(marram.InvalidArgument, match="not part of it"):
+            await inside(db, "batch", lambda _: done(memoized()))
 
-    with warnings.catch_warnings(action="error"):
-        asyncio.run(main())
+    in_one_task(db, program)
 
 
-def test_a_block_that_is_dropped_costs_later_writes_nothing(tmp_path):
+@needs("keyspaces")
+def test_a_block_guards_its_own_keyspace(db):
+    async def program(db):
+        async def body(t):
+            await done(db.keyspace(1).put(b"k", b"1"))
+            assert await done(db.keyspace(1).delete(b"k"))
+            with pytest.raises(marram.InvalidArgument, match="not part of it"):
+                await done(db.keyspace(0).put(b"k", b"1"))
+
+        await inside(db, "transaction", body)
+
+    in_one_task(db, program)
+
+
+def test_writes_go_on_after_an_early_end_and_beside_a_transaction_without_a_block(db):
+    async def program(db):
+        for end in ("commit", "rollback"):
+            async with Entered(db.transaction()) as t:
+                await done(getattr(t, end)())
+                await done(db.increment(b"n"))
+        t = db.transaction()
+        t = await t if inspect.isawaitable(t) else t
+        await done(db.increment(b"n"))
+        await done(t.rollback())
+
     before = set(bypasses.OPEN)
-    with marram.open(tmp_path, durability="none") as db:
-        db.batch(), db.transaction()
-        assert before >= bypasses.OPEN
+    in_one_task(db, program)
+    assert db.get(b"n") == b"3"
+    assert before >= bypasses.OPEN
+
+
+@pytest.mark.parametrize("block", ["transaction", "batch"])
+@pytest.mark.parametrize("where", ["store", pytest.param("keyspace", marks=needs("keyspaces"))])
+def test_on_refuses_the_block_of_another_store_or_keyspace(db, tmp_path, block, where):
+    async def program(db):
+        users, jobs = db.dict("users"), db.queue("jobs")
+        await done(jobs.put(1))
+        job = await done(jobs.take(timeout=0))
+        opening = (marram.open_async if db._is_async else marram.open)(tmp_path, durability="none")
+        async with Entered(opening) as store:
+            other = store if where == "store" else db.keyspace(1)
+
+            async def body(t):
+                joins = [users.on, lambda t: jobs.put(2, on=t), lambda t: jobs.put_many([2], on=t)]
+                if block == "transaction":
+                    joins += [lambda t: jobs.put(2, on=t, unique="one"), job.done]
+                for join in joins:
+                    with pytest.raises(marram.InvalidArgument, match="on the same handle"):
+                        await done(join(t))
+
+            await inside(other, block, body)
+            assert await done(other.count()) == 0
+        await done(job.done())
+
+    in_one_task(db, program)

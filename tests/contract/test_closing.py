@@ -15,6 +15,7 @@ import pytest
 import marram
 from marram.api.recipes.leases import _renewer
 from tests.api.client.faces import LINGER_S, Blocking, Face, awaited, opened
+from tests.beside import beside
 from tests.contract.backends import BACK_END_OF, DIRECTORY, LACKS, SHARED
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S
@@ -156,7 +157,7 @@ def test_close_ends_the_calls_that_wait(handle, db, face, threads):
                 threads.submit(lambda: handle.transaction(exclusive=True, timeout=None).__enter__())
             )
             with pytest.raises(marram.Locked):  # which gives the thread time to begin its wait
-                keeper.commit_if({}, {KEY: b""}, timeout=0.05)
+                beside(keeper.commit_if, {}, {KEY: b""}, timeout=0.05)
         handle.close()
         assert isinstance(waits[0].exception(DEADLINE_S), marram.Closed)
         assert isinstance(waits[-1].exception(DEADLINE_S), marram.Closed)

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 import marram
 from marram.foundation.coding.entry import WrongType
 from tests.api.client.faces import FACES, SHARED, Face, opened
+from tests.beside import beside
 from tests.contract.backends import BACK_END_OF, ETCD, SHARDS, begin, needs
 from tests.contract.rows import filled
 from tests.depth import deep
@@ -199,7 +200,7 @@ def test_a_transaction_keeps_the_time_to_live_that_it_sees(db, face):
     with pytest.raises(marram.Conflict), db.transaction() as t:
         begin(t, face, b"t")
         t.put(keys[0], b"later", keep_ttl=True)
-        db.expire(keys[0], 3 * HOUR)
+        beside(db.expire, keys[0], 3 * HOUR)
     assert hours(db.ttl(keys[0])) == 3
     with db.batch() as batch, pytest.raises(marram.InvalidArgument, match="needs a transaction"):
         db.typed(str, int).on(getattr(batch, "_thing", batch)).put("k", 1, keep_ttl=True)
@@ -210,7 +211,7 @@ def test_keeping_the_time_to_live_of_a_key_that_is_gone_by_the_commit_is_a_confl
     with pytest.raises(marram.Conflict), db.transaction() as t:
         begin(t, face, b"k")
         t.put(b"k", b"new", keep_ttl=True)
-        db.expire(b"k", 0)
+        beside(db.expire, b"k", 0)
     assert db.get(b"k") is None
 
 

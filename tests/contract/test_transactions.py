@@ -7,6 +7,7 @@ import time
 import pytest
 
 import marram
+from tests.beside import beside
 from tests.contract.backends import begin, needs
 from tests.contract.rows import filled
 from tests.server.serving import DEADLINE_S
@@ -192,7 +193,7 @@ def test_a_transaction_conflicts_where_a_key_it_read_was_written(db):
     filled(db, 2)
     with pytest.raises(marram.Conflict), db.transaction() as t:
         t.get(b"k00000")
-        db.put(b"k00000", b"theirs")
+        beside(db.put, b"k00000", b"theirs")
         t.put(b"k00001", b"mine")
     assert db.get(b"k00000") == b"theirs"
     assert db.get(b"k00001") == b"v1"
@@ -202,7 +203,7 @@ def test_a_transaction_conflicts_where_a_key_it_read_was_written(db):
 def test_a_transaction_conflicts_where_a_missing_key_it_read_was_made(db):
     with pytest.raises(marram.Conflict), db.transaction() as t:
         assert t.get(b"k") is None
-        db.put(b"k", b"theirs")
+        beside(db.put, b"k", b"theirs")
         t.put(b"k", b"mine")
     assert db.get(b"k") == b"theirs"
 
@@ -212,11 +213,11 @@ def test_a_transaction_conflicts_where_a_range_it_read_was_written(db):
     filled(db, 3)
     with pytest.raises(marram.Conflict), db.transaction() as t:
         list(t.scan(b"k"))
-        db.put(b"k00001a", b"theirs")
+        beside(db.put, b"k00001a", b"theirs")
         t.put(b"x", b"mine")
     with db.transaction() as t:
         list(t.scan(b"k"))
-        db.put(b"other", b"elsewhere")
+        beside(db.put, b"other", b"elsewhere")
         t.put(b"x", b"mine")
     assert db.get(b"x") == b"mine"
 
@@ -249,9 +250,9 @@ def test_a_transaction_that_only_writes_or_only_reads_never_conflicts(db):
     filled(db, 2)
     with db.transaction() as t:
         t.get(b"k00000")
-        db.put(b"k00000", b"theirs")
+        beside(db.put, b"k00000", b"theirs")
     with db.transaction() as t:
-        db.put(b"k00001", b"theirs")
+        beside(db.put, b"k00001", b"theirs")
         t.put(b"k00001", b"mine")
     assert db.get(b"k00001") == b"mine"
 
@@ -261,7 +262,7 @@ def test_a_transaction_reads_what_was_there_at_its_start(db, face):
     filled(db, 2)
     with db.transaction() as t:
         begin(t, face, b"k00000")
-        db.put(b"k00000", b"theirs")
+        beside(db.put, b"k00000", b"theirs")
         assert t.get(b"k00000") == b"v0"
         assert list(t.scan()) == [(b"k00000", b"v0"), (b"k00001", b"v1")]
 

@@ -26,6 +26,7 @@ from marram.foreign.postgres_url import parse_postgres_url
 from marram.foundation.coding.event import read_feed_position
 from marram.lab.prove.relay import Relay
 from tests.api.client.faces import driver_of
+from tests.beside import beside
 from tests.foreign.postgres_server import new_schema, postgres, shared
 from tests.polling import until
 from tests.ports import free_port
@@ -208,8 +209,8 @@ def test_trimming_a_large_commit_reads_each_row_a_few_times(db, sql):
 def test_a_range_whose_history_is_gone_conflicts(db, sql):
     with pytest.raises(marram.Conflict), db.transaction() as t:
         t.put(b"count", b"%d" % len(list(t.scan(b"user:"))))
-        db.put(b"user:1", b"")
-        db.put(b"other", b"")
+        beside(db.put, b"user:1", b"")
+        beside(db.put, b"other", b"")
         sql.execute("DELETE FROM marram_history WHERE sequence < 3")
         sql.execute("UPDATE marram_head SET oldest = 3")
 

@@ -17,6 +17,7 @@ from marram.api.client.run_sync import block_on
 from marram.foreign import postgres_pool
 from marram.foreign.postgres import PostgresDriver
 from tests.api.client.faces import driver_of
+from tests.beside import beside
 from tests.foreign.postgres_server import postgres
 from tests.polling import until
 from tests.server.serving import DEADLINE_S
@@ -517,7 +518,7 @@ def test_snapshots_transactions_and_watches_survive_a_restart():
             t.put(b"copy", t.get(b"k"))
             server.kill()
             server.start()
-            db.put(b"other", b"")
+            beside(db.put, b"other", b"")
         assert list(snapshot.scan()) == [(b"k", b"old")]
         assert [event.key for event in feed] == [b"other", b"copy"]
 

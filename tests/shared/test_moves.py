@@ -29,6 +29,7 @@ from marram.shared import local_host, sharing
 from marram.storage.store.room.pace import Pace
 from tests.api.client.faces import LINGER_S, url_of, visit, wait_ended
 from tests.api.queues.waiters import waiting
+from tests.beside import beside
 from tests.depth import DEPTH, SEED, drawn
 from tests.server.serving import DEADLINE_S, serving
 from tests.shared.crowd import owners
@@ -164,7 +165,7 @@ def test_operations_begun_before_a_move_continue_after_it(data, engine):
                 transaction.put(b"t", transaction.get(b"0000"))
                 with db.batch() as batch:
                     batch.put(b"2999", b"new")
-                    db.put_many(pairs())
+                    beside(db.put_many, pairs())
             assert not is_here(data)
             assert (db.get(b"t"), db[b"2999"], snapshot.get(b"2999")) == (None, b"new", b"old")
             assert {value for _, value in rows} == {b"old"}

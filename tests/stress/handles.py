@@ -12,6 +12,7 @@ from typing import Any
 import marram
 from marram.foundation.coding.entry import Entry as Stored
 from marram.foundation.coding.live import TYPE_NUMBERS, decoded
+from tests.beside import beside
 from tests.stress.operations import TIMED_FIELD, Entry, State
 
 LONG_TTL_S = 86_400
@@ -98,7 +99,7 @@ class Handle:
             with self._db.transaction() as transaction:
                 transaction.get(key)
                 _write(transaction, writes)
-                self._db.put(key, value)
+                beside(self._db.put, key, value)
                 has_put = True
         except marram.Error as error:
             if not has_put:

@@ -23,7 +23,7 @@ from marram.api.client.aio_remote import AsyncRemoteDB
 from marram.api.client.calls import Slices
 from marram.api.client.schemes import is_postgres
 from marram.api.handles.acks import Acks, checked_acks
-from marram.api.handles.bypasses import note_write
+from marram.api.handles.bypasses import check_write
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.job_steps import JobSteps
 from marram.api.handles.loading import Portion
@@ -123,7 +123,7 @@ class AsyncForeignDB(AsyncRemoteDB):
         acks: int | Acks = 0,
     ) -> None:
         self._ack_level(acks)
-        note_write(self)
+        check_write(self)
         key, value, ttl_ms = checked_key(key), checked_value(value), ttl_ms_of(ttl, keep_ttl)
         keys = self._keys
         if ttl_ms != KEEP_TTL:
@@ -136,7 +136,7 @@ class AsyncForeignDB(AsyncRemoteDB):
 
     async def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
         self._ack_level(acks)
-        note_write(self)
+        check_write(self)
         return await self._keys.commit([(DELETE, checked_key(key), None, 0)]) > 0
 
     async def ping(self) -> None:
@@ -317,10 +317,9 @@ class AsyncForeignDB(AsyncRemoteDB):
         # The driver's job steps don't add the handle's prefix to their keys.
         return None if self._keys.prefix else self._keys.driver.job_steps
 
-    async def _store_ids(self) -> set[str]:
-        # The epoch is derived from etcd's cluster id, and is random for each schema of PostgreSQL.
-        keys = self._keys
-        return {f"{keys.driver.name} {(await keys.position()).epoch} {keys.prefix!r}"}
+    @property
+    def _place(self) -> tuple[str, int]:
+        return str(self._target), 0
 
     async def _settle(self, key: bytes) -> None:
         # This commit waits behind the earlier ones. It then fails, as no key has such a sequence.

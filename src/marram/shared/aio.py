@@ -21,7 +21,7 @@ from marram.api.embedded.db import DB
 from marram.api.embedded.worker import Worker, run_in_thread
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_watch import AsyncSource
-from marram.api.handles.bypasses import note_write
+from marram.api.handles.bypasses import check_write
 from marram.api.handles.watch import OnQuiet, ignore_quiet
 from marram.commands.steps import Argument, Result, Step
 from marram.errors import Closed, Error
@@ -94,7 +94,7 @@ class AsyncSharedDB(AsyncForwarding):
         keep_ttl: bool = False,
         acks: int | Acks = 0,
     ) -> None:
-        note_write(self)
+        check_write(self)
         await self._forward(lambda db: db.put(key, value, ttl, keep_ttl=keep_ttl, acks=acks), acks)
 
     async def contains(self, key: bytes) -> bool:

@@ -25,7 +25,7 @@ from marram.api.embedded.aio_db import AsyncDB
 from marram.api.embedded.preloading import load_watches
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_readers import AsyncReader
-from marram.api.handles.bypasses import note_write
+from marram.api.handles.bypasses import check_write
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.scans import AsyncChunks, Pair, Scan, async_fetched
 from marram.api.handles.writes import Limits, Write
@@ -61,7 +61,7 @@ class AsyncForwarding(AsyncRemoteDB):
         return Target(self._sharing.name, connector=self._sharing)
 
     async def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
-        note_write(self)
+        check_write(self)
         return await self._forward(lambda db: db.delete(key, acks=acks), acks)
 
     async def checkpoint(self, progress: Progress | None = None) -> None:
@@ -236,7 +236,7 @@ class AsyncForwarding(AsyncRemoteDB):
 
     async def _run(self, call: Call[T], /) -> T:
         if call.writes:
-            note_write(self)
+            check_write(self)
         return await self._forward(lambda db: db._run(call))
 
     async def _send(self, call: Call[T]) -> T:

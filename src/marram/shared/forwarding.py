@@ -25,7 +25,7 @@ from marram.api.embedded.db import DB
 from marram.api.embedded.preloading import load_watches
 from marram.api.handle import Handle
 from marram.api.handles.acks import Acks
-from marram.api.handles.bypasses import note_write
+from marram.api.handles.bypasses import check_write
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.readers import Reader
 from marram.api.handles.scans import Chunks, Pair, Scan, fetched
@@ -62,7 +62,7 @@ class Forwarding(RemoteDB):
         return Target(self._sharing.name, connector=self._sharing)
 
     def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
-        note_write(self)
+        check_write(self)
         return self._forward(lambda db: db.delete(key, acks=acks), acks)
 
     def checkpoint(self, progress: Progress | None = None) -> None:
@@ -231,7 +231,7 @@ class Forwarding(RemoteDB):
 
     def _run(self, call: Call[T], /) -> T:
         if call.writes:
-            note_write(self)
+            check_write(self)
         return self._forward(lambda db: db._run(call))
 
     def _send(self, call: Call[T]) -> T:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from marram.api.embedded.transaction import HeldLock
 from marram.api.handles.acks import Acks
-from marram.api.handles.bypasses import OPEN, note_write
+from marram.api.handles.bypasses import OPEN, check_write
 from marram.api.handles.conditional import Outcome, Values
 from marram.errors import Closed
 from marram.foundation.arguments import LOCK_WAIT_S, Columns, Duration, lock_wait_ms
@@ -151,7 +151,7 @@ class SharedKeyMethods:
         if the write may have happened.
         """
         if _open_blocks:
-            note_write(self)
+            check_write(self)
         local = self._local
         if local is not None and not keep_ttl and acks == 0:
             try:
@@ -197,7 +197,7 @@ class SharedKeyMethods:
     ) -> Outcome:
         """Write one atomic batch if keys have the expected values, as DB.commit_if() does."""
         if _open_blocks:
-            note_write(self)
+            check_write(self)
         local = self._local
         try:
             if local is not None and not acks:

@@ -23,6 +23,7 @@ from marram.foundation.env import posix_env
 from tests.api.client.faces import Blocking, LoopThread, awaited, url_of
 from tests.api.client.spread import await_groups, await_rest, group, take, two_groups
 from tests.api.client.test_shards import connected
+from tests.beside import beside
 from tests.e2e.cluster import until
 
 HERE, THERE = b"{a}", b"{b}"  # in the first shard, and in the second
@@ -185,9 +186,9 @@ def test_a_transaction_begins_at_its_first_access_that_succeeds_and_a_snapshot_a
     with marram.connect(url_of(shards[0])) as db, db.snapshot() as snapshot, db.transaction() as t:
         with pytest.raises(marram.CrossSlot):
             list(t.scan())
-        db.put_many({HERE + b"1": b"before", HERE + b"2": b"before"})
+        beside(db.put_many, {HERE + b"1": b"before", HERE + b"2": b"before"})
         assert t.get(HERE + b"1") == b"before"
-        db.put(HERE + b"2", b"after")
+        beside(db.put, HERE + b"2", b"after")
         assert (t.get(HERE + b"2"), snapshot.get(HERE + b"1")) == (b"before", None)
         with pytest.raises(marram.CrossSlot):
             t.get(THERE)
@@ -215,7 +216,7 @@ def test_concurrent_first_reads_of_a_transaction_share_one_snapshot(shards, monk
         async def open_late(router, *given):
             monkeypatch.undo()
             await t.get(HERE + b"1")
-            await db.put(HERE + b"1", b"theirs")
+            await asyncio.create_task(db.put(HERE + b"1", b"theirs"))
             return await router.ask_all_shards(*given)
 
         async with marram.connect_async(url_of(shards[0])) as db, db.transaction() as t:

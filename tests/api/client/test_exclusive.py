@@ -16,6 +16,7 @@ from marram.api.client import router, shards, tcp
 from marram.api.client.calls import Call
 from marram.server.node import clients
 from tests.api.client.faces import FACES, opened, url_of
+from tests.beside import beside
 from tests.server.serving import DEADLINE_S, Running, config_for
 from tests.shared.test_processes import until
 
@@ -88,7 +89,7 @@ def test_writers_time_out_during_an_exclusive_transaction_and_readers_go_on(db):
     with db.transaction(exclusive=True) as t:
         t.put(b"b", t.get(b"a"))
         with pytest.raises(marram.Locked, match="nothing was written"):
-            db.commit_if({}, {b"c": b"1"}, timeout=0.01)
+            beside(db.commit_if, {}, {b"c": b"1"}, timeout=0.01)
         with pytest.raises(marram.Locked), db.transaction(exclusive=True, timeout=0):
             pass
         assert (db.get(b"a"), db.ttl(b"a"), db.hash(b"h").get(b"f")) == (b"1", None, None)
@@ -210,7 +211,7 @@ def test_the_writes_of_redis_clients_are_kept_out_too(server, monkeypatch):
         for commands in (["SET r 1"], ["EVAL return(1) 0"], ["MULTI", "SET r 1", "EXEC"]):
             assert "LOCKED" in say(db, *commands)[-1].text
         with pytest.raises(marram.Locked):
-            db.increment(b"r", ttl=1)  # MULTI
+            beside(db.increment, b"r", ttl=1)  # MULTI
         assert say(db, "GET r", "PUBLISH c m", "EVAL_RO return(1) 0") == [None, 0, 1]
 
 

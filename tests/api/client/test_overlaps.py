@@ -13,6 +13,7 @@ import pytest
 import marram
 from tests.api.client.faces import LINGER_S, url_of, visit, wait_ended
 from tests.api.embedded.test_aio import run
+from tests.beside import beside
 from tests.depth import SEED, deep
 from tests.server.serving import Running, config_for
 
@@ -229,7 +230,7 @@ def test_a_commit_that_has_failed_does_not_succeed_when_it_is_repeated(place):
         with db.transaction() as t:  # whose end does not report the failure again
             t.get(b"written")
             t.put(b"lost", b"")
-            db.put(b"written", b"by another")
+            beside(db.put, b"written", b"by another")
             with pytest.raises(marram.Conflict):
                 t.commit()
             with pytest.raises(marram.InvalidArgument, match="cannot be repeated"):

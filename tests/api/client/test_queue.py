@@ -12,6 +12,7 @@ import pytest
 
 import marram
 from tests.api.client.faces import APART, FACES, FOREIGN, Blocking, opened
+from tests.beside import beside
 from tests.server.serving import DEADLINE_S
 
 
@@ -115,7 +116,7 @@ def test_a_job_is_put_and_is_over_if_and_only_if_the_data_is(db):
     assert job.value == "first"
     with pytest.raises(marram.Conflict), job, db.transaction() as t:
         t.get(b"{x}n")
-        db.put(b"{x}n", b"2")
+        beside(db.put, b"{x}n", b"2")
         t.put(b"{x}n", b"lost")
         job.done(on=plain(t))
     assert [(entry.state, entry.value) for entry in jobs.entries()] == [

@@ -22,6 +22,7 @@ from marram.api.memo.claims import _claim
 from marram.api.recipes.coroutines import done
 from tests.api.client.faces import APART, FACES, FOREIGN, Blocking, opened
 from tests.api.memo.stored import without_records
+from tests.beside import beside
 from tests.polling import until
 from tests.server.serving import DEADLINE_S
 
@@ -68,12 +69,12 @@ def function_for(
 
     def function(t: Any) -> Any:
         held = t.get(b"n")
-        other(db)
+        beside(other, db)
         return work(t, held)
 
     async def function_on_a_loop(t: Any) -> Any:
         held = await t.get(b"n")
-        await done(other(db._thing))
+        await asyncio.create_task(done(other(db._thing)))
         return work(t, held)
 
     return function_on_a_loop if isinstance(db, Blocking) else function

@@ -31,6 +31,7 @@ from tests.api.client.spread import (
     take,
     two_groups,
 )
+from tests.beside import beside
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S, Running, serving
 
@@ -109,7 +110,7 @@ def test_keys_with_one_hash_tag_are_in_one_shard(db: Any, tag: bytes) -> None:
     assert db.get(tag + b"3") == b"changed"
     with pytest.raises(marram.Conflict), db.transaction() as transaction:
         transaction.get(tag + b"3")
-        db.put(tag + b"3", b"theirs")
+        beside(db.put, tag + b"3", b"theirs")
         transaction.put(tag + b"3", b"mine")
     with db.batch() as batch:
         batch.delete_range(tag + b"1", tag + b"3")

@@ -1,4 +1,4 @@
-"""A job goes neither to a claim that was undone, nor unnoticed to another store."""
+"""A job goes neither to a claim that was undone, nor to another store."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import marram
 from tests.api.client.faces import opened, url_of
 from tests.api.embedded.test_aio import run
 from tests.e2e.cluster import until
-from tests.server.serving import Running, config_for, serving
+from tests.server.serving import Running, config_for
 
 STEP = (b"STEP", b"marram-queues/{q}/")
 
@@ -47,7 +47,7 @@ def test_a_claim_that_is_undone_while_it_waits_leaves_the_job_to_the_next(server
 
 
 @pytest.mark.parametrize("unique", [None, "once"])
-def test_a_put_on_another_store_or_keyspace_warns(server, tmp_path, unique):
+def test_a_put_on_another_store_or_keyspace_is_refused(server, tmp_path, unique):
     with (
         marram.open(tmp_path / "one") as one,
         marram.open(tmp_path / "two", shared=True) as two,
@@ -56,31 +56,26 @@ def test_a_put_on_another_store_or_keyspace_warns(server, tmp_path, unique):
     ):
         handles = one, two, remote
         for db, other in [(one, two), (remote, one), *((db, db.keyspace(1)) for db in handles)]:
-            with other.transaction() as t, pytest.warns(RuntimeWarning, match="another store"):
+            with other.transaction() as t, pytest.raises(marram.InvalidArgument, match="same"):
                 db.queue("q").put(1, on=t, unique=unique)
         for db, same in [(two, two_again), *((db, db.keyspace(0)) for db in handles)]:
             with same.transaction() as t:
                 db.queue("q").put(1, on=t, unique=unique)
 
 
-def test_a_put_on_another_server_warns_and_one_on_another_name_does_not(server, tmp_path):
-    alias = url_of(server).replace("127.0.0.1", "localhost")
+def test_handles_on_servers_count_as_one_store_if_they_have_the_same_address(server, tmp_path):
     with (
-        serving(tmp_path / "other") as second,
         marram.connect(url_of(server)) as db,
-        marram.connect(alias) as same,
-        marram.connect(url_of(second)) as other,
+        marram.connect(url_of(server)) as same,
+        marram.connect(url_of(server).replace("127.0.0.1", "localhost")) as alias,
         opened("DictDB", tmp_path) as foreign,
     ):
-        for handle in (other, other, foreign._db):
-            with handle.transaction() as t, pytest.warns(RuntimeWarning, match="another store"):
+        for handle in (alias, foreign._db):
+            with handle.transaction() as t, pytest.raises(marram.InvalidArgument, match="same"):
                 db.queue("q").put(1, on=t)
         with same.transaction() as t:
             db.queue("q").put(1, on=t)
-        with second.connect() as client:
-            client.ask(b"ACL", b"SETUSER", b"default", b"-info")
-        with other.transaction() as t, marram.connect(url_of(second)) as unknown:
-            unknown.queue("q").put(1, on=t)
+        assert db.queue("q").counts().ready == 1
 
 
 def test_a_queue_for_threads_puts_on_a_batch_of_asyncio_and_on_a_mock(server):
@@ -94,12 +89,3 @@ def test_a_queue_for_threads_puts_on_a_batch_of_asyncio_and_on_a_mock(server):
         assert queue.take(timeout=0) is not None
         queue.put("job", on=mock)
         assert mock.put.called
-
-
-def test_a_put_on_another_keyspaces_batch_warns_with_asyncio(tmp_path):
-    async def main():
-        async with marram.open_async(tmp_path) as db, db.keyspace(1).batch() as batch:
-            with pytest.warns(RuntimeWarning, match="another store"):
-                await db.queue("q").put(1, on=batch)
-
-    run(main)

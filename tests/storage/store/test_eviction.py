@@ -18,6 +18,7 @@ from marram.foundation.native.packed import KEY_BYTES
 from marram.foundation.options import EVICTIONS
 from marram.storage.store.room import eviction, room
 from marram.storage.store.room.key_usage import FREQUENCY_NEW, KeyUsage
+from tests.beside import beside
 from tests.depth import SEED
 from tests.simulated.disk import MemoryEnv
 from tests.storage.store.replicas import DIRECTORY, open_store, put, read_all
@@ -233,7 +234,7 @@ def test_a_snapshot_keeps_evicted_keys_and_a_transaction_notices(engine: str) ->
         with db.snapshot() as snapshot, pytest.raises(Conflict), db.transaction() as transaction:
             assert transaction.get(b"a") is not None
             transaction.put(b"b", b"")
-            db.put(b"c", bytes(1500))
+            beside(db.put, b"c", bytes(1500))
             assert b"a" not in db
             assert snapshot.get(b"a") == bytes(900)
 

@@ -202,9 +202,6 @@ class BlockingDB(RemoteDB):
     def _place(self) -> tuple[str, int]:
         return self._db._place
 
-    def _store_ids(self) -> set[str]:
-        return block_on(self._db._store_ids())
-
     def _settle(self, key: bytes) -> None:
         block_on(self._db._settle(key))
 

@@ -33,6 +33,7 @@ from marram.api.embedded.worker import LoopCommitter, Worker, run_in_thread
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_readers import AsyncReader
 from marram.api.handles.awaitables import Opening
+from marram.api.handles.bypasses import check_write
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.scans import AsyncChunks, Chunks, Fetched, Pair, Scan
 from marram.api.handles.watch import parse_after
@@ -264,6 +265,8 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
         acks: int | Acks = 0,
     ) -> None:
         if self._store.writer.is_locked:
+            # The lock may be that of the caller's own block, so check before waiting for it.
+            check_write(self)
             await self._write(self._db.put, key, value, ttl, keep_ttl=keep_ttl, acks=acks)
             return
         self._committer.check_caller()
@@ -274,6 +277,7 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
                 await self._await_commit()
 
     async def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
+        check_write(self)
         return await self._write(self._db.delete, key, acks=acks)
 
     async def checkpoint(self, progress: Progress | None = None) -> None:
@@ -388,6 +392,8 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
         return AsyncLocalSource(self._store, scope, parse_after(after), self._worker, copies=copies)
 
     async def _run(self, call: Call[T], /) -> T:
+        if call.writes:
+            check_write(self)
         return await (self._write if call.writes else self._read)(lambda: self._db._run(call))
 
     async def _step(

@@ -22,7 +22,7 @@ from functools import partial
 from typing import Any, TypeVar, overload
 
 from marram.api.handles.acks import Acks
-from marram.api.handles.bypasses import OPEN, note_write
+from marram.api.handles.bypasses import OPEN, check_write
 from marram.errors import Behind, InvalidArgument, Moved, Reentered, StoreFailed, StoreFull
 from marram.foundation.arguments import (
     Duration,
@@ -158,7 +158,7 @@ class KeyMethods:
         if the write may have happened.
         """
         if _open_blocks:
-            note_write(self)
+            check_write(self)
         if keep_ttl or acks != 0:  # HOT: compiled, comparing with 0 is cheaper than a truth test
             if acks:
                 raise no_replicas_error()
@@ -215,7 +215,7 @@ class KeyMethods:
         deleted.
         """
         if _open_blocks:
-            note_write(self)
+            check_write(self)
         if acks:
             raise no_replicas_error()
         key = check_key(key, self._max_key)

@@ -32,7 +32,7 @@ from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from marram.api.embedded.key_methods import KeyMethods
-from marram.api.handles.bypasses import OPEN, note_write
+from marram.api.handles.bypasses import OPEN, check_write
 from marram.foundation.coding.position import Position
 from marram.foundation.env import uninterrupted
 from marram.foundation.env.api import Env
@@ -86,19 +86,22 @@ def shielded_write(method: Callable[Concatenate[S, P], T]) -> Callable[Concatena
 
 
 def _deferring(
-    method: Callable[Concatenate[S, P], T], *, writes: bool, note: Callable[[S], None] | None = None
+    method: Callable[Concatenate[S, P], T],
+    *,
+    writes: bool,
+    check: Callable[[S], None] | None = None,
 ) -> Callable[Concatenate[S, P], T]:
     """Wrap a method in the deferred shield.
 
-    note: called on the caller's thread for rule note-each-write, because the method itself may run
-    on the helper's thread.
+    check: called on the caller's thread for rule check-each-write, because the method itself may
+    run on the helper's thread.
     """
     from marram.foundation.env import deferred_signals
 
     @wraps(method)
     def call(self: S, *args: P.args, **kwargs: P.kwargs) -> T:
-        if OPEN and note is not None:
-            note(self)
+        if OPEN and check is not None:
+            check(self)
         refuse_inside()
         store, work = self._store, partial(method, self, *args, **kwargs)
         run, group_commit = store.env.uninterrupted, store.group_commit
@@ -119,8 +122,8 @@ else:
 
         __slots__ = ()
 
-        put = _deferring(KeyMethods.put, writes=True, note=note_write)
-        delete = _deferring(KeyMethods.delete, writes=True, note=note_write)
+        put = _deferring(KeyMethods.put, writes=True, check=check_write)
+        delete = _deferring(KeyMethods.delete, writes=True, check=check_write)
         _shielded_get = _deferring(KeyMethods._get, writes=False)
 
         @wraps(KeyMethods.get)

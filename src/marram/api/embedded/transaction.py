@@ -82,12 +82,13 @@ class DBBatch(WriteBatch):
 class _OnStore:
     """The BatchTarget of a WriteBatch."""
 
-    __slots__ = ("_commit", "_keyspace", "_limits", "_resource", "_store")
+    __slots__ = ("_commit", "_keyspace", "_limits", "_place", "_resource", "_store")
     _is_async = False
 
     def __init__(self, store: Store, keyspace: int, commit: Callable[[list[Change]], None]) -> None:
         self._resource = self._store = store
         self._keyspace = keyspace
+        self._place = store.directory, keyspace
         self._commit = commit
         self._limits: Limits = store.options.max_key_bytes, store.options.max_value_bytes
 

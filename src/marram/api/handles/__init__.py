@@ -12,7 +12,8 @@ Each method, once:
 Their parts:
 
     writes.py               what batches and transactions collect
-    bypasses.py             warns of one that ends unused, while the program wrote past it
+    bypasses.py             refuses a write inside a block that is not part of it
+    places.py               refuses on(t) and on=t for a transaction of another store
     pending.py              how a transaction's scans show its own writes
     scans.py                the arguments and the iterators of scans
     pairs.py                items() and values()

@@ -7,7 +7,7 @@ back end overrides if it can do the work in one step. A store checks its own lim
 get(), put() and delete() are their own primitives, because one more call would double their time.
 
 To add a method, write it here with such a default, and run `python tools/generate.py`. One that
-writes keeps rule note-each-write.
+writes keeps rule check-each-write.
 
 Not here: collections, locks, queues and typed views (api/aio_handle.py), which build on these.
 Threading: as the back end.
@@ -25,7 +25,7 @@ from marram.api.handles.acks import Acks, checked_acks
 from marram.api.handles.aio_operators import AsyncHandleOperators
 from marram.api.handles.aio_readers import AsyncBatch, AsyncReader, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.awaitables import Opening
-from marram.api.handles.bypasses import note_write
+from marram.api.handles.bypasses import check_write
 from marram.api.handles.conditional import Outcome, Values, checked_steps, checked_values
 from marram.api.handles.counting import added, check_step
 from marram.api.handles.loading import Items
@@ -177,7 +177,7 @@ class AsyncOperations(AsyncHandleOperators):
         key, level = checked_key(key), self._ack_level(acks)
         expected = None if expected is None else to_bytes(expected, "expected value")
         new = None if new is None else checked_value(new)
-        note_write(self)
+        check_write(self)
         return await self._compare_and_set(key, expected, new, ttl_ms_of(ttl, keep_ttl), level)
 
     async def increment(
@@ -194,7 +194,7 @@ class AsyncOperations(AsyncHandleOperators):
         A missing key counts as 0, or raises NotFound with create=False.
         Raises InvalidArgument if the value is not an integer, or the sum does not fit in 64 bits.
         """
-        note_write(self)
+        check_write(self)
         total = await self._increment(checked_key(key), check_step(by), ttl_ms_of(ttl), create)
         if total is None:
             raise NotFound(repr(key))
@@ -205,7 +205,7 @@ class AsyncOperations(AsyncHandleOperators):
 
         If the key is missing, return `default`, or raise NotFound if no default is given.
         """
-        note_write(self)
+        check_write(self)
         value = await self._pop(checked_key(key))
         if value is None and default is MISSING:
             raise NotFound(repr(key))
@@ -216,7 +216,7 @@ class AsyncOperations(AsyncHandleOperators):
 
         Raises NotFound if the keyspace is empty.
         """
-        note_write(self)
+        check_write(self)
         await self._find_primary()
         while (key := await self._first_key()) is not None:
             value = await self._pop(key)
@@ -236,7 +236,7 @@ class AsyncOperations(AsyncHandleOperators):
             if value is None:
                 raise
             return value
-        note_write(self)
+        check_write(self)
         return await self._setdefault(key, default)
 
     # -- times to live -----------------------------------------------------------------------------
@@ -256,7 +256,7 @@ class AsyncOperations(AsyncHandleOperators):
             print(await db.expire(b"session/7", ttl=60))  # True
             print(await db.expire(b"session/8", ttl=60))  # False
         """
-        note_write(self)
+        check_write(self)
         return await self._expire(checked_key(key), expiry_ms(ttl))
 
     async def expire_many(self, keys: Sequence[bytes], ttl: Duration) -> list[bool]:
@@ -266,14 +266,14 @@ class AsyncOperations(AsyncHandleOperators):
         """
         wanted = [checked_key(key) for key in keys]
         different = list(dict.fromkeys(wanted))
-        note_write(self)
+        check_write(self)
         found = await self._expire_many(different, expiry_ms(ttl))
         exists = dict(zip(different, found, strict=True))
         return [exists[key] for key in wanted]
 
     async def persist(self, key: bytes) -> bool:
         """Remove the time to live of `key`; return whether it had one."""
-        note_write(self)
+        check_write(self)
         return await self._persist(checked_key(key))
 
     # -- many keys ---------------------------------------------------------------------------------
@@ -306,7 +306,7 @@ class AsyncOperations(AsyncHandleOperators):
         ttl_ms, level = ttl_ms_of(ttl), self._ack_level(acks)
         pairs = Columns(*checked_columns(items, MAX_KEY_BYTES, MAX_VALUE_BYTES))
         if pairs:
-            note_write(self)
+            check_write(self)
             await self._put_many(pairs, ttl_ms, level)
 
     async def commit_if(
@@ -327,12 +327,12 @@ class AsyncOperations(AsyncHandleOperators):
         The result's `values` are the sums, or after a mismatch the present values of `expected`.
         """
         timeout_s = LOCK_WAIT_S if timeout is LOCK_WAIT_S else lock_wait_ms(timeout) / 1000
-        note_write(self)
+        check_write(self)
         return await self._commit_if(expected, writes, add, 0, timeout_s, self._ack_level(acks))
 
     async def clear(self) -> None:
         """Delete every key of this keyspace, atomically; with several shards, shard by shard."""
-        note_write(self)
+        check_write(self)
         await self._clear()
 
     async def count(
@@ -458,7 +458,8 @@ class AsyncOperations(AsyncHandleOperators):
                     b.put(b"post/1", b"Hello")
                 print(await db.get(b"post/1"))  # b'Hello'
 
-        Nothing is written if the block ends with an exception.
+        Nothing is written if the block ends with an exception. A write through the handle inside
+        the block raises InvalidArgument.
         acks: as for put().
         """
         return AsyncBatch(self, self._ack_level(acks))
@@ -495,9 +496,10 @@ class AsyncOperations(AsyncHandleOperators):
                     t.put(b"balance", b"%d" % (balance + 30))
                 print(await db.get(b"balance"))  # b'30'
 
-        Only calls through `t` are part of the transaction. The commit raises Conflict if data that
-        the transaction read has changed since, or if a shared store has moved to another process.
-        Repeat the transaction then, or use run(), which retries.
+        Only calls through `t` are part of the transaction, so a write through the handle inside the
+        block raises InvalidArgument. The commit raises Conflict if data that the transaction read
+        has changed since, or if a shared store has moved to another process. Repeat the transaction
+        then, or use run(), which retries.
 
         acks: as for put().
         exclusive: hold the store's write lock, so that the transaction does not conflict. Other
@@ -509,7 +511,7 @@ class AsyncOperations(AsyncHandleOperators):
         level, lock_s = self._ack_level(acks), lock_wait_ms(timeout) / 1000 if exclusive else None
 
         async def opened() -> AsyncTransaction:
-            return AsyncTransaction(self, await self._begin(level, lock_s, ()), exclusive)
+            return AsyncTransaction(self, await self._begin(level, lock_s, ()), is_guarded=True)
 
         return Opening(opened)
 
@@ -593,6 +595,11 @@ class AsyncOperations(AsyncHandleOperators):
     @abstractmethod
     def _resource(self) -> Resource:
         """What close() closes. It is the same object for all keyspaces."""
+
+    @property
+    @abstractmethod
+    def _place(self) -> tuple[str, int]:
+        """The store's directory or address, without a password; and the keyspace."""
 
     @abstractmethod
     async def _open_reader(self, at_least: Position | None) -> AsyncReader:
@@ -743,15 +750,6 @@ class AsyncOperations(AsyncHandleOperators):
         """Like scan_chunks(), but the back end may leave the values empty."""
         wanted = checked_scan(prefix, start, stop, reverse, limit, self._chunk_rows, keys_only=True)
         return self._chunks(wanted, None)
-
-    @property
-    def _place(self) -> tuple[str, int]:
-        """The store's directory, or "" if it is reached by a URL; and the keyspace."""
-        return "", 0
-
-    async def _store_ids(self) -> set[str]:
-        """Ask a server for the ids of its stores, one for each shard. Replicas have the same."""
-        self._refuse("store id")
 
     async def _settle(self, key: bytes) -> None:
         """Wait for the commits of cancelled callers, in a store whose reads can overtake them.

@@ -5,7 +5,8 @@ transaction also records what it reads and writes, and gives that to the reader 
 readers are in embedded/snapshot.py and embedded/transaction.py, client/readers.py and
 foreign/readers.py.
 
-Not here: the checks and the records of the writes (writes.py).
+Not here: the checks and the records of the writes (writes.py), and the refusal of writes that
+bypass a block (bypasses.py).
 Threading: each object by one task or thread at a time.
 """
 
@@ -23,8 +24,9 @@ from marram.api.handles.aio_operators import (
     AsyncSnapshotOperators,
     AsyncTransactionOperators,
 )
-from marram.api.handles.bypasses import OfStore, note_end, note_opening
+from marram.api.handles.bypasses import Block
 from marram.api.handles.pending import Overlay
+from marram.api.handles.places import Placed
 from marram.api.handles.scans import (
     CHUNK_ROWS,
     AsyncChunks,
@@ -112,7 +114,7 @@ class AsyncReader(ABC):
         """Release the reader, and the write lock if it has that; idempotent."""
 
 
-class AsyncBatchTarget(OfStore, Protocol):
+class AsyncBatchTarget(Placed, Protocol):
     """What a batch needs of its handle; see aio_operations.py."""
 
     @property
@@ -129,7 +131,7 @@ class AsyncBatchTarget(OfStore, Protocol):
 class AsyncBatch(BatchWrites):
     """Collects changes, and commits them atomically when its `async with` block ends normally."""
 
-    __slots__ = ("__weakref__", "_acks", "_db", "_mark")
+    __slots__ = ("__weakref__", "_acks", "_block", "_db")
 
     def __init__(self, db: AsyncBatchTarget, acks: Acks | None = None) -> None:
         """The same as db.batch()."""
@@ -138,10 +140,12 @@ class AsyncBatch(BatchWrites):
         BatchWrites.__init__(self, db._limits)
         self._db = db
         self._acks = acks
-        self._mark = note_opening(self)
+        self._block: Block | None = None
 
     async def __aenter__(self) -> Self:
         self._db._check_open()
+        if self._block is None and self._writes is not None:
+            self._block = Block(self._db, "batch")
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -150,7 +154,8 @@ class AsyncBatch(BatchWrites):
     async def end(self, *, commits: bool) -> None:
         """Commit the collected changes, or discard them."""
         writes, self._writes = self._writes, None
-        note_end(self._mark, "batch", is_used=bool(writes))
+        if self._block is not None:
+            self._block.end()
         if commits and writes:
             await self._db._commit_batch(writes, self._acks)
 
@@ -204,9 +209,6 @@ class _AsyncReads(ABC):
         chunk = self._reader.chunk_rows if chunk is None else chunk
         return self._chunks(checked_scan(prefix, start, stop, reverse, limit, chunk))
 
-    async def __aenter__(self) -> Self:
-        return self
-
     def _key_chunks(
         self,
         prefix: bytes = b"",
@@ -254,6 +256,9 @@ class AsyncSnapshot(_AsyncReads, AsyncSnapshotOperators):
         self.is_closed = True
         await self._reader.close()
 
+    async def __aenter__(self) -> Self:
+        return self
+
     async def __aexit__(self, *exc: object) -> None:
         await self.close()
 
@@ -279,19 +284,21 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
 
     __slots__ = (
         "__weakref__",
+        "_block",
         "_db",
         "_done",
         "_has_ended",
         "_has_failed",
+        "_is_guarded",
         "_is_repeated",
-        "_mark",
         "_shows_writes",
     )
 
-    def __init__(
-        self, db: AsyncBatchTarget, reader: AsyncReader, is_exclusive: bool = False
-    ) -> None:
-        """Use transaction() of a handle."""
+    def __init__(self, db: AsyncBatchTarget, reader: AsyncReader, is_guarded: bool = False) -> None:
+        """Use transaction() of a handle.
+
+        is_guarded: its block refuses writes that bypass it. Those of marram's own need not.
+        """
         # This reference also keeps a shared store open, which closes with its last handle.
         self._db = db
         self._reader = reader
@@ -303,9 +310,8 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
         # Reads see the transaction's own writes, also after the commit, but not once the writes are
         # discarded.
         self._shows_writes = True
-        # Notice writes that go through the handle instead of the transaction (bypasses.py). An
-        # exclusive transaction needs no such check: those writes wait for it, and raise Locked.
-        self._mark = None if is_exclusive else note_opening(self)
+        self._is_guarded = is_guarded
+        self._block: Block | None = None
 
     def put(
         self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
@@ -334,7 +340,7 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
             return
         try:
             self._has_ended, self._has_failed, self._shows_writes = True, True, False
-            self._warn_if_unused()
+            self._end_block()
             await self._reader.commit(self._done)
             self._has_failed, self._shows_writes = False, True
         except Conflict:
@@ -350,9 +356,14 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
         try:
             if not self._has_ended:
                 self._has_ended, self._shows_writes = True, False
-                self._warn_if_unused()
+                self._end_block()
         finally:
             await self._reader.close()
+
+    async def __aenter__(self) -> Self:
+        if self._is_guarded:
+            self._begin_block()
+        return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None and not self._has_ended:
@@ -363,9 +374,13 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
     def _rows(self, chunks: AsyncChunks) -> AsyncRows:
         return async_closable_rows(chunks)
 
-    def _warn_if_unused(self) -> None:
-        done = self._done
-        note_end(self._mark, "transaction", is_used=bool(done.keys or done.ranges or done.writes))
+    def _begin_block(self) -> None:
+        if self._block is None and not self._has_ended:
+            self._block = Block(self._db, "transaction")
+
+    def _end_block(self) -> None:
+        if self._block is not None:
+            self._block.end()
 
     def _check_writable(self) -> None:
         if self._has_ended:

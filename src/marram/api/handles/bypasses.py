@@ -1,109 +1,160 @@
-"""Notices a transaction or a batch that a program opens, and then bypasses.
+"""Refuses a write that bypasses the transaction or the batch whose block it is in.
 
     with db.transaction():
-        db.put(key, value)  # commits at once, and stays if the block raises
+        db.put(key, value)  # would commit at once, and stay if the block raises
 
-The handle does not join the transaction, because a program may write beside one on purpose. But if
-the transaction also ends unused, it has protected nothing, and the program gets a warning.
+A block is the `with` statement of a transaction or a batch, or a function that run() calls. It
+belongs to the thread, task or greenlet that has entered it, also by way of @contextmanager or an
+ExitStack, and it guards the keyspace of its handle. These writes go on:
 
-Rule note-each-write: each method of a handle that writes calls note_write(), on the caller's thread
-or task. The hottest ones first test OPEN, which is empty unless a transaction or a batch is open.
+* Those of other threads, tasks and processes, and those of a signal handler.
+* Those of a generator's consumer, while the generator is suspended in the block. A test is the
+  consumer of its pytest fixture.
+* What memoize(), locks and taken jobs write for themselves.
+* The commit of another transaction or batch. That is how a program writes beside a block.
 
-A false warning is worse than a missing one, so these writes do not count:
+Rule check-each-write: each method of a handle that writes calls check_write() before it changes
+anything or waits, on the caller's thread or task. The hottest ones first test OPEN, which is empty
+unless a block is open.
 
-* Those of other threads and tasks. A write is recorded in a context variable, so one that has
-  copied the block's context changes only its copy.
-* The commit of another block, and what memoize(), locks and taken jobs write for themselves.
-* Any write while the block is in a generator, because it may be the consumer's.
-
+Not here: whether a transaction is of the right store for a view or a queue (places.py).
 Threading: any thread. Each use of OPEN is one operation of a set.
 """
 
 from __future__ import annotations
 
 import inspect
+import signal
 import sys
+from collections.abc import Iterator
 from contextvars import ContextVar
 from types import FrameType
-from typing import Final, Protocol
+from typing import Final
 from weakref import ref
 
-from marram.api.handles.warning import warn
-from marram.foundation.env.resource import Resource
+from marram.api.handles.places import Placed
+from marram.errors import InvalidArgument
+from marram.foundation.env.forks import fork_count
 
 _RECIPES: Final = ("marram.api.locks.", "marram.api.memo.", "marram.api.recipes.leases")
 _GENERATOR: Final = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 
-
-class OfStore(Protocol):
-    """A handle. All keyspaces of one open() or connect() have the same resource."""
-
-    @property
-    def _resource(self) -> Resource: ...
-
-
-class Block(Protocol):
-    """A transaction or a batch."""
-
-    @property
-    def _db(self) -> OfStore: ...
-
-
 OPEN: Final[set[ref[Block]]] = set()
-"""This process's blocks that have not ended. Nothing keeps them alive."""
+"""This process's blocks that have not ended. Only its transaction or batch keeps a block alive."""
 
-_bypassed: Final[ContextVar[dict[ref[Block], bool]]] = ContextVar("marram_blocks", default={})  # noqa: B039 - it is replaced, never changed
-"""For each block that this thread or task has opened, whether it has written past it."""
+_entered: Final[ContextVar[tuple[ref[Block], ...]]] = ContextVar("marram_blocks", default=())
+"""The blocks that were entered in this context, or in the one that it is a copy of."""
 
-
-def note_opening(block: Block) -> ref[Block]:
-    """Begin to notice this thread's or task's writes; return what note_end() takes."""
-    mark, earlier = ref(block, OPEN.discard), _bypassed.get()
-    _bypassed.set({each: earlier[each] for each in OPEN.intersection(earlier)} | {mark: False})
-    OPEN.add(mark)
-    return mark
+_probe: Final[ContextVar[None]] = ContextVar("marram_probe")
+"""Only its tokens are used; see Block._is_own_context()."""
 
 
-def note_write(db: OfStore) -> None:
-    """Record that this thread or task writes through a handle."""
+class Block:
+    """An open block. It begins on the caller's thread or task, and lasts until end()."""
+
+    __slots__ = ("__weakref__", "_db", "_forks", "_generator", "_kind", "_ref", "_token")
+
+    def __init__(self, db: Placed, kind: str) -> None:
+        """kind: "transaction" or "batch"."""
+        self._db = db
+        self._kind = kind
+        self._forks = fork_count()
+        self._generator = _running_generator()
+        self._token = _probe.set(None)
+        self._ref = ref(self, OPEN.discard)
+        _entered.set((self._ref, *filter(OPEN.__contains__, _entered.get())))
+        OPEN.add(self._ref)
+
+    def end(self) -> None:
+        """Let writes pass again; idempotent."""
+        OPEN.discard(self._ref)
+        self._generator = None
+
+    def check(self, db: Placed) -> None:
+        """Raise InvalidArgument if the caller's write through `db` would bypass this block.
+
+        A closed handle is left to raise Closed.
+        """
+        if (
+            db._resource is self._db._resource
+            and self._is_own_context()
+            and db._place[1] == self._db._place[1]
+            and not db._resource.is_closing
+            and self._forks == fork_count()
+            and not _is_for_recipe()
+            and (self._generator is None or self._generator in _stack())
+            and not _is_in_signal_handler()
+        ):
+            kind, name = self._kind, self._kind[0]
+            raise InvalidArgument(
+                f"this write is inside a {kind}, but not part of it, so it would stay if the "
+                f"{kind} failed; nothing was changed. To join the {kind} `{name}`, write "
+                f"`{name}.put(key, value)`, `view.on({name}).put(key, value)` or "
+                f"`queue.put(job, on={name})`. Make any other write, such as a collection's, after "
+                "the block. To write beside the block on purpose, use a batch of its own: "
+                "`with db.batch() as beside: beside.put(key, value)`"
+            )
+
+    def _is_own_context(self) -> bool:
+        """Return whether the caller is on the thread, task or greenlet that entered the block.
+
+        Each of these has its own context, whatever library runs it. A task that was started in the
+        block has a copy with the same values, but a token can be reset only in the original.
+        """
+        try:
+            _probe.reset(self._token)
+        except (ValueError, RuntimeError):
+            return False
+        self._token = _probe.set(None)
+        return True
+
+
+def check_write(db: Placed) -> None:
+    """Raise InvalidArgument if the caller is inside a block on this handle's keyspace."""
     if OPEN:
-        for mark, is_bypassed in _bypassed.get().items():
-            block = mark() if mark in OPEN and not is_bypassed else None
-            if block is not None and block._db._resource is db._resource and not _is_for_recipe():
-                _bypassed.set(_bypassed.get() | {mark: True})
+        for each in _entered.get():
+            if (block := each()) is not None and each in OPEN:
+                block.check(db)
 
 
-def note_end(mark: ref[Block] | None, kind: str, *, is_used: bool) -> None:
-    """Warn if a block was bypassed, and not used.
+def _running_generator() -> FrameType | None:
+    """Return the innermost generator on the stack that may yield to a consumer.
 
-    mark: None if its writes were not noticed. kind: "transaction" or "batch".
+    The generator of a @contextmanager yields to the body of a block instead, so it does not count.
     """
-    if mark is None or mark not in OPEN:
-        return
-    OPEN.discard(mark)
-    if is_used or not _bypassed.get().get(mark):
-        return
-    is_in_generator = _callers()[-1].f_code.co_flags & _GENERATOR
-    # If warnings are errors, this warning must not replace a cancellation or a KeyboardInterrupt.
-    if not is_in_generator and isinstance(sys.exception(), Exception | None):
-        name = kind[0]
-        warn(
-            f"this {kind} was not used, and the writes through the handle meanwhile were not part "
-            f"of it: each was committed by itself. Write `with db.{kind}() as {name}:`, and then "
-            f"`{name}.put(key, value)`, or for a dict `view.on({name}).put(key, value)`"
-        )
+    frame: FrameType | None = sys._getframe(2)
+    while frame is not None:
+        caller = frame.f_back
+        if frame.f_code.co_flags & _GENERATOR and not (caller and _is_in(caller, "contextlib")):
+            return frame
+        frame = caller
+    return None
 
 
 def _is_for_recipe() -> bool:
-    return any(_is_in(frame, _RECIPES) for frame in _callers())
+    """Return whether a recipe writes, and not a function of the program that the recipe calls."""
+    for frame in _stack():
+        if _is_in(frame, _RECIPES):
+            return True
+        if not _is_in(frame, "marram."):
+            break
+    return False
 
 
-def _callers() -> list[FrameType]:
-    """Return marram's frames of the present call, and last the program's."""
-    frames = [sys._getframe(1)]
-    while _is_in(frames[-1], "marram.") and (outer := frames[-1].f_back):
-        frames.append(outer)
-    return frames
+def _is_in_signal_handler() -> bool:
+    """Return whether a handler has interrupted the block. It cannot know that the block is open."""
+    handlers = map(signal.getsignal, signal.valid_signals())
+    # A handler may be a functools.partial, which has its function in `func`.
+    codes = {getattr(getattr(each, "func", each), "__code__", None) for each in handlers}
+    return any(frame.f_code in codes for frame in _stack())
+
+
+def _stack() -> Iterator[FrameType]:
+    """Yield the frames of the present call, the innermost first."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
 
 
 def _is_in(frame: FrameType, modules: str | tuple[str, ...]) -> bool:

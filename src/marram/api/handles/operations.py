@@ -8,7 +8,7 @@ back end overrides if it can do the work in one step. A store checks its own lim
 get(), put() and delete() are their own primitives, because one more call would double their time.
 
 To add a method, write it here with such a default, and run `python tools/generate.py`. One that
-writes keeps rule note-each-write.
+writes keeps rule check-each-write.
 
 Not here: collections, locks, queues and typed views (api/handle.py), which build on these.
 Threading: as the back end.
@@ -23,7 +23,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar, overload
 
 from marram.api.handles.acks import Acks, checked_acks
-from marram.api.handles.bypasses import note_write
+from marram.api.handles.bypasses import check_write
 from marram.api.handles.conditional import Outcome, Values, checked_steps, checked_values
 from marram.api.handles.counting import added, check_step
 from marram.api.handles.loading import Items
@@ -173,7 +173,7 @@ class Operations(HandleOperators):
         key, level = checked_key(key), self._ack_level(acks)
         expected = None if expected is None else to_bytes(expected, "expected value")
         new = None if new is None else checked_value(new)
-        note_write(self)
+        check_write(self)
         return self._compare_and_set(key, expected, new, ttl_ms_of(ttl, keep_ttl), level)
 
     def increment(
@@ -190,7 +190,7 @@ class Operations(HandleOperators):
         A missing key counts as 0, or raises NotFound with create=False.
         Raises InvalidArgument if the value is not an integer, or the sum does not fit in 64 bits.
         """
-        note_write(self)
+        check_write(self)
         total = self._increment(checked_key(key), check_step(by), ttl_ms_of(ttl), create)
         if total is None:
             raise NotFound(repr(key))
@@ -201,7 +201,7 @@ class Operations(HandleOperators):
 
         If the key is missing, return `default`, or raise NotFound if no default is given.
         """
-        note_write(self)
+        check_write(self)
         value = self._pop(checked_key(key))
         if value is None and default is MISSING:
             raise NotFound(repr(key))
@@ -212,7 +212,7 @@ class Operations(HandleOperators):
 
         Raises NotFound if the keyspace is empty.
         """
-        note_write(self)
+        check_write(self)
         self._find_primary()
         while (key := self._first_key()) is not None:
             value = self._pop(key)
@@ -232,7 +232,7 @@ class Operations(HandleOperators):
             if value is None:
                 raise
             return value
-        note_write(self)
+        check_write(self)
         return self._setdefault(key, default)
 
     # -- times to live -----------------------------------------------------------------------------
@@ -252,7 +252,7 @@ class Operations(HandleOperators):
             print(db.expire(b"session/7", ttl=60))  # True
             print(db.expire(b"session/8", ttl=60))  # False
         """
-        note_write(self)
+        check_write(self)
         return self._expire(checked_key(key), expiry_ms(ttl))
 
     def expire_many(self, keys: Sequence[bytes], ttl: Duration) -> list[bool]:
@@ -262,14 +262,14 @@ class Operations(HandleOperators):
         """
         wanted = [checked_key(key) for key in keys]
         different = list(dict.fromkeys(wanted))
-        note_write(self)
+        check_write(self)
         found = self._expire_many(different, expiry_ms(ttl))
         exists = dict(zip(different, found, strict=True))
         return [exists[key] for key in wanted]
 
     def persist(self, key: bytes) -> bool:
         """Remove the time to live of `key`; return whether it had one."""
-        note_write(self)
+        check_write(self)
         return self._persist(checked_key(key))
 
     # -- many keys ---------------------------------------------------------------------------------
@@ -300,7 +300,7 @@ class Operations(HandleOperators):
         ttl_ms, level = ttl_ms_of(ttl), self._ack_level(acks)
         pairs = Columns(*checked_columns(items, MAX_KEY_BYTES, MAX_VALUE_BYTES))
         if pairs:
-            note_write(self)
+            check_write(self)
             self._put_many(pairs, ttl_ms, level)
 
     def commit_if(
@@ -321,12 +321,12 @@ class Operations(HandleOperators):
         The result's `values` are the sums, or after a mismatch the present values of `expected`.
         """
         timeout_s = LOCK_WAIT_S if timeout is LOCK_WAIT_S else lock_wait_ms(timeout) / 1000
-        note_write(self)
+        check_write(self)
         return self._commit_if(expected, writes, add, 0, timeout_s, self._ack_level(acks))
 
     def clear(self) -> None:
         """Delete every key of this keyspace, atomically; with several shards, shard by shard."""
-        note_write(self)
+        check_write(self)
         self._clear()
 
     def count(
@@ -451,7 +451,8 @@ class Operations(HandleOperators):
                     b.put(b"post/1", b"Hello")
                 print(db.get(b"post/1"))  # b'Hello'
 
-        Nothing is written if the block ends with an exception.
+        Nothing is written if the block ends with an exception. A write through the handle inside
+        the block raises InvalidArgument.
         acks: as for put().
         """
         return Batch(self, self._ack_level(acks))
@@ -488,9 +489,10 @@ class Operations(HandleOperators):
                     t.put(b"balance", b"%d" % (balance + 30))
                 print(db.get(b"balance"))  # b'30'
 
-        Only calls through `t` are part of the transaction. The commit raises Conflict if data that
-        the transaction read has changed since, or if a shared store has moved to another process.
-        Repeat the transaction then, or use run(), which retries.
+        Only calls through `t` are part of the transaction, so a write through the handle inside the
+        block raises InvalidArgument. The commit raises Conflict if data that the transaction read
+        has changed since, or if a shared store has moved to another process. Repeat the transaction
+        then, or use run(), which retries.
 
         acks: as for put().
         exclusive: hold the store's write lock, so that the transaction does not conflict. Other
@@ -502,7 +504,7 @@ class Operations(HandleOperators):
         level, lock_s = self._ack_level(acks), lock_wait_ms(timeout) / 1000 if exclusive else None
 
         def opened() -> Transaction:
-            return Transaction(self, self._begin(level, lock_s, ()), exclusive)
+            return Transaction(self, self._begin(level, lock_s, ()), is_guarded=True)
 
         return opened()
 
@@ -586,6 +588,11 @@ class Operations(HandleOperators):
     @abstractmethod
     def _resource(self) -> Resource:
         """What close() closes. It is the same object for all keyspaces."""
+
+    @property
+    @abstractmethod
+    def _place(self) -> tuple[str, int]:
+        """The store's directory or address, without a password; and the keyspace."""
 
     @abstractmethod
     def _open_reader(self, at_least: Position | None) -> Reader:
@@ -732,15 +739,6 @@ class Operations(HandleOperators):
         """Like scan_chunks(), but the back end may leave the values empty."""
         wanted = checked_scan(prefix, start, stop, reverse, limit, self._chunk_rows, keys_only=True)
         return self._chunks(wanted, None)
-
-    @property
-    def _place(self) -> tuple[str, int]:
-        """The store's directory, or "" if it is reached by a URL; and the keyspace."""
-        return "", 0
-
-    def _store_ids(self) -> set[str]:
-        """Ask a server for the ids of its stores, one for each shard. Replicas have the same."""
-        self._refuse("store id")
 
     def _settle(self, key: bytes) -> None:
         """Wait for the commits of cancelled callers, in a store whose reads can overtake them.

@@ -6,7 +6,8 @@ transaction also records what it reads and writes, and gives that to the reader 
 readers are in embedded/snapshot.py and embedded/transaction.py, client/readers.py and
 foreign/readers.py.
 
-Not here: the checks and the records of the writes (writes.py).
+Not here: the checks and the records of the writes (writes.py), and the refusal of writes that
+bypass a block (bypasses.py).
 Threading: each object by one task or thread at a time.
 """
 
@@ -19,13 +20,14 @@ from itertools import islice
 from typing import Final, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.acks import Acks
-from marram.api.handles.bypasses import OfStore, note_end, note_opening
+from marram.api.handles.bypasses import Block
 from marram.api.handles.operators import (
     HandleOperators,
     SnapshotOperators,
     TransactionOperators,
 )
 from marram.api.handles.pending import Overlay
+from marram.api.handles.places import Placed
 from marram.api.handles.scans import (
     CHUNK_ROWS,
     Chunks,
@@ -111,7 +113,7 @@ class Reader(ABC):
         """Release the reader, and the write lock if it has that; idempotent."""
 
 
-class BatchTarget(OfStore, Protocol):
+class BatchTarget(Placed, Protocol):
     """What a batch needs of its handle; see operations.py."""
 
     @property
@@ -128,7 +130,7 @@ class BatchTarget(OfStore, Protocol):
 class Batch(BatchWrites):
     """Collects changes, and commits them atomically when its `with` block ends normally."""
 
-    __slots__ = ("__weakref__", "_acks", "_db", "_mark")
+    __slots__ = ("__weakref__", "_acks", "_block", "_db")
 
     def __init__(self, db: BatchTarget, acks: Acks | None = None) -> None:
         """The same as db.batch()."""
@@ -137,10 +139,12 @@ class Batch(BatchWrites):
         BatchWrites.__init__(self, db._limits)
         self._db = db
         self._acks = acks
-        self._mark = note_opening(self)
+        self._block: Block | None = None
 
     def __enter__(self) -> Self:
         self._db._check_open()
+        if self._block is None and self._writes is not None:
+            self._block = Block(self._db, "batch")
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -149,7 +153,8 @@ class Batch(BatchWrites):
     def end(self, *, commits: bool) -> None:
         """Commit the collected changes, or discard them."""
         writes, self._writes = self._writes, None
-        note_end(self._mark, "batch", is_used=bool(writes))
+        if self._block is not None:
+            self._block.end()
         if commits and writes:
             self._db._commit_batch(writes, self._acks)
 
@@ -203,9 +208,6 @@ class _Reads(ABC):
         chunk = self._reader.chunk_rows if chunk is None else chunk
         return self._chunks(checked_scan(prefix, start, stop, reverse, limit, chunk))
 
-    def __enter__(self) -> Self:
-        return self
-
     def _key_chunks(
         self,
         prefix: bytes = b"",
@@ -253,6 +255,9 @@ class Snapshot(_Reads, SnapshotOperators):
         self.is_closed = True
         self._reader.close()
 
+    def __enter__(self) -> Self:
+        return self
+
     def __exit__(self, *exc: object) -> None:
         self.close()
 
@@ -278,17 +283,21 @@ class Transaction(_Reads, TransactionOperators):
 
     __slots__ = (
         "__weakref__",
+        "_block",
         "_db",
         "_done",
         "_has_ended",
         "_has_failed",
+        "_is_guarded",
         "_is_repeated",
-        "_mark",
         "_shows_writes",
     )
 
-    def __init__(self, db: BatchTarget, reader: Reader, is_exclusive: bool = False) -> None:
-        """Use transaction() of a handle."""
+    def __init__(self, db: BatchTarget, reader: Reader, is_guarded: bool = False) -> None:
+        """Use transaction() of a handle.
+
+        is_guarded: its block refuses writes that bypass it. Those of marram's own need not.
+        """
         # This reference also keeps a shared store open, which closes with its last handle.
         self._db = db
         self._reader = reader
@@ -300,9 +309,8 @@ class Transaction(_Reads, TransactionOperators):
         # Reads see the transaction's own writes, also after the commit, but not once the writes are
         # discarded.
         self._shows_writes = True
-        # Notice writes that go through the handle instead of the transaction (bypasses.py). An
-        # exclusive transaction needs no such check: those writes wait for it, and raise Locked.
-        self._mark = None if is_exclusive else note_opening(self)
+        self._is_guarded = is_guarded
+        self._block: Block | None = None
 
     def put(
         self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
@@ -331,7 +339,7 @@ class Transaction(_Reads, TransactionOperators):
             return
         try:
             self._has_ended, self._has_failed, self._shows_writes = True, True, False
-            self._warn_if_unused()
+            self._end_block()
             self._reader.commit(self._done)
             self._has_failed, self._shows_writes = False, True
         except Conflict:
@@ -347,9 +355,14 @@ class Transaction(_Reads, TransactionOperators):
         try:
             if not self._has_ended:
                 self._has_ended, self._shows_writes = True, False
-                self._warn_if_unused()
+                self._end_block()
         finally:
             self._reader.close()
+
+    def __enter__(self) -> Self:
+        if self._is_guarded:
+            self._begin_block()
+        return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None and not self._has_ended:
@@ -360,9 +373,13 @@ class Transaction(_Reads, TransactionOperators):
     def _rows(self, chunks: Chunks) -> Rows:
         return closable_rows(chunks)
 
-    def _warn_if_unused(self) -> None:
-        done = self._done
-        note_end(self._mark, "transaction", is_used=bool(done.keys or done.ranges or done.writes))
+    def _begin_block(self) -> None:
+        if self._block is None and not self._has_ended:
+            self._block = Block(self._db, "transaction")
+
+    def _end_block(self) -> None:
+        if self._block is not None:
+            self._block.end()
 
     def _check_writable(self) -> None:
         if self._has_ended:

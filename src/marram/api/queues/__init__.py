@@ -1,7 +1,6 @@
 """queue(): jobs that run at least once, on any handle.
 
     aio_queue.py   AsyncQueue: adds jobs, and looks after them
-    places.py      whether the transaction of a put() is on the queue's store
     claims.py      takes the next job
     deliveries.py  keeps a job that was taken, and ends it
     aio_jobs.py    AsyncJob, which the program gets for it

@@ -31,15 +31,14 @@ from typing import (
 )
 
 from marram.api.codecs.values import Codec, KindCodec, encoded, value_codec
-from marram.api.handles.bypasses import note_write
-from marram.api.handles.warning import warn
+from marram.api.handles.bypasses import check_write
+from marram.api.handles.places import check_place
 from marram.api.handles.writes import BatchWrites
 from marram.api.queues.aio_jobs import AsyncJob
 from marram.api.queues.claims import Claims
 from marram.api.queues.deliveries import Terms, delay_ms
 from marram.api.queues.entries import Counts, Entry, read_entries
 from marram.api.queues.ids import checked_attempts, checked_id, new_id, stamp
-from marram.api.queues.places import is_elsewhere
 from marram.api.recipes.coroutines import (
     AnyHandle,
     Writer,
@@ -150,8 +149,8 @@ class AsyncQueue(Generic[V]):
         Raises InvalidType if `value` is not of the queue's type.
         """
         id_, due_ms, data = self._new_job(value, delay, attempts, unique, ahead)
-        if on is None:
-            note_write(self._db)
+        if on is None or on is self._db:
+            check_write(self._db)
         if unique is not None:
             return (await self._add_unique(id_, due_ms, data, on)).decode()
         job, state = (self._keys.job + id_, data), (self._keys.waiting(id_, due_ms), b"0")
@@ -277,6 +276,7 @@ class AsyncQueue(Generic[V]):
 
     async def revive(self, job_id: str) -> bool:
         """Give a dead job one more attempt. Return False if no dead job has this id."""
+        check_write(self._db)
         id_ = checked_id(job_id)
         return bool(id_ and await self._steps.run(steps.REVIVE, (id_,)))
 
@@ -286,6 +286,7 @@ class AsyncQueue(Generic[V]):
         A worker that has the job sets its `should_stop` when it next renews the lease, and gets
         JobLost when it tries to complete it.
         """
+        check_write(self._db)
         id_ = checked_id(job_id)
         found = await self._steps.run(steps.DROP, (id_, first_due_of(id_), 0)) if id_ else []
         while found == [steps.SEARCH]:
@@ -354,7 +355,7 @@ class AsyncQueue(Generic[V]):
             # A typed view would put its own prefix before the job's keys.
             raise InvalidType("on= needs the transaction or batch itself, not a typed view of it")
         else:
-            await self._check_place(on)
+            check_place(on, self._db)
             for pair in pairs:
                 await done(on.put(*pair))
 
@@ -366,7 +367,7 @@ class AsyncQueue(Generic[V]):
         if not is_transaction(on):
             what = "a batch cannot read the queue" if isinstance(on, BatchWrites) else f"not {on!r}"
             raise InvalidArgument(f"with unique=, on= needs a transaction: {what}")
-        await self._check_place(on)
+        check_place(on, self._db)
         (waiting,) = await self._steps.run_on(on, steps.ADD, args)
         if waiting != id_:
             # A worker may take the waiting job before this transaction commits. A transaction
@@ -374,11 +375,3 @@ class AsyncQueue(Generic[V]):
             # checked.
             on.delete(self._keys.job + id_)
         return waiting
-
-    async def _check_place(self, on: Writer) -> None:
-        """Warn if a transaction, batch or handle would put the job where this queue is not."""
-        if await is_elsewhere(on, self._db):
-            warn(
-                "on= belongs to another store or keyspace, so the job goes there, and not to this "
-                "queue's workers; begin the transaction or batch on the queue's own handle"
-            )

@@ -21,6 +21,7 @@ from traceback import format_exception, format_tb
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from marram.api.handles.job_steps import JobSteps
+from marram.api.handles.places import check_place
 from marram.api.handles.writes import BatchWrites
 from marram.api.queues.outages import Outage, is_too_long, logger
 from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, done, pause
@@ -199,10 +200,11 @@ class Delivery(Generic[V]):
             self.ended(await steps.run(step, self.completion()), DONE_TEXT)
         elif isinstance(on, BatchWrites):
             raise InvalidArgument("done(on=...) needs a transaction: a batch cannot read the job")
-        elif await steps.run_on(on, step, self.completion()):
-            self._transaction = on
         else:
-            raise JobLost(f"{self._lost()}, or the transaction began before the job was taken")
+            check_place(on, self.terms.db)
+            if not await steps.run_on(on, step, self.completion()):
+                raise JobLost(f"{self._lost()}, or the transaction began before the job was taken")
+            self._transaction = on
 
     async def retry(self, delay: Duration | None, reason: str, traceback: str = "") -> None:
         """See Job. traceback: what the job keeps if this was its last attempt."""

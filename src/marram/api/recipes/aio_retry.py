@@ -32,4 +32,4 @@ class AsyncRetrying(AsyncOperations):
         self, function: Callable[[AsyncTransaction], object], attempts: int = 50
     ) -> object:
         """As Handle.run(). `function` may be a coroutine function."""
-        return await run(self, function, attempts)
+        return await run(self, function, attempts, is_guarded=True)

@@ -46,20 +46,27 @@ class Retrying(Operations):
                 print(db.run(deposit))  # 30
 
         After a conflict the function is called again, with a growing pause between attempts, so its
-        other side effects must be safe to repeat.
+        other side effects must be safe to repeat. A write through the handle inside the function
+        raises InvalidArgument.
         Raises Conflict if all `attempts` conflict. If the function raises, nothing is written and
         the exception is passed on.
         """
-        result: T = finished(run(self, function, attempts))
+        result: T = finished(run(self, function, attempts, is_guarded=True))
         return result
 
 
 async def run(
-    db: AnyHandle, function: Callable[..., Any], attempts: int, reads: Sequence[bytes] = ()
+    db: AnyHandle,
+    function: Callable[..., Any],
+    attempts: int,
+    reads: Sequence[bytes] = (),
+    *,
+    is_guarded: bool = False,
 ) -> Any:
     """Return the function's result once its transaction has committed.
 
     reads: keys that the function will get. A handle may fetch them as it opens the transaction.
+    is_guarded: the function is the program's, so refuse its writes that bypass the transaction.
 
     Raises Conflict if all `attempts` conflict. If the function raises, the transaction is rolled
     back and the exception is passed on.
@@ -74,6 +81,8 @@ async def run(
         begun = db._transaction_with(reads)
         transaction = begun if isinstance(begun, Transaction) else await begun
         try:
+            if is_guarded:
+                transaction._begin_block()
             result = await done(function(transaction))
             await done(transaction.commit())
         except Conflict:

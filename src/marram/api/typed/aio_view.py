@@ -19,6 +19,7 @@ from typing import Any, Generic, Literal, Protocol, Self, TypeVar, overload
 from marram.api.handles.aio_operations import AsyncOperations
 from marram.api.handles.aio_operators import WithoutSubscripts
 from marram.api.handles.aio_readers import AsyncBatch, AsyncSnapshot, AsyncTransaction
+from marram.api.handles.places import check_place
 from marram.api.handles.scans import AsyncChunks
 from marram.api.recipes.aio_retry import AsyncRetrying
 from marram.api.typed.aio_methods import AsyncTypedMethods
@@ -210,7 +211,12 @@ class AsyncTypedDB(AsyncTypedMethods[K, V], _AsyncReads[K, V]):
     def on(
         self, part: AsyncTransaction | AsyncSnapshot | AsyncBatch | AsyncOperations
     ) -> AsyncTypedPart[K, V]:
-        """Return this view on a transaction, snapshot or batch of the same handle."""
+        """Return this view on a transaction, snapshot or batch of the same handle.
+
+        Raises InvalidArgument for a transaction or batch of another store or keyspace.
+        """
+        if isinstance(part, AsyncTransaction | AsyncBatch):
+            check_place(part, self._db)
         return AsyncTypedPart(part, self._keys, self._values, self._prefix)  # type: ignore[arg-type]  # see _Part
 
     async def load(

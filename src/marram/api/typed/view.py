@@ -16,6 +16,7 @@ from typing import Any, Literal, Protocol, TypeVar, overload
 
 from marram.api.handles.operations import Operations
 from marram.api.handles.pairs import ScannedItems, ScannedValues
+from marram.api.handles.places import check_place
 from marram.api.handles.readers import Batch, Snapshot, Transaction
 from marram.api.handles.scans import Chunks
 from marram.api.recipes.retry import Retrying
@@ -221,5 +222,10 @@ class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
         return dict(self.scan())
 
     def on(self, part: Transaction | Snapshot | Batch | Operations) -> TypedPart[K, V]:
-        """Return this view on a transaction, snapshot or batch of the same handle."""
+        """Return this view on a transaction, snapshot or batch of the same handle.
+
+        Raises InvalidArgument for a transaction or batch of another store or keyspace.
+        """
+        if isinstance(part, Transaction | Batch):
+            check_place(part, self._db)
         return TypedPart(part, self._keys, self._values, self._prefix)  # type: ignore[arg-type]  # see _Part

@@ -1,0 +1,174 @@
+"""Which writes are inside the block of a transaction or a batch, by how the block was entered."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import multiprocessing
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import pytest
+
+import marram
+from marram.api.handles import bypasses
+from tests.api.client.faces import url_of
+from tests.server.serving import DEADLINE_S, Running, config_for
+from tests.system import IS_WINDOWS
+
+refused = partial(pytest.raises, marram.InvalidArgument, match="not part of it")
+
+
+@pytest.fixture
+def db(tmp_path):
+    with marram.open(tmp_path, durability="none") as db:
+        yield db
+
+
+@pytest.fixture(params=["transaction", "batch"])
+def kind(request):
+    return request.param
+
+
+def test_a_block_that_a_wrapper_has_entered_refuses(db, kind):
+    @contextlib.contextmanager
+    def wrapped():
+        with getattr(db, kind)() as t:
+            yield t
+
+    @contextlib.contextmanager
+    def wrapped_twice():
+        with contextlib.ExitStack() as stack:
+            yield stack.enter_context(wrapped())
+
+    class UnitOfWork(contextlib.ExitStack):
+        def __enter__(self):
+            return self.enter_context(getattr(db, kind)())
+
+    @wrapped()
+    def decorated():
+        db.put(b"k", b"1")
+
+    for wrapper in (wrapped, wrapped_twice, UnitOfWork):
+        with wrapper(), refused():
+            db.put(b"k", b"1")
+    with refused():
+        decorated()
+    assert db.increment(b"k") == 1
+
+
+def test_a_generator_s_block_refuses_its_own_writes_and_not_its_consumer_s(db, kind):
+    @contextlib.contextmanager
+    def wrapped():
+        with getattr(db, kind)():
+            yield
+
+    def keys(begin):
+        with begin():
+            yield b"k"
+            with refused():
+                db.put(b"own", b"1")
+
+    for begin in (getattr(db, kind), wrapped):
+        for key in keys(begin):
+            db.increment(key)
+    assert dict(db) == {b"k": b"2"}
+
+
+@pytest.fixture
+def held(db, kind):
+    with getattr(db, kind)() as t:
+        yield t
+
+
+def test_a_test_writes_beside_the_block_of_its_fixture(db, held):
+    assert db.increment(b"k") == 1
+
+
+def test_wrappers_and_generators_for_asyncio_do_the_same(tmp_path, kind):
+    async def main():
+        @contextlib.asynccontextmanager
+        async def wrapped():
+            async with getattr(db, kind)():
+                yield
+
+        async def keys():
+            async with wrapped():
+                yield b"k"
+                with refused():
+                    await db.put(b"own", b"1")
+
+        async with marram.open_async(tmp_path, durability="none") as db:
+            async with contextlib.AsyncExitStack() as stack:
+                await stack.enter_async_context(wrapped())
+                with refused():
+                    await db.put(b"k", b"1")
+                with refused():
+                    db.blocking.put(b"k", b"1")
+            assert [await db.increment(key) async for key in keys()] == [1]
+
+    asyncio.run(main())
+
+
+def test_other_threads_and_tasks_go_on(tmp_path, kind):
+    async def main():
+        async with marram.open_async(tmp_path, durability="none") as db:
+            task = asyncio.create_task(db.increment(b"n"))
+            thread = threading.Thread(target=db.blocking.increment, args=(b"n",))
+            async with getattr(db, kind)():
+                await task
+                thread.start()
+                thread.join()
+                # These two get a copy of the block's context.
+                await asyncio.create_task(db.increment(b"n"))
+                assert await asyncio.to_thread(db.blocking.increment, b"n") == 4
+                with refused():
+                    await db.increment(b"n")
+
+    asyncio.run(main())
+
+
+def test_a_block_that_one_job_of_a_thread_pool_has_entered_leaves_the_next_job_alone(db, kind):
+    """That is how a web framework for asyncio runs the blocking code of two requests."""
+
+    async def main():
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+        with contextlib.ExitStack() as stack:
+            await asyncio.to_thread(stack.enter_context, getattr(db, kind)())
+            assert await asyncio.to_thread(db.increment, b"n") == 1
+
+    asyncio.run(main())
+
+
+def test_a_signal_handler_goes_on(db, kind):
+    def count(key, *_):
+        db.increment(key)
+
+    for handler in (lambda *_: db.increment(b"n"), partial(count, b"n")):
+        before = signal.signal(signal.SIGTERM, handler)
+        try:
+            with getattr(db, kind)():
+                signal.raise_signal(signal.SIGTERM)
+        finally:
+            signal.signal(signal.SIGTERM, before)
+    assert db.get(b"n") == b"2"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(IS_WINDOWS, reason="Windows cannot fork")
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
+def test_a_child_that_was_forked_inside_a_block_goes_on(tmp_path):
+    with Running(config_for(tmp_path)) as server, marram.connect(url_of(server)) as db, db.batch():
+        child = multiprocessing.get_context("fork").Process(target=db.put, args=(b"k", b"1"))
+        child.start()
+        child.join(DEADLINE_S)
+        assert (child.exitcode, db.get(b"k")) == (0, b"1")
+
+
+def test_a_block_that_is_dropped_refuses_nothing_and_costs_later_writes_nothing(db, kind):
+    before = set(bypasses.OPEN)
+    getattr(db, kind)().__enter__()
+    assert before >= bypasses.OPEN
+    assert db.increment(b"n") == 1
