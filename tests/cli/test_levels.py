@@ -61,7 +61,7 @@ def test_a_pause_and_a_failure_are_seen() -> None:
     assert "compactions failed: no?[2J space" in text
 
 
-def test_an_empty_tree_and_figures_of_an_older_server_are_shown_as_far_as_they_go() -> None:
+def test_an_empty_tree_and_missing_figures_are_shown_as_far_as_they_go() -> None:
     text = "\n".join(levels_lines({"levels": []}))
     assert "no tables yet" in text
     assert "amplification: - writing, - of space" in text

@@ -5,9 +5,8 @@ opening the store (storage/tools/machine.py). If programs share it, its owner is
 server.
 
 A server reports the problems that it has now (server/node/reports/problems.py). The checks here
-predict future problems, and also cover older servers that report no problems. Each check takes the
-statistics (Figures), and returns a Finding. It returns None if all is well, or if its statistics
-are missing.
+predict future problems. Each check takes the statistics (Figures), and returns a Finding. It
+returns None if all is well, or if its statistics are missing.
 
 Findings are printed worst first, and among equals the oldest first, because that often causes the
 others. Notes, and advice such as on a setting that only costs speed, do not change the exit code.

@@ -136,7 +136,7 @@ def _has_keyspaces(server: RemoteDB, stats: list[dict[str, Any]]) -> bool:
         return True
     try:
         len(server.keyspace(1))
-    except ServerError:  # a node of release 0.7, or a user who may not SELECT
+    except ServerError:  # a user who may not SELECT
         return False
     return True
 

@@ -92,7 +92,7 @@ class Summary:
     attempts: how many attempts the job has used.
     reason: why the job last failed; "" if it never has.
     due_ms: when a ready or delayed job is due.
-    worker, running_s: set for a taken job, unless its worker runs release 0.4.
+    worker, running_s: set for a taken job, unless release 0.4 wrote its lease.
     traceback: the last part of a dead job's traceback; "" if there is none.
     """
 

@@ -634,8 +634,9 @@ def _suggestion(word: object, known: Iterable[str]) -> str:
 def read_password(path: str, name: str) -> str:
     """Return the file's first line.
 
-    A UTF-8 byte order mark is kept as part of the password, because servers of 0.3 and clients that
-    read the same file include it. Logins succeed with or without the mark (node/access/rights.py).
+    A UTF-8 byte order mark is kept as part of the password, because stored digests include it, and
+    so do clients that read the same file. Logins succeed with or without the mark
+    (node/access/rights.py).
     """
     try:
         with open(path, "rb") as file:

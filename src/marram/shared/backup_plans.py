@@ -37,7 +37,7 @@ BACKUP_ERROR: Final = "backup_error"
 NEXT_BACKUP: Final = "next_backup"
 """Key in owner.lock: the backup plan for an owner that is starting. That owner removes the key.
 
-The plan is not passed as an argument, because the owner may run the previous release.
+The plan is not passed as an argument, because an owner's arguments must never change (connect.py).
 """
 
 _TEXT_MAX: Final = 1 << 16

@@ -8,12 +8,11 @@ Rule tokens-never-repeat: the floor is raised before a counter is deleted, or in
 and a name without a counter starts above the floor. So no clock has to be right for it. A TTL on
 the counter would not do: after its expiry, only the clock could keep the tokens growing.
 
-Releases up to 0.3 don't read the floor, and neither can a user whose ACL names single locks. They
-start at the time in milliseconds. For their sake a counter stays until the clock has passed it, and
-for a minute more unless there are many.
+A user whose ACL names single locks cannot read the floor, and starts at the time in milliseconds.
+For that user's sake a counter stays until the clock has passed it, and for a minute more unless
+there are many.
 
-Clients sweep now and then as they use new names, so the counters that earlier releases have left
-are deleted, too.
+Clients sweep now and then as they use new names.
 
 Not here: acquiring and releasing a lock (aio_lock.py).
 Threading: as the handle; the coroutines run on both kinds (coroutines.py).

@@ -5,7 +5,7 @@
 * A process checks the record before it first returns a result. So code that has only ever raised
   leaves none, and can be corrected without a warning.
 * The first record stays until forget_all() deletes it. That counts no key that ends with /claim as
-  a result, also in release 0.5.
+  a result.
 * If a record is lost or cannot be written, only the warning is lost: no result's key depends on it.
 
 Threading: any thread or task. First calls that overlap each check the record.

@@ -68,9 +68,9 @@ class Entry(_Fields[V]):
     due_at: datetime | None = None
     """When a delayed job is due; for a ready one, when it was first due."""
     taken_at: datetime | None = None
-    """When a worker took the job, unless that runs marram 0.4."""
+    """When a worker took the job."""
     worker: str | None = None
-    """That worker, as "host:pid"; "" for one of 0.4. None for a taken job if it has been lost."""
+    """That worker, as "host:pid". None for a taken job if it has been lost."""
 
 
 async def read_entries(

@@ -119,7 +119,7 @@ def _check_same_history(login: Target, nodes: list[str], found: Survivor, heir: 
         return
     raise InvalidArgument(
         f"no running node knows shard {heir.hex()[:8]} as this shard's replacement: give "
-        "--connect a node of another shard, of release 0.5 or later, or leave out --replaces"
+        "--connect a node of another shard, or leave out --replaces"
     )
 
 

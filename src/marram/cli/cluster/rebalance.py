@@ -112,15 +112,12 @@ def cancel_moves(server: Target, found: Json) -> list[str]:
 def _cancel(server: Target, shard: Json) -> str:
     """Cancel one shard's imports. Return "", or why some slots still arrive."""
     leader = target_at(server, *leaders(shard))
-    # Never repeat this request. At the second one, a leader of release 0.9 may abandon slots that
-    # their source has handed over already.
     ask(leader, b"CLUSTER", b"TAKE", b"NOTHING")
     if not (count := _count_arriving(status_of(leader)["groups"][0])):
         return ""
     return (
         f"Shard {shard['id'][:8]} still gets {count} slots, because their source may have handed "
-        "them over: the shard has asked for them, or a leader of release 0.9 or earlier may have. "
-        "If they do not arrive, see `marram cluster status`"
+        "them over already. If they do not arrive, see `marram cluster status`"
     )
 
 

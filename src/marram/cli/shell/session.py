@@ -188,9 +188,10 @@ class Session:
     def _stats(self) -> bool:
         reply = self.backend.run(STATS_COMMAND)
         data = reply.data if isinstance(reply, Verbatim) else reply
-        if not isinstance(data, bytes):
+        sections = info_sections(data) if isinstance(data, bytes) else {}
+        if "store" not in sections:
             return self._show("INFO", list(STATS_COMMAND), reply)
-        figures = store_figures(info_sections(data))
+        figures = store_figures(sections)
         if not self._printer.json(figures):
             self._printer.lines(["Statistics:", *stats_lines(figures)])
         return True

@@ -9,7 +9,7 @@ Rule own-epoch-stays (cluster/replication/primary.py) needs two facts from the r
 
 `refused` has two sequence numbers: the last batch that both logs had in common, and the last batch
 that the replica had received. The record is valid only while the second number is current, because
-release 0.9 and earlier leave the file in place when they follow the primary again.
+release 0.9 may have left the file in place when it followed the primary again.
 
 Threading: the thread that owns the node. Only load() and the file operations run on the worker.
 """

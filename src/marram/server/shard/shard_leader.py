@@ -240,7 +240,6 @@ class ShardLeader:
         if not is_joining and ours.ids.isdisjoint(theirs.ids):
             if is_reply:
                 return False
-            # Reply with an error, because a shard of release 0.4 would merge any map that we sent.
             raise ValueError("this shard belongs to another cluster")
         both = ours.with_shards(theirs.groups)
         rival = both.rival_of(sender) if sender in both.present.keys() - ours.groups.keys() else b""

@@ -27,8 +27,9 @@ Why nothing is lost:
   confirmed that, and their old keys are deleted. Otherwise the sweeper would delete new keys too.
 * An import cannot be cancelled once the source may have given the slots away: no shard would serve
   them. So a leader asks only once its promise to take the slots is committed.
-* A leader of release 0.9 asks without that promise, but only once the log has the whole copy. So an
-  import with a whole copy can be cancelled only if each of its leaders has logged its own epoch.
+* A stored import may be one that release 0.9 began. That release asked without the promise, but
+  only once the log had the whole copy. So an import with a whole copy can be cancelled only if each
+  of its leaders has logged its own epoch.
 * Slots are never taken from a source that is known to be replaced. Its heir relies on that when it
   asks which shard has each slot (catch_up.py).
 

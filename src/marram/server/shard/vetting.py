@@ -52,7 +52,7 @@ _STRANGER: Final = "stranger"
 
 
 class Remarks(NamedTuple):
-    """Extra fields that gossip sends with a slot map. Releases up to 0.5 ignore them.
+    """Extra fields that gossip sends with a slot map.
 
     objection: in a reply, why the map of the request was not agreed to; "" if it was.
     candidates: (id in hex, frame address) of the tentative shards that the sender has agreed to.
