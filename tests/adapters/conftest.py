@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import marram
+from tests.server.serving import serving
 
 
 @pytest.fixture(scope="session")
@@ -28,3 +29,10 @@ def place(directory: Path, db: marram.RemoteDB) -> str:
     """The directory, empty."""
     db.clear()
     return str(directory)
+
+
+@pytest.fixture(scope="session")
+def server_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """A server for all adapters."""
+    with serving(tmp_path_factory.mktemp("server"), durability="none") as running:
+        yield "marram://{}:{}".format(*running.address())

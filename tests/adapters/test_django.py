@@ -91,3 +91,16 @@ class TestMarramCache(BaseCacheTests, TestCase):
         assert view[":1:one"] == b"1"
         assert view[":1:true"] != b"True"
         assert cache.get_many(["one", "true"]) == {"one": 1, "true": True}
+
+
+class TestAtAUrl(TestMarramCache):
+    """The same with signed pickles."""
+
+    @pytest.fixture(autouse=True)
+    def _at_the_server(self, server_url: str) -> Iterator[None]:
+        caches = caches_setting_for_tests(
+            BACKEND="marram.adapters.django.MarramCache", LOCATION=server_url
+        )
+        with override_settings(CACHES=caches):
+            assert cache._signs
+            yield

@@ -45,6 +45,24 @@ class TestLocks(_GenericMutexTestSuite, _GenericBackendTestSuite):
     }
 
 
+class TestAtAUrl(_GenericBackendTestSuite):
+    backend = "marram"
+    further: ClassVar = {}
+
+    @pytest.fixture(scope="class", autouse=True)
+    @classmethod
+    def _at_the_server(cls, server_url: str) -> None:
+        cls.config_args = {"arguments": {"url": server_url, **cls.further}}
+
+    @classmethod
+    def setup_class(cls) -> None:
+        """The suite's own would make a backend before the server has started."""
+
+
+class TestSigned(TestAtAUrl):
+    further: ClassVar = {"pickle_key": "sixteen or more characters"}
+
+
 def test_a_thread_that_has_lost_the_mutex_does_not_release_it_for_the_next_one(tmp_path):
     arguments = {"directory": str(tmp_path), "distributed_lock": True}
     backend = make_region().configure("marram", arguments=arguments).backend

@@ -53,6 +53,12 @@ class TestCache(BaseCacheTest):
         return super().init_session(os.environ[PLACE], **how)
 
 
+class TestCacheAtAUrl(TestCache):
+    @pytest.fixture(autouse=True)
+    def _at_the_server(self, server_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setenv(PLACE, server_url)
+
+
 def test_threads_that_close_their_sessions_share_a_cache(tmp_path: Path) -> None:
     cache = MarramCache(tmp_path / "cache", options={"durability": "none"})
     mock = requests_mock.Adapter()

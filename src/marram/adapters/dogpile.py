@@ -5,25 +5,35 @@
                        region's, after which a value is only stale.
     distributed_lock   True: only one of all processes computes a missing value
     lock_timeout       seconds until the lock of a process that died is free (30)
+    pickle_key         a secret that signs the values, so that pickle is safe at a URL too
 
 All other arguments go to marram.open(), or to marram.connect(). The region's serializer encodes the
-values; its default is pickle.
+values. Its default is pickle; but at a URL without a pickle_key, only plain data is stored. A value
+that is not plain there, or that lacks its signature, counts as missing.
 
 Threading: any thread may use a backend; threads share a mutex, and one may release it for another.
 """
 
 from __future__ import annotations
 
+import os
 from collections import deque
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, Final
 
-from dogpile.cache.api import NO_VALUE, BytesBackend, CacheMutex
+from dogpile.cache.api import NO_VALUE, BytesBackend, CacheMutex, CantDeserializeException
 
-from marram import Lock
+from marram import InvalidArgument, Lock
+from marram.adapters._pickles import Signer, dump_plain, load_plain
 from marram.adapters.location import Location
 
 PREFIX = "dogpile/"
+
+_SECRET_MIN: Final = 16
+_WAY_OUT: Final = (
+    'Add a secret "pickle_key" to the arguments of configure() for signed pickles, or give '
+    "make_region() a serializer and a deserializer"
+)
 
 
 class MarramBackend(BytesBackend):
@@ -36,29 +46,60 @@ class MarramBackend(BytesBackend):
         self._ttl = options.pop("expiration_time", None)
         self._is_locking = options.pop("distributed_lock", False)
         self._lock_s = options.pop("lock_timeout", 30.0)
+        self._signer: Signer | None = None
+        if "pickle_key" in options:
+            secret = options.pop("pickle_key")
+            if not isinstance(secret, bytes | str) or len(secret) < _SECRET_MIN:
+                raise InvalidArgument(
+                    f"pickle_key must be a secret of at least {_SECRET_MIN} bytes or characters"
+                )
+            self._signer = Signer(secret)
+        elif "://" in os.fspath(place):
+            self.serializer, self.deserializer = _dump, _load
         self._location = Location(place, PREFIX, **options)
 
     def get_mutex(self, key: str) -> CacheMutex | None:
         return MarramMutex(self._location, key, self._lock_s) if self._is_locking else None
 
     def get_serialized(self, key: str) -> Any:
-        return self._location.view.get(key, NO_VALUE)
+        return self._trusted(key, self._location.view.get(key))
 
     def get_serialized_multi(self, keys: Iterable[str]) -> list[Any]:
-        found = self._location.view.get_many(keys)
-        return [NO_VALUE if value is None else value for value in found]
+        wanted = list(keys)
+        return list(map(self._trusted, wanted, self._location.view.get_many(wanted)))
 
     def set_serialized(self, key: str, value: bytes) -> None:
-        self._location.view.put(key, value, self._ttl)
+        self._location.view.put(key, self._signed(key, value), self._ttl)
 
     def set_serialized_multi(self, mapping: Mapping[str, bytes]) -> None:
-        self._location.view.put_many(mapping, self._ttl)
+        values = {key: self._signed(key, value) for key, value in mapping.items()}
+        self._location.view.put_many(values, self._ttl)
 
     def delete(self, key: str) -> None:
         self._location.view.delete(key)
 
     def delete_multi(self, keys: Iterable[str]) -> None:
         self._location.delete_many(keys)
+
+    def _signed(self, key: str, value: bytes) -> bytes:
+        return value if self._signer is None else self._signer.signed(key, value)
+
+    def _trusted(self, key: str, stored: bytes | None) -> object:
+        """Return the stored bytes that the region may load, or NO_VALUE."""
+        if stored is not None and self._signer is not None:
+            stored = self._signer.verified(key, stored)
+        return NO_VALUE if stored is None else stored
+
+
+def _dump(value: object) -> bytes:
+    return dump_plain(value, _WAY_OUT)
+
+
+def _load(data: bytes) -> object:
+    try:
+        return load_plain(data)
+    except ValueError as error:
+        raise CantDeserializeException(str(error)) from error
 
 
 class MarramMutex(CacheMutex):

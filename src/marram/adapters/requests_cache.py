@@ -1,7 +1,8 @@
 """requests-cache: CachedSession(backend=MarramCache("cache")), for all processes of a program.
 
-The serializer encodes the responses. requests_cache's default is pickle, so write access to the
-directory allows running code in the processes that read it. serializer="json" avoids that.
+The serializer encodes the responses. At a URL its default stores plain data, and unpickles nothing.
+In a directory the default is pickle, as in requests_cache, so write access to the directory allows
+running code in the processes that read it. serializer="json" avoids that.
 
 A response is kept until it is deleted or replaced, because an expired one is still used for
 stale-if-error and for conditional requests. `cache.delete(expired=True)` deletes those.
@@ -11,13 +12,23 @@ Threading: any thread. Closing one session does not disturb the others that have
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, Final
 
 from requests_cache.backends import BaseCache, BaseStorage
-from requests_cache.serializers import pickle_serializer, utf8_encoder
+from requests_cache.serializers import (
+    CattrStage,
+    SerializerPipeline,
+    Stage,
+    pickle_serializer,
+    utf8_encoder,
+)
 
+from marram.adapters._pickles import dump_plain, load_plain
 from marram.adapters.location import Location, Place
+
+_WAY_OUT: Final = "Pass serializer=requests_cache.safe_pickle_serializer(secret) for signed pickles"
 
 
 class MarramCache(BaseCache):
@@ -42,11 +53,13 @@ class MarramDict(BaseStorage[str, Any]):
         self,
         cache_name: Place,
         table_name: str = "responses",
-        serializer: Any = pickle_serializer,
+        serializer: Any = ...,
         options: dict[str, Any] | None = None,
         **kwargs: Any,
     ) -> None:
         """options: those of marram.open(), or of marram.connect()."""
+        if serializer is ...:
+            serializer = _PLAIN if "://" in os.fspath(cache_name) else pickle_serializer
         super().__init__(serializer=serializer, **kwargs)
         self._location = Location(cache_name, f"requests-cache/{table_name}/", **(options or {}))
 
@@ -95,3 +108,27 @@ class MarramDict(BaseStorage[str, Any]):
 
     def _read(self, key: str, data: bytes) -> Any:
         return self.deserialize(key, data)
+
+
+def _dump(value: object) -> bytes:
+    return dump_plain(_as_built_in(value), _WAY_OUT)
+
+
+def _as_built_in(value: object) -> object:
+    """Replace the subclasses that requests accepts, such as HTTPStatus, by their base classes."""
+    if isinstance(value, dict):
+        return {_as_built_in(name): _as_built_in(part) for name, part in value.items()}
+    if isinstance(value, list):
+        return [_as_built_in(part) for part in value]
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, int) and not isinstance(value, bool):
+        return int(value)
+    return value
+
+
+# The name is a part of each cache key. With that of the default, a process of the last release has
+# the same keys, so each release replaces and deletes the responses of the other.
+_PLAIN: Final = SerializerPipeline(
+    [CattrStage(), Stage(dumps=_dump, loads=load_plain)], pickle_serializer.name, is_binary=True
+)
