@@ -78,6 +78,10 @@ class Postgres:
         where = f"host={self._directory},{other._directory}&port={self._port},{other._port}"
         return f"postgresql://marram@/postgres?{where}&schema={schema}"
 
+    def log(self) -> str:
+        """What it has logged so far."""
+        return (self._directory / "log").read_text(errors="replace")
+
     def promote(self) -> None:
         """Make this standby a primary."""
         with self.session() as sql:

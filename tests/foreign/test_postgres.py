@@ -354,12 +354,12 @@ def queue(db: Any) -> Any:
     return made
 
 
-def test_each_step_of_a_queue_job_is_one_round_trip(db, queue):
+def test_each_step_of_a_queue_job_is_one_commit_of_two_round_trips(db, queue):
     for _ in range(2):  # the first job also prepares the statements
         with round_trips(db) as sent:
             queue.put(b"job")
             queue.take().done()
-    assert len(sent) == 3
+    assert len(sent) == 3 * 2
 
 
 def test_a_jobs_steps_write_what_its_transactions_would(db, queue, sql, monkeypatch):
@@ -692,7 +692,7 @@ def test_a_server_killed_in_a_write_leaves_it_in_doubt_and_counts_nothing_twice(
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3], ids=["alone", "group"])
 def test_a_reply_lost_after_the_commit_is_in_doubt_and_counts_nothing_twice(count, monkeypatch):
-    port, commit = free_port(), Connection.commit
+    port, send = free_port(), Connection._send_script
     url = "postgresql://marram@127.0.0.1:{}/postgres?schema=app"
     with (
         postgres("fsync=off", port=port) as server,
@@ -707,12 +707,12 @@ def test_a_reply_lost_after_the_commit_is_in_doubt_and_counts_nothing_twice(coun
         commits = driver_of(db)._commits
         db.increment(b"n")  # prepares the statements
 
-        async def lossy(connection: Connection, checks: Any, changes: Any) -> Any:
-            if any(b"lost" in each for _, given in changes for each in given):
+        async def lossy(connection: Connection, lines: Any, commits: Any = None) -> Any:
+            if any(text == postgres_sql.under_lock(postgres_sql.INCREMENT) for text, _ in lines):
                 relay.lose("down")
-            return await commit(connection, checks, changes)
+            return await send(connection, lines, commits)
 
-        monkeypatch.setattr(Connection, "commit", lossy)
+        monkeypatch.setattr(Connection, "_send_script", lossy)
         commits._has_thread = count > 1  # so the commits stay queued until all are there
         calls = []
         for name in names:

@@ -43,11 +43,15 @@ def role(sql, schema):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("size_bytes", [5000, 4 * MIB])
-def test_a_client_that_stops_in_the_middle_of_a_commit_holds_no_lock(size_bytes):
+@pytest.mark.parametrize(
+    ("size_bytes", "last_words"),
+    [(5000, b"3" * 2000), (4 * MIB, b"3" * 2000), (10, b";COMMIT AND")],
+    ids=["in a value", "in a long value", "in the script"],
+)
+def test_a_client_that_stops_in_the_middle_of_a_commit_holds_no_lock(size_bytes, last_words):
     port, value, stopped, go_on = (
         free_port(),
-        b"3" * size_bytes,  # in hex, too
+        b"3" * size_bytes,
         threading.Event(),
         threading.Event(),
     )
@@ -55,10 +59,12 @@ def test_a_client_that_stops_in_the_middle_of_a_commit_holds_no_lock(size_bytes)
     def forward(source, target):
         with suppress(OSError):
             while data := source.recv(4096):
-                target.sendall(data)
-                if data.endswith(value[:2000]) and not stopped.is_set():
+                before, found, after = data.partition(last_words)
+                target.sendall(before + found)
+                if found and not stopped.is_set():
                     stopped.set()
                     go_on.wait(DEADLINE_S)
+                target.sendall(after)
             target.shutdown(socket.SHUT_RDWR)
 
     with (
@@ -151,7 +157,7 @@ def test_quotes_in_keys_and_values_are_only_data(role, sql, schema):
 
 def test_a_long_commit_is_sent_in_hex_whatever_the_roles_bytea_output(role, sql, schema):
     sql.execute(f"""ALTER ROLE {schema} SET bytea_output = escape;
-        ALTER TABLE marram_keys ADD CHECK (length(current_setting('marram.p2', true)) < 300000)""")
+        ALTER TABLE marram_keys ADD CHECK (length(current_setting('marram.p0_2')) < 300000)""")
     with marram.connect(role) as writer:
         writer.put(b"k", bytes(100_000))
         assert writer.get(b"k") == bytes(100_000)

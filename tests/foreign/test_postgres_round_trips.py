@@ -42,11 +42,11 @@ def test_update_memoize_and_lock(db):
 
     counts = db.dict("counts")
     counts.put("a", 0, ttl=300)
-    assert trips_of(db, lambda _: counts.update("a", lambda count: count + 1)) == 2
+    assert trips_of(db, lambda _: counts.update("a", lambda count: count + 1)) == 3
     assert (counts["a"], 0 < counts.ttl("a") <= 300) == (3, True)
-    assert trips_of(db, double) == 3
-    assert trips_of(db, lambda number: asyncio.run(triple(number))) == 3
-    assert trips_of(db, lock) == 4
+    assert trips_of(db, double) == 5
+    assert trips_of(db, lambda number: asyncio.run(triple(number))) == 5
+    assert trips_of(db, lock) == 6
     assert trips_of(db, lambda _: db.setdefault(b"k", b"")) == 1
 
 
@@ -55,7 +55,7 @@ def test_increments_of_one_key_at_once_need_no_second_attempt(db, url):
         async with marram.connect_async(url, timeout=DEADLINE_S) as own:
             return await asyncio.gather(*(own.increment(b"n") for _ in range(100)))
 
-    assert trips_of(db, lambda by: db.increment(b"other", by)) == 1
+    assert trips_of(db, lambda by: db.increment(b"other", by)) == 2
     with round_trips(db) as sent:
         assert sorted(asyncio.run(count())) == [*range(1, 101)]
     assert len(sent) < 200
@@ -78,7 +78,7 @@ def test_a_task_and_its_result(db, monkeypatch):
             until(lambda: len(marks) == 30)
         finally:
             worker.stop()
-    assert median(after - before for before, after in pairwise(marks)) == 2
+    assert median(after - before for before, after in pairwise(marks)) == 4
     until(
         lambda: (
             not any(
@@ -94,7 +94,7 @@ def test_a_task_and_its_result(db, monkeypatch):
 def test_connecting_and_a_first_put(db, url):
     with round_trips(db) as sent, marram.connect(url) as other:
         other.dict("counts")["a"] = 1
-    assert len(sent) == 6  # after the two of libpq's login
+    assert len(sent) == 7  # after the two of libpq's login
 
 
 def test_an_idle_worker_only_reads_the_feed_until_a_job_comes(db):

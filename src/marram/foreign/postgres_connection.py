@@ -1,8 +1,9 @@
 """One connection to PostgreSQL: its session, and the schema's migration.
 
 psycopg connects; statements then go through its wrapper of libpq, which never blocks. So one class
-serves threads and event loops. Each call takes one round trip. Reads are a pipeline with binary
-parameters and results. Writes are a script, which is text (rule no-lock-while-receiving).
+serves threads and event loops. A read takes one round trip, a pipeline with binary parameters and
+results. A commit takes two: a pipeline with its parameters (rule no-data-in-sql), and a script,
+which is text (rule no-lock-while-receiving).
 
 Behind a pooler each transaction may run in another session, which other programs use too. So a
 connection that is not known to have a session of its own leaves nothing there: it prepares no
@@ -168,8 +169,6 @@ class Connection:
         self._target = target
         self._layout = 0
         self._begin = [script.BEGIN_READ_COMMITTED]
-        # The statements that a commit sends before its changes, and after them.
-        self._around: tuple[list[Statement], list[Statement]]
         self.has_session: bool = False
         """Whether the server's session is this connection's alone: no pooler is in between."""
         self.version: str = ""
@@ -203,7 +202,8 @@ class Connection:
 
     async def write(self, statements: Sequence[Statement]) -> list[Any]:
         """As run(), for statements that lock rows or tables, but change no key."""
-        results = await self._send_script([*self._begin, *statements, script.COMMIT])
+        lines = [*map(script.with_numbers, [*self._begin, *statements, script.COMMIT])]
+        results = await self._send_script(lines)
         return results[len(self._begin) : -1]
 
     async def commit(self, checks: Sequence[Statement], changes: Sequence[Statement]) -> list[Any]:
@@ -212,20 +212,20 @@ class Connection:
         checks: statements that come first, and may fail the transaction.
         Raises as run().
         """
-        first = [*self._begin, *checks]
-        changes = [(sql.under_lock(text), values) for text, values in changes]
-        if len(changes) == 1 and script.is_long(changes[0]):
-            storing, change = script.sent_ahead(changes[0])
-            await self._send([*self._begin, storing])
-            first, changes = [*checks], [change]
-        before, after = self._around
-        start = len(first) + len(before)
-        stop = start + len(changes)
         has_marks = self._layout > 1 and not self.is_distributed
-        statements = [*first, *before, *changes, *after]
-        commits = _Commits(stop + 1 if has_marks else stop, stop + after.index(script.COMMIT))
-        results = await self._send_script(statements, commits)
-        if has_marks:
+        split = [script.sent_ahead(change, number) for number, change in enumerate(changes)]
+        ahead = [*self._begin, *(storing for storing, (_, uses) in split if uses)]
+        answers = await self._send([*ahead, (sql.IS_WEAK, ())] if has_marks else ahead)
+        is_weak = has_marks and bool(answers[-1].ntuples)
+        before, after = script.around_changes(
+            self._target.schema, self._layout, is_distributed=self.is_distributed, is_weak=is_weak
+        )
+        start = len(checks) + len(before)
+        stop = start + len(changes)
+        lines = [*map(script.with_numbers, checks), *before, *(line for _, line in split), *after]
+        commits = _Commits(stop + 1 if has_marks else stop, stop + after.index(("COMMIT", ())))
+        results = await self._send_script(lines, commits)
+        if has_marks and not is_weak:
             wrote, _, marked = results[stop : stop + 3]
             if wrote.ntuples and not marked.command_tuples:
                 try:
@@ -300,7 +300,7 @@ class Connection:
         return results[: len(statements)]
 
     async def _send_script(
-        self, statements: Sequence[Statement], commits: _Commits | None = None
+        self, statements: Sequence[script.Line], commits: _Commits | None = None
     ) -> list[Any]:
         """Send statements as one message, and return their results.
 
@@ -310,10 +310,10 @@ class Connection:
         if new := self._unprepared([text for text, _ in statements]):
             await self._send((), to_prepare=new)
         message = b";".join(
-            script.executing(name, text, values)
+            script.executing(name, arguments)
             if (name := self._prepared.get(text))
-            else script.filled_in(self._text(text), values)
-            for text, values in statements
+            else script.filled_in(self._text(text), arguments)
+            for text, arguments in statements
         )
 
         def send() -> None:
@@ -426,9 +426,6 @@ class Connection:
                 # Retry, because IF NOT EXISTS fails if another session is creating the same object.
                 if not left or refused.state not in _CREATED_MEANWHILE:
                     raise
-        self._around = script.around_changes(
-            schema, self._layout, is_distributed=self.is_distributed
-        )
         if has_session:
             self.has_session, self._begin = True, [script.BEGIN]
         elif unfit and not self.is_distributed:

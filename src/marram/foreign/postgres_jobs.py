@@ -1,4 +1,4 @@
-"""Contended steps on PostgreSQL, each in one round trip: add a job, take it, and join a lock.
+"""Contended steps on PostgreSQL, each in one commit: add a job, take it, and join a lock.
 
 They change the same keys, and write the same history, as their transactions would. Callers don't
 conflict, because each chooses its job or token while it holds the lock of the commits.

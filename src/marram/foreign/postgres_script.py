@@ -1,10 +1,15 @@
 """What a connection sends around a driver's statements, and the text that it sends for them.
 
-A commit is one script, and so one round trip:
+A commit takes two round trips. The first sends its parameters, and the second is a script:
 
-    BEGIN  LOCK  START  BEGIN_EPOCH  the changes  WROTE  COMMIT    visible, and the lock is free
-           MARK  COMMIT                                            waits for the disk and standbys
-           NOTIFY
+    BEGIN  the parameters  IS_WEAK
+    LOCK  START  BEGIN_EPOCH  the changes  WROTE  COMMIT    visible, and the lock is free
+    MARK  COMMIT                                            waits for the disk and standbys
+    NOTIFY
+
+A weak session (postgres_sql.py) waits for less, so its script marks before it frees the lock:
+
+    LOCK  START  BEGIN_EPOCH  WAIT_IF_UNMARKED  the changes  MARK  COMMIT  NOTIFY
 
 A store of layout 1 has neither marks nor epochs. There the first COMMIT waits, and holds the lock.
 
@@ -13,8 +18,10 @@ need. A script is one message of the simple query protocol, which the server rea
 runs any of it. A pipeline would not do, because its COMMIT may be in a packet that never arrives.
 The reply is short enough for the socket's buffer.
 
-A script has its values as literals in hex, which doubles their size. So long parameters are sent
-ahead in binary, and stored in settings that last for the transaction.
+Rule no-data-in-sql: the text of a statement has no key and no value, because the server logs the
+text of each statement that fails. So a commit's parameters are sent ahead, and stored in settings
+that last for the transaction. They cannot share the script's round trip: a script takes no
+parameters, and libpq sends no script in a pipeline.
 
 Not here: the statements (postgres_sql.py), and sending them (postgres_connection.py).
 Threading: constants and pure functions.
@@ -23,21 +30,19 @@ Threading: constants and pure functions.
 from __future__ import annotations
 
 import re
-from binascii import hexlify
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from itertools import repeat
 from typing import Final
 
 from marram.foreign import postgres_sql as sql
 from marram.foreign.postgres_sql import Statement
-from marram.foundation.knobs import knob
+
+Line = tuple[str, Sequence[str]]
+"""A statement of a script: SQL, and an expression for each of its parameters."""
 
 BEGIN: Final[Statement] = "BEGIN", ()
 BEGIN_READ_COMMITTED: Final[Statement] = "BEGIN ISOLATION LEVEL READ COMMITTED", ()
 COMMIT: Final[Statement] = "COMMIT", ()
-
-_LITERAL_BYTES: Final = knob("foreign.postgres_script.literal_bytes", 64 << 10)
 
 # Matches the names of our tables. The lookbehind skips a quoted schema that has such a name.
 _TABLE: Final = re.compile(r'(?<!")\bmarram_(head|keys|history|marks|epochs)\b')
@@ -70,55 +75,70 @@ def setting(settings: Mapping[str, str], *, is_local: bool) -> Statement:
     return f"SELECT {', '.join(calls)}", ()
 
 
+@lru_cache(64)
 def around_changes(
-    schema: str, layout: int, *, is_distributed: bool
-) -> tuple[list[Statement], list[Statement]]:
+    schema: str, layout: int, *, is_distributed: bool, is_weak: bool
+) -> tuple[list[Line], list[Line]]:
     """Return the statements of a commit that come before its changes, and those after them."""
-    start, notify = (sql.START, ()), (sql.NOTIFY, [schema.encode()])
     if is_distributed:
-        return [(sql.ROW_LOCK, ()), start], [COMMIT]
+        return _lines(sql.ROW_LOCK, sql.START), _lines("COMMIT")
+    notify = sql.NOTIFY, [f"'{schema}'"]
     if layout == 1:
-        return [(sql.LOCK, ()), start], [COMMIT, notify]
-    after = [(sql.WROTE, ()), ("COMMIT AND CHAIN", ()), (sql.MARK, ()), COMMIT, notify]
-    return [(sql.LOCK_UNSYNCED, ()), start, (sql.BEGIN_EPOCH, ())], after
+        return _lines(sql.LOCK, sql.START), [*_lines("COMMIT"), notify]
+    if is_weak:
+        before = _lines(sql.LOCK, sql.START, sql.BEGIN_EPOCH, sql.WAIT_IF_UNMARKED)
+        return before, [*_lines(sql.MARK, "COMMIT"), notify]
+    before = _lines(sql.LOCK_UNSYNCED, sql.START, sql.BEGIN_EPOCH)
+    return before, [*_lines(sql.WROTE, "COMMIT AND CHAIN", sql.MARK, "COMMIT"), notify]
 
 
-def executing(name: bytes, text: str, values: Sequence[bytes]) -> bytes:
-    """Return the line of a script that runs a prepared statement."""
-    if not values:
-        return b"EXECUTE " + name
-    return b"EXECUTE %b($$%b$$)" % (name, b"$$,$$".join(map(_as_text, values, _types(text))))
+def with_numbers(statement: Statement) -> Line:
+    """Return the line for a statement whose parameters are positions, times or counts."""
+    text, values = statement
+    assert set(_types(text)) <= {"bigint"}
+    return text, [str(int.from_bytes(value, signed=True)) for value in values]
 
 
-def filled_in(text: bytes, values: Sequence[bytes]) -> bytes:
-    """Return a statement with its values inlined as subqueries, which keeps its plan generic."""
+def sent_ahead(statement: Statement, number: int) -> tuple[Statement, Line]:
+    """Split a change into a statement that only stores its parameters, and a line that uses them.
 
-    def literal(parameter: re.Match[str]) -> str:
+    number: the change's place in its transaction, which keeps its settings apart from the others'.
+    """
+    text, values = statement
+    prefix = f"marram.p{number}_"
+    uses = [f"current_setting('{prefix}{at}')::{type_}" for at, type_ in enumerate(_types(text), 1)]
+    return (_storing(text), [*values, prefix.encode()]), (sql.under_lock(text), uses)
+
+
+def executing(name: bytes, arguments: Sequence[str]) -> bytes:
+    """Return the text that runs a prepared statement."""
+    return b"EXECUTE " + name + (f"({', '.join(arguments)})".encode() if arguments else b"")
+
+
+def filled_in(text: bytes, arguments: Sequence[str]) -> bytes:
+    """Return a statement with its arguments inlined as subqueries, which keeps its plan generic."""
+
+    def subquery(parameter: re.Match[str]) -> str:
         number, type_ = parameter.groups()
-        return f"(SELECT $${_as_text(values[int(number) - 1], type_).decode()}$$::{type_})"
+        return f"(SELECT ({arguments[int(number) - 1]})::{type_})"
 
-    return _PARAMETER.sub(literal, text.decode()).encode() if values else text
-
-
-def is_long(statement: Statement) -> bool:
-    """Return whether a statement's parameters have to be sent ahead."""
-    return sum(map(len, statement[1])) > _LITERAL_BYTES
+    return _PARAMETER.sub(subquery, text.decode()).encode() if arguments else text
 
 
-def sent_ahead(statement: Statement) -> tuple[Statement, Statement]:
-    """Split a statement into one that only stores its parameters, and one that has none."""
-    storing, using = _split(statement[0])
-    return (storing, statement[1]), (using, ())
+def _lines(*texts: str) -> list[Line]:
+    return [(text, ()) for text in texts]
 
 
 @lru_cache(256)
-def _split(text: str) -> tuple[str, str]:
+def _storing(text: str) -> str:
+    """Return the statement that stores the parameters of `text`. One more begins their names."""
+    types = _types(text)
+    prefix = f"${len(types) + 1}::text"
     calls = [
-        f"set_config('marram.p{number}', ${number}::{type_}::text, true) IS NULL"
-        for number, type_ in enumerate(_types(text), 1)
+        f"set_config({prefix} || '{number}', ${number}::{type_}::text, true) IS NULL"
+        for number, type_ in enumerate(types, 1)
     ]
-    using = _PARAMETER.sub(r"(SELECT current_setting('marram.p\1')::\2)", text)
-    return f"SELECT {', '.join(calls)}", using
+    return f"SELECT {', '.join(calls)}"
 
 
 @lru_cache(256)
@@ -126,14 +146,3 @@ def _types(text: str) -> list[str]:
     """Return the types of $1, $2, and so on."""
     types = {int(number): type_ for number, type_ in _PARAMETER.findall(text)}
     return [types[number] for number in sorted(types)]
-
-
-def _as_text(value: bytes, type_: str) -> bytes:
-    """Convert a parameter from binary to text format. The result has no "$", so $$ can quote it."""
-    if type_ == "bytea":
-        return b"\\x" + hexlify(value)
-    if type_ == "bigint":
-        return b"%d" % int.from_bytes(value, signed=True)
-    assert type_ in ("bytea[]", "bigint[]")
-    items = map(_as_text, sql.items_of(value), repeat(type_.removesuffix("[]")))
-    return b"{%b}" % b",".join(items).replace(b"\\", b"\\\\")

@@ -14,6 +14,10 @@ marram_marks and does wait for the disk. The server's WAL is sequential, and a m
 only after its sync; so every commit up to the highest visible mark is durable. A read that may have
 seen a later commit waits for a sync too: it includes _awaiting(), or is followed by AWAIT.
 
+A session is weak if its synchronous_commit skips the disk or the synchronous standbys. Its own
+commits wait only as it asks, and it marks them before it frees the lock. So a commit that is not
+marked has asked for more, and a weak session that sees or marks one waits as with `on`.
+
 All parts of a statement read the tables as they were before it. So a commit finds the rows that it
 replaces, and a read returns a position and rows that are of one point in time.
 
@@ -26,7 +30,7 @@ Threading: constants and pure functions.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from functools import cache
 from hashlib import sha256
 from struct import Struct
@@ -190,7 +194,12 @@ _RECENT_IN_RANGE: Final = f"{_RECENT_KEY} >= $1::bytea AND {_RECENT_KEY} < $2::b
 MARKED: Final = "(SELECT coalesce(max(sequence), 0) FROM marram_marks)"
 """The sequence up to which all commits are known to be durable."""
 EPOCHS: Final = "FROM marram_epochs"
-_FLUSH: Final = "pg_logical_emit_message(true, 'marram', '')"  # by default any role may call it
+_LEVEL: Final = "current_setting('synchronous_commit')"
+_WAIT_FULLY: Final = f"""set_config('synchronous_commit',
+    CASE WHEN {_LEVEL} IN ('off', 'local') THEN 'on' ELSE {_LEVEL} END, true)"""
+"""Makes this transaction's commit wait for the disk and the standbys, also in a weak session."""
+# By default any role may call this function. The message is empty.
+_FLUSH: Final = f"pg_logical_emit_message(true, 'marram', left({_WAIT_FULLY}, 0))"
 THEN_FLUSH: Final = f"NOT pg_is_in_recovery() THEN {_FLUSH}"
 
 
@@ -336,20 +345,23 @@ MARK: Final = f"""INSERT INTO marram_marks SELECT * FROM {_NEWEST} AS last WHERE
 The statement sets client_min_messages again, because behind a pooler the settings have ended with
 the first COMMIT.
 """
+IS_WEAK: Final = f"""SELECT WHERE {_LEVEL} = 'off'
+    OR {_LEVEL} = 'local' AND current_setting('synchronous_standby_names') <> ''"""
+WAIT_IF_UNMARKED: Final = f"SELECT {_WAIT_FULLY} WHERE {_NEWEST} > {MARKED}"
+"""Make a weak session wait if its mark is going to cover another session's commit."""
 WROTE: Final = "SELECT WHERE txid_current_if_assigned() IS NOT NULL"
 FLUSH: Final = f"SELECT {_FLUSH}"
 """Make the transaction wait for a sync.
 
-A writer runs this if another session has marked its commit, because that session's
-synchronous_commit may be weaker.
+A writer runs this if another session has marked its commit, because that session may have
+waited for less: it may have remote_write, or be a weak session of release 0.10.
 """
 MAY_FLUSH: Final = f"{FLUSH} WHERE false"
 """Fails unless the server has pg_logical_emit_message(), and the role may call it."""
 AWAIT: Final = f"""SELECT {_FLUSH} WHERE NOT pg_is_in_recovery() AND EXISTS
     (SELECT 1 FROM marram_history WHERE sequence > {MARKED} AND {_RECENT_IN_RANGE})"""
 """Make this transaction wait for a sync, if a commit that is not marked has changed the range."""
-SYNC: Final = f"""SELECT set_config('synchronous_commit', 'on', true), {_FLUSH}
-    WHERE NOT pg_is_in_recovery()"""
+SYNC: Final = f"{FLUSH} WHERE NOT pg_is_in_recovery()"
 BEGIN_EPOCH: Final = f"""WITH begun AS (SELECT step + 1 + (random() * 65535)::bigint AS new
         FROM (SELECT *, xmin AS writer FROM marram_epochs ORDER BY step DESC LIMIT 1) AS last
         WHERE origin <> ({_PLACE} || writer::text)
@@ -466,7 +478,9 @@ FEW_CHECKS: Final = 4
 Each combination of the two counts needs its own statement.
 """
 
-_NEXT: Final = f"{_NEWEST} + 1"
+# Without any history, as after TRUNCATE, the unknown setting raises an error. A NULL would fail
+# too, but the server would log the whole row with its value.
+_NEXT: Final = f"coalesce({_NEWEST} + 1, current_setting('marram.the_history_is_empty')::bigint)"
 _PUTS: Final = "unnest($1::bytea[], $2::bytea[], $3::bigint[])"
 _PUTS_THAT_KEEP: Final = f"""(SELECT name, data, CASE lease WHEN {KEPT_LEASE}
         THEN (SELECT deadline_ms FROM marram_keys WHERE key = name) ELSE lease END
@@ -591,7 +605,8 @@ raises for that value.
 
 JOIN_LOCK: Final = f"""WITH
     next AS (SELECT greatest(encode(value, 'escape')::bigint + 1, $4::bigint)::text AS token
-        FROM marram_keys WHERE key = $1::bytea AND {_ONE_ALIVE}),
+        FROM marram_keys WHERE key = $1::bytea AND {_ONE_ALIVE}
+        AND encode(value, 'escape') ~ '^[0-9]{{1,18}}$'),
     new AS (SELECT $1::bytea, token::bytea, 0::bigint FROM next UNION ALL
         SELECT $1::bytea || ('/' || lpad(token, 20, '0'))::bytea, $2::bytea, $3::bigint FROM next),
     {_put("new", "true")},
@@ -599,7 +614,8 @@ JOIN_LOCK: Final = f"""WITH
     SELECT token::bytea FROM next"""
 """Append an entry to the lock whose counter is $1. Return its token, or no row without a counter.
 
-$2 is the entry's owner, $3 its lease, and $4 the lowest token that it may get.
+$2 is the entry's owner, $3 its lease, and $4 the lowest token that it may get. A value that is no
+number counts as no counter, because the error of a cast would put that value into the server's log.
 """
 
 # -- queues (coding/queue_keys.py) -----------------------------------------------------------------
@@ -725,14 +741,6 @@ def byteas(items: Sequence[bytes], type_: int = _BYTEA) -> bytes:
     for item in items:
         parts += _length(len(item)), item
     return b"".join(parts)
-
-
-def items_of(array: bytes) -> Iterator[bytes]:
-    """Yield the items that byteas() has encoded."""
-    stop = len(byteas(()))
-    while (start := stop + 4) <= len(array):
-        stop = start + int.from_bytes(array[stop:start])
-        yield array[start:stop]
 
 
 def bigints(items: Sequence[int]) -> bytes:
