@@ -17,6 +17,7 @@ import marram
 from marram.foreign import postgres_sql
 from marram.foreign.postgres_connection import _SETTINGS, Connection
 from marram.foreign.postgres_hosts import Hosts, LoginFailed
+from marram.foreign.postgres_url import parse_postgres_url
 from tests.api.client.faces import driver_of
 from tests.foreign.postgres_server import new_schema, postgres, shared
 from tests.foreign.test_postgres import db, schema, sql, url  # noqa: F401
@@ -314,7 +315,7 @@ def test_upkeep_does_not_read_the_deleted_rows_that_a_long_snapshot_keeps(db, sq
 
 
 @pytest.mark.slow
-def test_a_role_that_may_not_write_to_the_log_gets_layout_1_or_a_clear_error():
+def test_a_role_that_may_not_write_to_the_log_gets_layout_1_only_if_it_asks():
     with postgres("fsync=off") as server, server.session() as sql:
         marram.connect(server.url("theirs")).close()
         sql.execute("""CREATE ROLE app LOGIN PASSWORD 'secret';
@@ -323,7 +324,12 @@ def test_a_role_that_may_not_write_to_the_log_gets_layout_1_or_a_clear_error():
         found = "SELECT oid::regprocedure FROM pg_proc WHERE proname = 'pg_logical_emit_message'"
         for (function,) in sql.execute(found).fetchall():
             sql.execute(f"REVOKE EXECUTE ON FUNCTION {function} FROM PUBLIC")
-        with marram.connect(server.url("own", "app:secret")) as db:
+        own = server.url("own", "app:secret")
+        with pytest.raises(marram.Unsupported, match=r"pg_logical_emit_message.*layout=1"):
+            marram.connect(own)
+        assert not sql.execute("SELECT FROM pg_namespace WHERE nspname = 'own'").rowcount
+        marram.connect(f"{own}&layout=1").close()
+        with marram.connect(own) as db:
             db.put(b"k", b"v")
             db.sync()
             assert (db.get(b"k"), db.get_many([b"k"]), len(db)) == (b"v", [b"v"], 1)
@@ -334,11 +340,10 @@ def test_a_role_that_may_not_write_to_the_log_gets_layout_1_or_a_clear_error():
 
 
 @pytest.mark.slow
-def test_on_a_server_that_hides_its_log_a_store_is_read_and_migrated(caplog):
+def test_on_a_server_that_hides_its_log_a_store_is_read_and_migrated():
     with postgres("fsync=off") as server, server.session() as sql:
         with marram.connect(server.url("moved")) as db:
             db.put(b"k", b"v")
-        assert "layout 1" not in caplog.text
         # This is what Aurora does by default.
         sql.execute("""ALTER FUNCTION pg_catalog.pg_current_wal_lsn() RENAME TO hidden;
             CREATE FUNCTION pg_catalog.pg_current_wal_lsn() RETURNS pg_lsn LANGUAGE plpgsql AS
@@ -347,8 +352,9 @@ def test_on_a_server_that_hides_its_log_a_store_is_read_and_migrated(caplog):
             with pytest.raises(marram.ServerError, match="`marram migrate`"):
                 db.put(b"k", b"w")
             assert (db.get(b"k"), list(db.scan()), len(db)) == (b"v", [(b"k", b"v")], 1)
-        with marram.connect(server.url("new")) as db:
-            assert "schema new has layout 1" in caplog.text
+        with pytest.raises(marram.Unsupported, match=r"wal_level.*layout=1"):
+            marram.connect(server.url("new"))
+        with marram.connect(server.url("new") + "&layout=1") as db:
             migrate = ["migrate", server.url("moved"), "--connect", server.url("new")]
             subprocess.run([sys.executable, "-m", "marram", *migrate], check=True)
             db.put(b"l", b"w")
@@ -478,11 +484,9 @@ def test_a_store_that_was_dropped_and_made_again_refuses_the_old_positions(db, u
 
 
 @pytest.fixture
-def layout_1(url, monkeypatch):
+def layout_1(url):
     """Comes before the other fixtures, and creates the store as 0.3 did."""
-    with monkeypatch.context() as patch:
-        patch.setattr(postgres_sql, "MIGRATIONS", postgres_sql.MIGRATIONS[:1])
-        marram.connect(url).close()
+    marram.connect(f"{url}&layout=1").close()
 
 
 @pytest.mark.usefixtures("layout_1")
@@ -509,7 +513,25 @@ def test_layout_1_stays_until_a_url_asks_for_the_upgrade(url, role, sql):
 
 def test_a_server_without_timelines_gets_layout_1_and_no_upgrade(url, monkeypatch):
     monkeypatch.setattr(postgres_sql, "TIMELINE", "SELECT no_such_function()")
-    with marram.connect(url) as handle:
+    with marram.connect(f"{url}&layout=1") as handle:
         assert (handle.increment(b"n"), handle.stats()["layout"]) == (1, 1)
     with pytest.raises(marram.Unsupported, match="can't be upgraded"):
         marram.connect(f"{url}&upgrade=on")
+
+
+def test_a_half_created_store_gets_layout_1_only_if_the_url_asks(url, schema, monkeypatch):
+    monkeypatch.setattr(postgres_sql, "TIMELINE", "SELECT no_such_function()")
+    with shared().session() as session:
+        session.execute(f"CREATE SCHEMA {schema}; SET search_path = {schema}")
+        session.execute(postgres_sql.CREATE_HEAD)
+    with pytest.raises(marram.Unsupported, match="layout=1"):
+        marram.connect(url)
+
+
+def test_the_layout_in_a_url_is_only_for_a_new_store(db, url):
+    with marram.connect(f"{url}&layout=1") as handle:
+        assert handle.stats()["layout"] == 2
+        assert parse_postgres_url(handle.target.url).wants_layout_1
+    for options in "layout=0", "layout=1&upgrade=on":
+        with pytest.raises(marram.InvalidArgument, match="layout"):
+            marram.connect(f"{url}&{options}")

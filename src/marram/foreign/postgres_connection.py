@@ -17,7 +17,6 @@ Threading: a connection is used by one thread or task at a time.
 
 from __future__ import annotations
 
-import logging
 import socket
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -88,12 +87,6 @@ _SESSION_SETTINGS: Final = {
 _COCKROACH_SETTINGS: Final = {"enable_multiple_modifications_of_table": "on"}
 """Lets one statement put and delete in marram_keys. That is safe: no row is changed twice."""
 
-_logger = logging.getLogger("marram.postgres")
-
-_OLD_LAYOUT: Final = (
-    "the new store in the schema %s has layout 1, so its writers share no syncs, and a failover "
-    "that loses commits goes unnoticed. Layout 2 needs access to the server's log: %s"
-)
 _MISMATCH: Final = (
     "in the schema {}, marram_head does not match marram's other tables, as after TRUNCATE, a dump "
     "without data, or a restore over a newer layout; save the rows of marram_keys if it has any, "
@@ -415,7 +408,7 @@ class Connection:
         for left in reversed(range(_CREATE_TRIES)):
             try:
                 self._layout = await self._migrate(
-                    " ASC" if is_yugabyte else "", has_head, may_flush
+                    " ASC" if is_yugabyte else "", has_head, may_flush, state == "read-write"
                 )
                 break
             except Refused as refused:
@@ -431,14 +424,20 @@ class Connection:
         elif unfit and not self.is_distributed:
             self._begin.append((sql.REFUSE_STANDBY, ()))
 
-    async def _migrate(self, ascending: str, has_head: bool, may_flush: bool) -> int:
+    async def _migrate(
+        self, ascending: str, has_head: bool, may_flush: bool, may_write: bool
+    ) -> int:
         """Create the tables, or upgrade them if the URL says so, and return their layout.
 
         Otherwise this only reads.
         """
         schema, newest = self._target.schema, len(sql.MIGRATIONS)
         if not has_head:
-            if not await self._rows(sql.HAS_SCHEMA, schema.encode()):
+            has_schema = await self._rows(sql.HAS_SCHEMA, schema.encode())
+            if may_write:
+                # If the store can't have its layout, refuse before anything is created.
+                await self._wanted_layout(0)
+            if not has_schema:
                 await self.write([(f'CREATE SCHEMA IF NOT EXISTS "{schema}"', ())])
             await self.write([(sql.CREATE_HEAD, ())])
         if not (heads := await self._rows(sql.LAYOUT)):
@@ -457,21 +456,32 @@ class Connection:
             )
         if found == newest or (found and not self._target.upgrades):
             return found
-        lack = _NO_LOG if self.is_distributed else await self._lack(sql.TIMELINE, sql.MAY_FLUSH)
-        wanted = 1 if lack else newest
-        if found == wanted:
-            raise Unsupported(
-                f"the schema {schema} can't be upgraded ({lack}); connect without upgrade=on"
-            )
+        wanted = await self._wanted_layout(found)
         steps = [
             (text.format(ascending=ascending), ())
             for migration in sql.MIGRATIONS[found:wanted]
             for text in migration
         ]
         await self.write([(sql.RAISE_LAYOUT, [sql.bigint(found), sql.bigint(wanted)]), *steps])
-        if lack:
-            _logger.warning(_OLD_LAYOUT, schema, lack)
         return wanted
+
+    async def _wanted_layout(self, found: int) -> int:
+        """Return the layout to create, or to upgrade `found` to. Raises Unsupported."""
+        if self._target.wants_layout_1:
+            return 1
+        lack = _NO_LOG if self.is_distributed else await self._lack(sql.TIMELINE, sql.MAY_FLUSH)
+        schema = self._target.schema
+        if lack and found:
+            raise Unsupported(
+                f"the schema {schema} can't be upgraded ({lack}); connect without upgrade=on"
+            )
+        if lack:
+            raise Unsupported(
+                f"no store was created in the schema {schema}, because this role can't use the "
+                f"server's log ({lack}). Grant it that function, or add layout=1 to the URL for a "
+                "store that does not notice when a failover loses commits (docs/postgres.md)"
+            )
+        return len(sql.MIGRATIONS)
 
     async def _lack(self, *queries: str) -> str:
         """Try queries that use PostgreSQL's WAL, as layout 2 does. Return the error, or ""."""

@@ -73,7 +73,7 @@ class Refused(Exception):
         if self.state == sql.NO_IDENTITY and "wal_level" in str(self):
             return ServerError(
                 f"{self}; this server hides its log, as Aurora does, so this store takes no writes "
-                "here. Copy it into a new schema with `marram migrate`"
+                "here. Copy it with `marram migrate` into a new schema, whose URL has layout=1"
             )
         if self.state == sql.NO_IDENTITY:
             return NoIdentity(str(self))

@@ -1,7 +1,8 @@
 """URLs of PostgreSQL: postgresql://[user[:password]@][host[:port][,host...]][/database][?options].
 
-The options are libpq's (sslmode, host, ...), and marram's `schema`, `listen=off`, `upgrade=on`.
-This module parses the URL itself, because libpq repeats a bad URL in its error, password included.
+The options are libpq's (sslmode, host, ...), and marram's `schema`, `listen=off`, `layout=1` and
+`upgrade=on`. This module parses the URL itself, because libpq repeats a bad URL in its error,
+password included.
 
 Threading: frozen values.
 """
@@ -35,6 +36,7 @@ class PostgresTarget(ForeignTarget):
     schema: str = "marram"
     listens: bool = True
     upgrades: bool = False
+    wants_layout_1: bool = False
     options: tuple[tuple[str, str], ...] = field(default=(), repr=False)
 
     @property
@@ -66,6 +68,7 @@ class PostgresTarget(ForeignTarget):
         options = [("schema", self.schema), *self.options]
         options += [] if self.listens else [("listen", "off")]
         options += [("upgrade", "on")] if self.upgrades else []
+        options += [("layout", "1")] if self.wants_layout_1 else []
         query = "&".join(f"{name}={shown(name, value)}" for name, value in options)
         place = f"{','.join(self.hosts)}/{quote(self.database, safe='')}"
         return f"postgresql://{login}{'@' if login else ''}{place}?{query}"
@@ -96,6 +99,9 @@ def parse_postgres_url(url: str) -> PostgresTarget:
         )
     if not {listen, upgrade} <= {"on", "off"}:
         raise InvalidArgument("listen and upgrade in the URL must be on or off")
+    layout = options.pop("layout", None)
+    if layout is not None and (layout != "1" or upgrade == "on"):
+        raise InvalidArgument("layout in the URL must be 1, and must not be given with upgrade=on")
     return PostgresTarget(
         "postgresql",
         hosts,
@@ -105,6 +111,7 @@ def parse_postgres_url(url: str) -> PostgresTarget:
         schema=schema,
         listens=listen == "on",
         upgrades=upgrade == "on",
+        wants_layout_1=layout is not None,
         options=tuple(options.items()),
     )
 
