@@ -15,6 +15,7 @@ The files, from the top down:
     djangocache.py  DjangoCache
     aio.py          AsyncCache
     recipes.py      locks, a throttle, and the like
+    holders.py      which processes hold such a lock
     memo.py         memoize(), which computes a coroutine's result once
     disk.py         Disk and JSONDisk: keys and values as bytes or files
     core.py         the names that diskcache has in this module

@@ -21,8 +21,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from marram.api.codecs.plain import NotAllowed
-from marram.diskcache.culling import EVICTED, EXPIRED
+from marram.diskcache.culling import EVICTED, EXPIRED, HANDS
 from marram.diskcache.ends import Order, Queue
+from marram.diskcache.holders import is_any_running
 from marram.diskcache.items import (
     COUNT,
     EXPIRY,
@@ -266,6 +267,7 @@ class Cache(KeyMethods):
     def clear(self, retry: bool = False) -> int:
         """Delete all items, a hundred at a time, and return their number.
 
+        A Lock, RLock or BoundedSemaphore stays if a running process holds it.
         If this raises Timeout, its args[0] is the number of items deleted so far.
         """
         return self._delete_listed(ORDER, after(ORDER), KEY_AT, retry)
@@ -285,11 +287,15 @@ class Cache(KeyMethods):
     def cull(self, retry: bool = False) -> int:
         """Like expire(), and then evict items until the cache is within its size_limit."""
         count, policy = Cache.expire(self, retry=retry), self.eviction_policy
+        restarts = 0
         try:
             while policy != NO_EVICTION and self.volume() > self.size_limit * self.shards:
                 with self._transact(retry):
-                    count += self._culler.evict(policy, _CULL_ITEMS)
-                    if not self._rows.number(COUNT):
+                    evicted = self._culler.evict(policy, _CULL_ITEMS)
+                    count += evicted
+                    restarts = 0 if evicted else restarts + (self._rows.get(HANDS) is None)
+                    # A whole round without an eviction means that at most held locks are left.
+                    if restarts > 1:
                         break
         except Timeout:
             raise Timeout(count) from None
@@ -456,14 +462,20 @@ class Cache(KeyMethods):
             while True:
                 with self._transact(retry):
                     listed, change = rows.scan(start, stop, _PAGE_ITEMS), Change()
+                    kept = 0
                     for key, _ in listed:
                         row = rows.get(key[key_at:])
-                        if row is not None:
+                        if row is None:
+                            continue
+                        holders = _holders_of(row) if counter is None else ()
+                        if holders and is_any_running(rows.directory, holders):
+                            kept += 1
+                        else:
                             change.delete(key[key_at:], row)
                     if counter is not None:
                         change.count(counter, len(listed))
                     rows.commit(change, retry)
-                count += len(listed)
+                count += len(listed) - kept
                 if len(listed) < _PAGE_ITEMS:
                     return count
                 start = listed[-1][0] + b"\0"
@@ -496,6 +508,11 @@ class Cache(KeyMethods):
 
         result: tuple[bytes, Item | None, Any] = rows.repeat(attempt, retry)
         return result
+
+
+def _holders_of(row: bytes) -> tuple[str, ...]:
+    item = live_item(row)
+    return () if item is None else item.holders
 
 
 def _is_missing_file(error: OSError) -> bool:

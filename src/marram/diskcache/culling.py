@@ -110,7 +110,10 @@ class Culler:
     def _candidates(
         self, order_hand: bytes, rank_hand: bytes, page: int, policy: str
     ) -> Iterator[tuple[bytes, bytes, bytes, bytes | None, bytes]]:
-        """Yield (recorded rank, index row's key, item's key, item's row, present rank), by rank."""
+        """Yield (recorded rank, index row's key, item's key, item's row, present rank), by rank.
+
+        The item's row is None if the item is deleted, or is a held lock, which is never evicted.
+        """
         rows, page = self._rows, min(page, _MAX_PASSED) + 1
         by_order = ((_NO_USES + at[1:], at) for at, _ in rows.walk(order_hand, after(ORDER), page))
         by_rank = ((at[1:], at) for at, _ in rows.walk(rank_hand, after(_RANKS), page))
@@ -122,8 +125,10 @@ class Culler:
             for index, (rank, source) in enumerate(listed):
                 key, row = keys[index], found[index]
                 used = int(found[len(keys) + index] or 0) if uses else 0
-                present = rank if row is None else _rank(item_of(row), used, policy) + key
-                yield rank, source, key, row, present
+                if row is None or (item := item_of(row)).holders:
+                    yield rank, source, key, None, rank
+                else:
+                    yield rank, source, key, row, _rank(item, used, policy) + key
 
     def _expire(self, now_s: float, limit: int) -> int:
         rows, change = self._rows, Change()

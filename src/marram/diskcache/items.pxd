@@ -5,11 +5,12 @@ from marram.api.codecs.plain_bytes cimport pack, unpack
 cdef bytes _NUMBER, _TEXT, _BYTES, _ENCODED, _OTHER, _INT64
 cdef dict _SHORT_MODES
 cdef object _BIAS, _LOWEST
-cdef Py_ssize_t _OVERHEAD_BYTES, _MAX_ROW_BYTES
+cdef Py_ssize_t _OVERHEAD_BYTES, _MAX_ROW_BYTES, _FIELDS, _MAX_HOLDERS
 
 @cython.final
 cdef class Item:
     cdef public bytes number, stamp
+    cdef public tuple holders
     cdef public object expires_s, tag, spelling, size, mode, filename, value
 
     cpdef bytes row(self)

@@ -55,6 +55,9 @@ _BIAS: Final = 1 << 63
 _LOWEST: Final = -_BIAS
 _OVERHEAD_BYTES: Final = 32  # about what the store adds to an item's rows
 _MAX_ROW_BYTES: Final = 1 << 32
+_FIELDS: Final = 7  # of an item without holders
+# A semaphore that is never free names only so many of the processes that have used it last.
+_MAX_HOLDERS: Final = 256
 
 
 class Item:
@@ -64,11 +67,13 @@ class Item:
     expires_s: the seconds since 1970 at which it expires, or None.
     size, mode, filename, value: what Disk.store() has returned.
     spelling: the result of Disk.put(), if it can't be recovered from the item's key; else None.
+    holders: if the item is a lock that is held, the processes that may hold it (holders.py).
     """
 
     __slots__ = (
         "expires_s",
         "filename",
+        "holders",
         "mode",
         "number",
         "size",
@@ -99,6 +104,7 @@ class Item:
         self.mode = mode
         self.filename = filename
         self.value = value
+        self.holders: tuple[str, ...] = ()
 
     def row(self) -> bytes:
         """Return the value of the item's row. Raises InvalidType.
@@ -108,6 +114,7 @@ class Item:
         value = bytes(self.value) if type(self.value) is memoryview else self.value
         mode = self.mode
         is_bare = self.expires_s is None and self.tag is None and self.spelling is None
+        is_bare = is_bare and not self.holders
         if is_bare and self.filename is None and not self.size and mode in _SHORT_MODES:
             # HOT: most items take one of these forms, which are read in a third of the time.
             if type(value) is bytes:
@@ -116,7 +123,9 @@ class Item:
                 data = _int64(value) if is_counted(value) else to_row(value)
                 return b"".join((self.number, self.stamp, b"\0", data))
         fields = self.expires_s, self.tag, self.spelling, self.size, mode, self.filename
-        if mode == MODE_RAW and is_counted(value):
+        if self.holders:
+            data = to_row((*fields, value, self.holders))
+        elif mode == MODE_RAW and is_counted(value):
             data = to_row((*fields, None))[:-1] + _int64(value)
         else:
             data = to_row((*fields, value))
@@ -151,6 +160,8 @@ class Change:
         else:
             old = item_of(row)
             new.number, new.spelling = old.number, old.spelling
+            if new.holders and (old.expires_s is None or old.expires_s > now()):
+                new.holders = tuple(dict.fromkeys(new.holders + old.holders))[:_MAX_HOLDERS]
             old_bytes = self._drop(key, row, old, new.filename)
         new_row = self.writes[key] = new.row()
         if new.expires_s is not None:
@@ -192,7 +203,9 @@ def item_of(row: bytes) -> Item:
         fields = from_row(row[17:])
         item.expires_s, item.tag, item.spelling = fields[0], fields[1], fields[2]
         item.size, item.mode, item.filename, item.value = fields[3], fields[4], fields[5], fields[6]
+        item.holders = fields[7] if len(fields) > _FIELDS else ()
     else:
+        item.holders = ()
         item.expires_s = item.tag = item.spelling = item.filename = None
         item.size, item.mode = 0, form or MODE_RAW
         item.value = row[17:] if form else from_row(row[17:])

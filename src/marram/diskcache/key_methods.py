@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from marram.api.codecs.plain import NotAllowed
 from marram.diskcache.disk import Disk, is_inside
+from marram.diskcache.holders import Held, this_holder
 from marram.diskcache.items import (
     USES,
     Change,
@@ -178,7 +179,10 @@ def new_item(
     size, mode, filename, held = disk.store(value, read, key=key)
     rows.keep(filename)
     stamp, spelling = rows.stamp(), spelling_of(at, stored, raw)
-    return at, Item(stamp, stamp, expires_s, tag, spelling, size, mode, filename, held)
+    new: Item = Item(stamp, stamp, expires_s, tag, spelling, size, mode, filename, held)
+    if tag is not None and type(tag) is Held:
+        new.tag, new.holders = tag.tag, (this_holder(cache, rows.directory),)
+    return at, new
 
 
 def replace(cache: Settings, change: Change, at: bytes, row: bytes | None, new: Item) -> None:

@@ -1,8 +1,9 @@
 """diskcache's recipes: locks, a semaphore, a running average, a throttle, early recomputation.
 
-Their state is an ordinary item of the cache, which programs inspect and clear. So, as in diskcache,
-a lock without `expire` stays locked if its holder dies. marram's own db.lock() is released then.
+Their state is an item of the cache, which programs inspect and delete. So, as in diskcache, a lock
+without `expire` stays locked if its holder dies. marram's own db.lock() is released then.
 
+Not here: keeping a held lock from clear() and from eviction (holders.py).
 Threading: any thread, and any process.
 """
 
@@ -15,6 +16,7 @@ from contextlib import AbstractContextManager
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final
 
+from marram.diskcache.holders import Held
 from marram.diskcache.memo import Decorator, F, full_name, key_maker
 from marram.diskcache.names import ENOVAL, now
 from marram.diskcache.policy import Name
@@ -46,8 +48,9 @@ class _Recipe:
     def _get(self, default: Any) -> Any:
         return self._cache.get(self._key, default, retry=True)
 
-    def _set(self, state: Any) -> None:
-        self._cache.set(self._key, state, expire=self._expire, tag=self._tag, retry=True)
+    def _set(self, state: Any, *, is_held: bool = False) -> None:
+        tag = Held(self._tag) if is_held else self._tag
+        self._cache.set(self._key, state, expire=self._expire, tag=tag, retry=True)
 
 
 class Averager(_Recipe):
@@ -91,7 +94,7 @@ class Lock(_Recipe):
         self.release()
 
     def _try_acquire(self) -> bool:
-        return self._cache.add(self._key, None, self._expire, tag=self._tag, retry=True)
+        return self._cache.add(self._key, None, self._expire, tag=Held(self._tag), retry=True)
 
 
 class RLock(Lock):
@@ -103,7 +106,7 @@ class RLock(Lock):
             holder, count = self._get((None, 0))
             if holder != _this_thread() or not count:
                 raise AssertionError("cannot release un-acquired lock")
-            self._set((holder, count - 1))
+            self._set((holder, count - 1), is_held=count > 1)
 
     def locked(self) -> bool:
         holder, count = self._get((None, 0))
@@ -115,7 +118,7 @@ class RLock(Lock):
         with self._cache.transact(retry=True):
             if self.locked():
                 return False
-            self._set((_this_thread(), self._get((None, 0))[1] + 1))
+            self._set((_this_thread(), self._get((None, 0))[1] + 1), is_held=True)
             return True
 
 
@@ -140,7 +143,7 @@ class BoundedSemaphore(Lock):
             free = self._get(self._value)
             if free >= self._value:
                 raise AssertionError("cannot release un-acquired semaphore")
-            self._set(free + 1)
+            self._set(free + 1, is_held=free + 1 < self._value)
 
     def locked(self) -> bool:
         return bool(self._get(self._value) <= 0)
@@ -151,7 +154,7 @@ class BoundedSemaphore(Lock):
         with self._cache.transact(retry=True):
             if self.locked():
                 return False
-            self._set(self._get(self._value) - 1)
+            self._set(self._get(self._value) - 1, is_held=True)
             return True
 
 
