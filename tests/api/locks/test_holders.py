@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import gc
 import inspect
 import os
 import signal
@@ -12,9 +11,9 @@ import sys
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import nullcontext, suppress
-from functools import partial
+from contextlib import ExitStack, nullcontext, suppress
 from itertools import count, product
+from types import NoneType
 from unittest.mock import MagicMock, create_autospec
 
 import pytest
@@ -25,6 +24,7 @@ from marram.api.recipes import leases
 from marram.api.recipes.coroutines import done
 from marram.api.recipes.stepping import Stepper
 from marram.storage.store.commit.wait_queue import ThreadListener
+from marram.testing import FakeClock
 from tests.api.client.faces import FACES, opened
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S
@@ -38,40 +38,19 @@ def in_thread(function, *args):
         return thread.submit(function, *args).result(DEADLINE_S)
 
 
-@pytest.mark.parametrize("face", FACES)
-def test_a_holder_that_acquired_elsewhere_cannot_pass_for_the_next_one(face, tmp_path):
-    with opened(face, tmp_path, durability="none") as db:
-        lock = db.lock("x")
-        assert in_thread(lock.acquire)
-        lost = lock.token, lock.key
-        db.delete(lock.key)
-        assert in_thread(lock.acquire)
-        assert (lock.token, lock.key) == lost
-        for entries in (1, 0):  # either of the two may be the first to release
-            with pytest.raises(marram.LockLost):
-                lock.renew()
-            with pytest.raises(marram.LockLost):
-                lock.release()
-            assert (lock.token, lock.key, db.count(ENTRIES)) == (0, b"", entries)
-        assert in_thread(lock.acquire)
-        lock.release()
-
-
 async def directly(call):
     return await call
 
 
-def test_an_old_holder_cannot_touch_the_next_ones_lock_through_any_helper(tmp_path):
+def test_a_replaced_holder_cannot_touch_the_next_ones_lock_through_any_helper(tmp_path):
     async def old(lock):
         assert await acquires(lock.acquire())
-        token = lock.token
         await db.delete(lock.key)
-        if is_told_early:
-            with pytest.raises(marram.LockLost):
-                await uses(lock.renew())
+        with pytest.raises(marram.LockLost):
+            await uses(lock.renew())
         await steps.wait()  # the next holder acquires now
         await steps.wait()
-        assert lock.token == token
+        assert lock.token == 0
         for call in (lock.renew, lock.release)[: 1 + releases]:
             with pytest.raises(marram.LockLost):
                 await uses(call())
@@ -94,8 +73,8 @@ def test_an_old_holder_cannot_touch_the_next_ones_lock_through_any_helper(tmp_pa
             await asyncio.gather(old(lock), new(lock))
 
     db = steps = None
-    helpers, both = (directly, asyncio.shield), (False, True)
-    for acquires, uses, is_told_early, releases in product(helpers, helpers, both, both):  # noqa: B007
+    helpers = (directly, asyncio.shield)
+    for acquires, uses, releases in product(helpers, helpers, (False, True)):  # noqa: B007
         asyncio.run(asyncio.wait_for(main(), DEADLINE_S))
 
 
@@ -114,10 +93,12 @@ def test_acquire_behaves_as_a_coroutine_function(tmp_path):
     asyncio.run(main())
 
 
-def test_a_pools_thread_is_not_taken_for_the_holder_that_it_served_last(tmp_path):
+@pytest.mark.parametrize("copies_context", [True, False])
+def test_a_loop_on_the_threads_of_a_pool_can_acquire_again(copies_context, tmp_path):
     def on(thread, call):
-        """Run a call as asyncio.to_thread() does."""
-        return thread.submit(contextvars.copy_context().run, call).result(DEADLINE_S)
+        """Run a call as asyncio.to_thread() or run_in_executor() does."""
+        run = [contextvars.copy_context().run] if copies_context else []
+        return thread.submit(*run, call).result(DEADLINE_S)
 
     with (
         marram.open(tmp_path, durability="none") as db,
@@ -125,75 +106,125 @@ def test_a_pools_thread_is_not_taken_for_the_holder_that_it_served_last(tmp_path
         ThreadPoolExecutor(1) as second,
     ):
         lock = db.lock("x")
-        block = lock.__enter__, partial(lock.__exit__, None)
-        for begin, end in ((lock.acquire, lock.release), block):
-            assert on(first, begin)
-            db.delete(lock.key)
-            assert on(second, begin)
-            for thread, entries in ((second, 1), (first, 0)):
-                with pytest.raises(marram.LockLost):
-                    on(thread, end)
-                assert db.count(ENTRIES) == entries
-
-
-def test_a_lock_is_not_renewed_for_ever_if_its_holder_may_have_been_told_of_a_loss(tmp_path):
-    with marram.open(tmp_path, durability="none") as db:
-        lock = db.lock("x", ttl=0.3)
-        assert in_thread(lock.acquire)
+        assert on(first, lock.acquire)
         db.delete(lock.key)
-        assert in_thread(lock.acquire)
         with pytest.raises(marram.LockLost):
-            lock.renew()
-        assert lock.acquire(timeout=DEADLINE_S)
-        lock.release()
+            on(first, lock.renew)
+        assert on(second, lock.acquire)
+        on(first, lock.release)
+        assert db.count(ENTRIES) == 0
 
 
-def test_a_forgotten_task_that_has_lost_its_lock_is_not_collected_by_the_next_holder(tmp_path):
-    async def hold_for_ever(lock, is_held):
-        async with lock:
-            is_held.set()
-            await asyncio.Event().wait()
-
-    async def main():
-        async with marram.open_async(tmp_path, durability="none") as db:
-            lock, is_held = db.lock("x"), asyncio.Event()
-            forgotten = weakref.ref(asyncio.create_task(hold_for_ever(lock, is_held)))
-            await is_held.wait()
-            await db.delete(lock.key)
-            async with lock:
-                gc.collect()
-                await lock.renew()
-                assert not await db.lock("x").acquire(timeout=0)
-            forgotten().cancel()
-            await asyncio.wait([forgotten()])
-
-    asyncio.run(main())
-
-
-def test_a_block_that_has_lost_its_lock_ends_what_an_unknown_caller_could_not_release(tmp_path):
-    with marram.open(tmp_path, durability="none") as db:
-        with pytest.raises(marram.LockLost), db.lock("x") as lock:
-            db.delete(lock.key)
-            assert in_thread(lock.acquire)
+@pytest.mark.parametrize("releases", [True, False])
+def test_an_earlier_waiter_gives_a_holder_that_was_told_a_ttl_to_release(releases, tmp_path):
+    clock = FakeClock()
+    with marram.open(tmp_path, env=clock.env) as db, ThreadPoolExecutor(1) as thread:
+        lock = db.lock("x", ttl=600)
+        assert in_thread(lock.acquire)
+        key, waiting = lock.key, thread.submit(lock.acquire)
+        until(lambda: db.count(ENTRIES) == 2, "the waiter to join")
+        db.delete(key)
+        with pytest.raises(marram.LockLost):
+            in_thread(lock.renew)
+        until(lambda: db.count(ENTRIES) == 0, "the waiter to wait for the object")
+        assert lock.key == key
+        if releases:
             with pytest.raises(marram.LockLost):
                 in_thread(lock.release)
-            assert db.count(ENTRIES) == 1
-        assert db.count(ENTRIES) == 0
+        else:
+            clock.advance(601)
+        assert waiting.result(DEADLINE_S)
+        assert db.get(lock.key)
 
 
-@pytest.mark.parametrize("face", FACES)
-def test_a_lock_whose_loss_was_reported_can_be_acquired_again(face, tmp_path):
-    with opened(face, tmp_path, durability="none") as db:
-        lock = db.lock("x")
+def test_a_block_keeps_its_object_although_renew_has_reported_the_loss(tmp_path):
+    with marram.open(tmp_path, durability="none") as db:
+        with pytest.raises(marram.LockLost, match="before its release"), db.lock("x") as lock:
+            db.delete(lock.key)
+            with pytest.raises(marram.LockLost):
+                lock.renew()
+            assert not in_thread(lock.acquire, False)
+            with pytest.raises(marram.InvalidArgument, match="Release it first"):
+                lock.acquire()
+            with db.lock("x"):
+                pass
+        assert in_thread(lock.acquire, False)
+
+
+def test_a_wait_for_an_object_ends_when_its_handle_is_closed(tmp_path):
+    with ThreadPoolExecutor(1) as thread:
+        with marram.open(tmp_path, durability="none") as db:
+            lock = db.lock("x")
+            assert lock.acquire()
+            waiting = thread.submit(lock.acquire)
+            until(lambda: db.count(ENTRIES) == 2, "the waiter to join")
+            db.delete(lock.key)
+            until(lambda: db.count(ENTRIES) == 0, "the waiter to wait for the object")
+        with pytest.raises(marram.Closed):
+            waiting.result(DEADLINE_S)
+
+
+@pytest.mark.slow
+def test_a_second_acquire_of_an_object_is_refused_after_a_ttl_without_a_release(tmp_path):
+    with marram.open(tmp_path, durability="none") as db:
+        lock = db.lock("x", ttl=0.5)
         assert lock.acquire()
-        first = lock.token
-        db.delete(lock.key)
-        with pytest.raises(marram.LockLost):
-            lock.renew()
-        assert lock.acquire(False)
-        assert lock.token > first
+        with pytest.raises(marram.InvalidArgument, match="would wait for itself"):
+            lock.acquire()
         lock.release()
-        assert db.count(ENTRIES) == 0
+        with pytest.raises(marram.InvalidArgument, match="also if it was lost"):
+            for _ in range(2):
+                assert lock.acquire()
+                db.delete(lock.key)
+
+
+@pytest.mark.slow
+def test_a_producer_may_wait_for_longer_than_a_ttl_for_its_workers(tmp_path):
+    with marram.open(tmp_path, durability="none") as db:
+        lock = db.lock("x", ttl=0.5)
+        for _ in range(2):
+            assert lock.acquire()
+            threading.Timer(0.7, lock.release).start()
+        with lock:
+            assert db.count(ENTRIES) == 1
+
+
+def test_a_block_that_another_thread_ends_is_waited_for(tmp_path):
+    def close(stack):
+        until(lambda: db.count(ENTRIES) == 2, "the thread to wait")
+        stack.close()
+
+    with marram.open(tmp_path, durability="none") as db, ThreadPoolExecutor(1) as thread:
+        stack = ExitStack()
+        stack.enter_context(db.lock("x"))
+        closing = thread.submit(close, stack)
+        with db.lock("x"):
+            closing.result()
+
+
+def test_a_block_counts_for_every_handle_of_its_store_and_for_no_other(tmp_path):
+    with (
+        marram.open(tmp_path / "a", shared=True) as db,
+        marram.open(tmp_path / "a", shared=True) as same,
+        marram.open(tmp_path / "b") as other,
+        db.lock("x"),
+    ):
+        with other.lock("x"), db.keyspace(1).lock("x"):
+            pass
+        with pytest.raises(marram.InvalidArgument, match="would wait for itself"):
+            same.lock("x").acquire()
+
+
+def test_a_blocking_lock_that_would_stop_its_holders_event_loop_is_refused(tmp_path):
+    async def work(db):
+        with db.lock("x"):
+            await asyncio.sleep(0)
+
+    async def main(db):
+        return await asyncio.gather(work(db), work(db), return_exceptions=True)
+
+    with marram.open(tmp_path, durability="none") as db:
+        assert [type(each) for each in asyncio.run(main(db))] == [NoneType, marram.InvalidArgument]
 
 
 def test_an_interrupt_anywhere_in_release_leaves_no_lock_that_is_renewed_for_ever(tmp_path):
@@ -409,7 +440,7 @@ def test_a_waiter_whose_place_expires_after_its_turn_has_come_joins_again(tmp_pa
             async def run(_, step, *args):
                 found = await real_run(step, *args)
                 if step is aio_lock.TURN and aio_lock.FIRST in found:
-                    await db.clear()
+                    await db.delete(aio_lock.entry_of(waiter._steps.root, args[0][1]))
                     delays.append(found)
                 return found
 
@@ -452,21 +483,6 @@ def test_a_name_may_be_that_of_a_file_which_is_not_utf_8(tmp_path):
         assert db.lock("caf\udce8").acquire(False)
 
 
-@pytest.mark.parametrize("face", FACES)
-def test_another_thread_can_acquire_again_after_a_reported_loss(face, tmp_path):
-    with opened(face, tmp_path, durability="none") as db:
-        lock = db.lock("x")
-        for _ in range(2):
-            assert in_thread(lock.acquire, False)
-            db.delete(lock.key)
-            with pytest.raises(marram.LockLost):
-                lock.renew()
-        assert in_thread(lock.acquire, False)
-        lock.renew()
-        lock.release()
-        assert (lock.token, db.count(ENTRIES)) == (0, 0)
-
-
 def test_a_thread_that_has_lost_the_lock_does_not_release_it_for_the_next_one(tmp_path):
     with marram.open(tmp_path, durability="none") as db:
         lock = db.lock("x")
@@ -483,18 +499,28 @@ def test_a_thread_that_has_lost_the_lock_does_not_release_it_for_the_next_one(tm
 
 
 @pytest.mark.parametrize("key", [b"marram-locks/{x}", b"marram-locks/floor"])
-@pytest.mark.parametrize("face", FACES)
-def test_a_token_that_is_ahead_of_the_clock_outlasts_clear(face, key, tmp_path):
-    with opened(face, tmp_path, durability="none") as db:
-        last = 10**14
-        db.put(key, b"%d" % last)
-        for _ in range(2):
-            db.clear()
-            db.clear()
-            assert db.count() == 0
-            with db.lock("x") as lock:
-                assert lock.token == last + 1
-                last = lock.token
+def test_clear_leaves_no_key_of_a_free_lock_but_its_token_still_grows(key, tmp_path):
+    clock = FakeClock()
+    with marram.open(tmp_path, env=clock.env) as db:
+        db.put(key, b"%d" % (last := clock.env.wall_ms() + 900))
+        db.clear()
+        db.clear()
+        assert db.count() == 0
+        with db.lock("x") as lock:
+            assert lock.token > last
+
+
+@pytest.mark.parametrize("engine", ["memory", "lsm"])
+@pytest.mark.parametrize("eviction", ["none", "lru", "ttl", "volatile-random"])
+def test_a_full_store_keeps_a_held_lock_and_can_be_cleared(engine, eviction, tmp_path):
+    options = {"engine": engine, "eviction": eviction, "max_bytes": 50_000}
+    with marram.open(tmp_path, durability="none", **options) as db, db.lock("x") as lock:
+        with suppress(marram.StoreFull):
+            for number in range(100):
+                db.put(b"%d" % number, bytes(1000), ttl=600)
+        assert len(db) < 100
+        db.clear()
+        assert list(db) == [b"marram-locks/{x}", lock.key]
 
 
 @pytest.mark.parametrize("face", FACES)
@@ -502,7 +528,8 @@ def test_renew_reports_a_loss_although_the_next_holder_has_the_same_token(face, 
     with opened(face, tmp_path, durability="none") as db:
         locks = db.lock("x"), db.lock("x")
         for lock in locks:
-            db.clear()
+            if locks[0].key:
+                db.delete(locks[0].key)
             db.put(b"marram-locks/{x}", b"%d" % 10**14)  # as if the clock had not moved
             assert lock.acquire(False)
         assert locks[0].token == locks[1].token

@@ -10,22 +10,23 @@ Each acquire() appends an entry to the lock's queue in the store, and waits unti
   does: a read would not wait for an exclusive transaction, and a late reply may be outdated.
 * A waiter that times out or is cancelled deletes its entry.
 * An entry belongs to the process that made it. In a forked child the object holds nothing.
-* A call refers to the entry that its thread or task has asked for, also through a helper such as
-  asyncio.wait_for() (askers.py). So a holder that has lost the lock cannot pass for the next one.
-* Any other caller refers to the oldest entry, so a lock may be handed to another thread or task. If
-  that entry is lost and the object has a second one, the caller may be either holder. So it is
-  treated as the one that has lost it, and the lock stays held until both have released it. That is
-  not so if renew() had reported the loss before the second acquire() began.
-* A holder need not release a lock after renew() has reported its loss. So once such a report may
-  have gone to the second holder, an entry that has no asker left is not renewed any more.
+* Rule one-holder-per-object: an object belongs to one holder from acquire() to release(), even if
+  the lock expires in between. Its other callers wait for that release. So any thread or task may
+  release the lock, and none can release another holder's.
+* A holder need not release a lock after renew() has reported its loss, unless it is in a `with`
+  block. So the next acquire() takes the object over. A caller that was waiting before the report is
+  not that holder, and first waits a TTL for the release. If the former holder's own code uses the
+  object after another has taken it over, it gets LockLost (callers.py).
+* A wait without a limit is refused inside the caller's own `with` block. Otherwise another thread
+  may be about to release the lock. So the wait is then refused only after a TTL, and only on the
+  holder's own object, if no other thread or task has ever released that.
 
 No lock can promise that its holder still has it while it works: a process may be paused for longer
 than the TTL and continue without noticing. So the protected resource should refuse a token that is
 lower than one it has seen, or be written in a transaction that reads lock.key.
 
 Not here: the layout of the keys, and how long they stay (keys.py).
-Threading: any thread or task. Each changes only its own item of an object's dicts, except to
-release an entry, which one pop() decides.
+Threading: any thread or task. One append() takes an object, and one remove() frees it.
 """
 
 from __future__ import annotations
@@ -33,13 +34,21 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import Any, Self
-from weakref import ref
+from typing import Any, Final, Self
+from weakref import WeakValueDictionary
 
-from marram.api.locks.askers import TASKS, THREADS, Asker, like_async_def
+from marram.api.locks.callers import Caller, like_async_def, running
 from marram.api.locks.keys import FLOOR, counter_of, is_sweep_due, read_floor, read_newest, sweep
 from marram.api.recipes.clean_ups import repeated_if_cancelled
-from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, backoff, countdown, done, pause
+from marram.api.recipes.coroutines import (
+    POLL_S,
+    AnyHandle,
+    AnyTransaction,
+    backoff,
+    countdown,
+    done,
+    pause,
+)
 from marram.api.recipes.leases import Lease, checked_ttl
 from marram.api.recipes.passing import is_passing
 from marram.api.recipes.retry import run
@@ -57,7 +66,7 @@ from marram.errors import (
     ServerError,
     StoreFull,
 )
-from marram.foundation.arguments import NOT_GIVEN, Duration, check_seconds
+from marram.foundation.arguments import FOR_EVER_S, NOT_GIVEN, Duration, check_seconds
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import fork_count
 from marram.foundation.native.stack import check_stack
@@ -66,23 +75,23 @@ from marram.foundation.native.stack import check_stack
 class _Entry:
     """One acquisition: a place in the lock's queue.
 
-    asker: a weak reference to the thread or task that has asked for the lock.
+    is_block: a `with` block has asked for the lock, and will release it.
+    forks: fork_count() of the process that has asked.
     key: the entry's key; b"" until the store has assigned it.
     fresh_s: returns the seconds for which a step's reply still proves that the entry is alive.
     joining: the Stepper that adds the entry to the queue.
-    is_lost: renew() has reported that the entry has expired, or it was left to expire.
-    is_replaced: acquire() was called after that report, so only the entry's own asker still
-    refers to the entry.
-    is_disputed: a release() may have been meant for this entry, but has ended an earlier one.
+    grace_s: None until renew() has reported that the entry has expired. It then returns the seconds
+    for which earlier callers still wait for the release.
     """
 
     __slots__ = (
-        "asker",
+        "__weakref__",
+        "caller",
+        "forks",
         "fresh_s",
-        "is_disputed",
-        "is_lost",
+        "grace_s",
+        "is_block",
         "is_new_name",
-        "is_replaced",
         "joining",
         "key",
         "lease",
@@ -93,13 +102,20 @@ class _Entry:
     fresh_s: Callable[[], float]
     joining: Stepper
 
-    def __init__(self, lease: Lease, asker: Asker) -> None:
-        self.asker = ref(asker)
+    def __init__(self, lease: Lease, caller: Caller, *, is_block: bool) -> None:
+        self.caller = caller
+        self.is_block = is_block
+        self.forks = fork_count()
         self.lease = lease
         self.owner = posix_env().random_bytes(8)
         self.key = b""
         self.token = 0
-        self.is_new_name = self.is_lost = self.is_replaced = self.is_disputed = False
+        self.is_new_name = False
+        self.grace_s: Callable[[], float] | None = None
+
+
+_blocks: Final[WeakValueDictionary[tuple[int, int, str], _Entry]] = WeakValueDictionary()
+"""The entries of the open `with` blocks, by fork_count(), id(Caller.runner) and the lock's name."""
 
 
 class _Taken(Exception):
@@ -143,26 +159,28 @@ class AsyncLock:
         if not name:
             raise InvalidArgument("a lock's name must not be empty")
         self._db = db
-        self._askers = TASKS if db._is_async else THREADS
         self._ttl_s = checked_ttl(ttl)
         self._timeout = timeout
         self._steps = Stepper(db, counter_of(name))
-        self._held_in: dict[int, dict[object, _Entry]] = {}  # by fork_count()
-        # This set has (fork_count(), caller) for each open `with` block.
-        self._entered: set[tuple[int, object]] = set()
+        # The first entry of this process has the object. A forked child also sees its parent's.
+        self._entries: list[_Entry] = []
+        # These holders have lost the lock, and another has taken the object without their release.
+        self._replaced: list[Caller] = []
+        # This is True once another thread or task than the one that acquired it has released it.
+        self._is_handed_over = False
         self.name: str = name
         """The lock's name."""
 
     @property
     def key(self) -> bytes:
         """The holder's key, which exists for as long as the lock is held; b"" after release."""
-        entry = self._entry()
+        entry = self._callers_entry()
         return b"" if entry is None else entry.key
 
     @property
     def token(self) -> int:
         """The fencing token: higher than that of every earlier holder; 0 while not held."""
-        entry = self._entry()
+        entry = self._callers_entry()
         return 0 if entry is None else entry.token
 
     @like_async_def
@@ -189,48 +207,49 @@ class AsyncLock:
         wait: `timeout`, given by position. As in threading, acquire(True, timeout=5) works too.
         blocking: False does not wait, and takes no timeout.
 
-        Raises InvalidArgument if this thread or task already holds the lock through this object.
+        Raises InvalidArgument if the caller holds the lock, and would wait for itself for ever.
         """
         # This method is not `async`, so that it runs in the caller's task even if the caller wraps
         # it in asyncio.wait_for().
-        return self._acquire_to_keep(self._askers.note(), wait, timeout, blocking)
+        caller = Caller(is_async=self._db._is_async, asks=True)
+        return self._acquire_to_keep(caller, wait, timeout, blocking)
 
     async def renew(self) -> None:
         """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
-        entry = self._entry()
-        if entry is not None and not entry.is_lost:
-            # If the counter was lost, the next holder can have the same token, and so the same key.
-            is_ours = await read_newest(self._db, entry.key) == entry.owner
-            entry.is_lost = not (is_ours and await self._renew(entry, waits=False))
-            if entry.is_lost and self._own_holder() is None:
-                self._abandon_orphans()
-        if entry is None or entry.is_lost:
-            raise LockLost(f"lock {self.name!r} is not held any more")
+        entry = self._callers_entry()
+        if entry is not None:
+            is_alive = entry.grace_s is None and await self._is_stored(entry)
+            if is_alive and await self._renew(entry, waits=False):
+                return
+            entry.lease.end()
+            entry.grace_s = countdown(self._ttl_s, self._db._clock)
+        raise LockLost(f"lock {self.name!r} is not held any more")
 
     async def release(self) -> None:
         """Release the lock. Raises LockLost if it had expired, or was not held."""
-        await self._release_for(self._holder())
+        entry = self._callers_entry(releases=True)
+        if entry is not None:
+            # End the lease first. Otherwise an interrupt between the two steps would leave a lease
+            # that is renewed for ever.
+            entry.lease.end()
+        if entry is None or not self._remove(entry):
+            raise LockLost(f"lock {self.name!r} is not held by this object")
+        self._is_handed_over |= running(is_async=self._db._is_async) is not entry.caller.runner
+        await repeated_if_cancelled(partial(self._release, entry), self._db._is_async)
 
     async def __aenter__(self) -> Self:
-        if await self._acquire(self._timeout, self._askers.note()) is None:
+        caller = Caller(is_async=self._db._is_async, asks=True)
+        entry = await self._acquire(self._timeout, caller, is_block=True)
+        if entry is None:
             raise Locked(f"lock {self.name!r} has another holder; try again later, or wait longer")
-        self._entered.add((fork_count(), self._askers.caller()))
+        _blocks.setdefault((entry.forks, id(caller.runner), self.name), entry)
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        forks, caller = fork_count(), self._askers.caller()
-        if (forks, caller) not in self._entered:
-            inherited = [each for count, each in self._entered.copy() if count != forks]
-            if caller in inherited or (inherited and not self._held):
-                return  # this process was forked inside the block
-            # The block was entered by another thread or task than the one that ends it.
-            caller = self._holder()
-        elif caller in self._held:
-            # A thread of a pool may be ending a block that it has entered for another request.
-            caller = self._holder()
-        self._entered.discard((forks, caller))
+        if self._ends_parents_block():
+            return
         try:
-            await self._release_for(caller)
+            await self.release()
         except Error:
             if kind is None:
                 raise
@@ -241,54 +260,55 @@ class AsyncLock:
 
     # -- private -----------------------------------------------------------------------------------
 
-    @property
-    def _held(self) -> dict[object, _Entry]:
-        """This process's entries, by thread or task, as Askers.caller() names them.
-
-        There are several only if a holder's entry has expired, and it has not released it yet.
-        """
-        return self._held_in.setdefault(fork_count(), {})
-
-    def _own_holder(self) -> object:
-        """Return the thread or task that has acquired the lock for the caller; None if unknown."""
-        held, asker = self._held.copy(), self._askers.current()
-        # A task makes all its calls for one caller, so it identifies the holder. A thread of a pool
-        # serves many callers.
-        if self._db._is_async and (task := self._askers.caller()) in held:
-            return task
-        found = [holder for holder, each in held.items() if asker and each.asker() is asker]
-        return found[0] if len(found) == 1 else None
-
-    def _holder(self) -> object:
-        """Return the caller's own holder, and else the oldest."""
-        return self._own_holder() or next(iter(self._current()), None)
-
-    def _current(self) -> dict[object, _Entry]:
-        """Return the entries that a caller without one of its own may refer to."""
-        return {holder: each for holder, each in self._held.copy().items() if not each.is_replaced}
-
     def _entry(self) -> _Entry | None:
-        """Return the entry that the caller may use."""
-        entry = self._held.get(self._holder())
-        return None if entry and entry.is_disputed and self._own_holder() is None else entry
+        """Return the entry that has this object."""
+        forks = fork_count()
+        own = [entry for entry in self._entries.copy() if entry.forks == forks]
+        return own[0] if own else None
 
-    def _replace_lost(self, caller: object, asker: Asker) -> None:
-        """After LockLost from renew(), the lock may be acquired again without a release()."""
-        for holder, entry in self._held.copy().items():
-            if entry.is_lost and (fork_count(), holder) not in self._entered:
-                entry.is_replaced = True
-                if holder == caller or entry.asker() is asker:
-                    self._held.pop(holder, None)
+    def _remove(self, entry: _Entry) -> bool:
+        """Free the object; return False if the entry does not have it any more."""
+        try:
+            self._entries.remove(entry)
+        except ValueError:
+            return False
+        return True
 
-    def _abandon_orphans(self) -> None:
-        """Let the entries expire that have neither an asker nor a block that will release them."""
-        for holder, entry in self._current().items():
-            if entry.asker() is None and (fork_count(), holder) not in self._entered:
-                entry.is_lost = True
-                entry.lease.end()
+    def _callers_entry(self, *, releases: bool = False) -> _Entry | None:
+        """Like _entry(), but return None to a holder that another one has replaced."""
+        if self._replaced:
+            caller = Caller(is_async=self._db._is_async)
+            for holder in self._replaced:
+                # A pool's thread keeps its context from one request to the next.
+                if holder.context is caller.context and (
+                    self._db._is_async or caller.continues(holder)
+                ):
+                    if releases:
+                        self._forget(caller)
+                    return None
+        return self._entry()
+
+    def _forget(self, caller: Caller) -> None:
+        """Remove a caller from `_replaced`, and all whose context has ended."""
+        others = [it for it in self._replaced if it.context is not caller.context]
+        self._replaced = [it for it in others if it.context and it.context()]
+
+    def _ends_parents_block(self) -> bool:
+        """Return whether this process was forked inside the `with` block that is ending."""
+        forks = fork_count()
+        inherited = [it.caller.runner for it in self._entries if it.is_block and it.forks != forks]
+        if not inherited:
+            return False
+        entry, runner = self._entry(), running(is_async=self._db._is_async)
+        is_own = entry is not None and entry.is_block and entry.caller.runner is runner
+        return entry is None or (runner in inherited and not is_own)
+
+    async def _is_stored(self, entry: _Entry) -> bool:
+        # If the counter was lost, the next holder can have the same token, and so the same key.
+        return await read_newest(self._db, entry.key) == entry.owner
 
     async def _acquire_to_keep(
-        self, asker: Asker, wait: Duration | None, timeout: Duration | None, blocking: bool
+        self, caller: Caller, wait: Duration | None, timeout: Duration | None, blocking: bool
     ) -> bool:
         # Accept threading's forms acquire(True, timeout=5) and acquire(False, timeout=-1).
         if timeout is NOT_GIVEN or (wait is False and timeout == -1):
@@ -299,26 +319,85 @@ class AsyncLock:
             if timeout not in (NOT_GIVEN, None, -1, 0):
                 raise InvalidArgument("acquire(blocking=False) takes no timeout")
             timeout = 0
-        entry = await self._acquire(self._timeout if timeout is NOT_GIVEN else timeout, asker)
+        timeout = self._timeout if timeout is NOT_GIVEN else timeout
+        entry = await self._acquire(timeout, caller, is_block=False)
         if entry is not None:
             entry.lease.outlive_owner()
         return entry is not None
 
-    async def _acquire(self, timeout: Duration | None, asker: Asker) -> _Entry | None:
+    async def _acquire(
+        self, timeout: Duration | None, caller: Caller, *, is_block: bool
+    ) -> _Entry | None:
         """Return the entry that holds the lock; None at the timeout."""
         check_stack(2)
-        caller = self._askers.caller()
-        self._replace_lost(caller, asker)
-        if caller in self._held:
-            raise InvalidArgument(f"lock {self.name!r} is already held by this object")
         time_left = countdown(None if timeout == -1 else timeout, self._db._clock)
-        entry = _Entry(Lease(self._db, self._ttl_s), asker)
+        attempt = partial(self._attempt, caller, is_block)
+        if time_left() < FOR_EVER_S / 2:
+            return await attempt(time_left)
+        held = self._entry()
+        block = _blocks.get((fork_count(), id(caller.runner), self.name))
+        # The lock of another object's block may have expired, or be that of another store.
+        if (
+            block
+            and caller.is_inside(block.caller)
+            and (block is held or await self._is_stored(block))
+        ):
+            raise self._self_wait()
+        if held and held.caller.runner is caller.runner and not self._is_handed_over:
+            if entry := await attempt(countdown(self._ttl_s, self._db._clock)):
+                return entry
+            is_own = caller.continues(held.caller) or not await self._is_stored(held)
+            if is_own and self._entry() is held:
+                raise self._self_wait()
+        return await attempt(time_left)
+
+    def _self_wait(self) -> InvalidArgument:
+        return InvalidArgument(
+            f"lock {self.name!r} is already held by this caller, which would wait for itself for "
+            "ever: the lock is not reentrant. Release it first, also if it was lost. If another "
+            "thread or task releases it, give a timeout"
+        )
+
+    async def _take_object(
+        self, entry: _Entry, time_left: Callable[[], float], lost: _Entry | None
+    ) -> bool:
+        """Get the lock in the store, and then this object; return False if the time is up before.
+
+        lost: the entry whose loss had been reported when the call began.
+        """
+
+        def is_free(held: _Entry | None) -> bool:
+            if held is None or held.is_block or held.grace_s is None:
+                return held is None
+            return held is lost or held.grace_s() <= 0
+
+        while await self._wait_for_turn(entry, time_left):
+            if (held := self._entry()) and is_free(held) and self._remove(held):
+                self._replaced.append(held.caller)
+            self._entries.append(entry)
+            if self._entry() is entry:
+                self._forget(entry.caller)
+                return True
+            # The object's holder has lost the lock. Until its release, other objects may have it.
+            self._remove(entry)
+            await self._leave(entry, is_in_doubt=False)
+            while not is_free(self._entry()):
+                if time_left() <= 0:
+                    return False
+                self._db._check_open()
+                await pause(self._db, POLL_S)
+        return False
+
+    async def _attempt(
+        self, caller: Caller, is_block: bool, time_left: Callable[[], float]
+    ) -> _Entry | None:
+        """Wait for the lock. After a timeout or an error, no entry is left."""
+        entry, held = _Entry(Lease(self._db, self._ttl_s), caller, is_block=is_block), self._entry()
         try:
-            if await self._wait_for_turn(entry, time_left):
-                self._held[caller] = entry
+            if await self._take_object(entry, time_left, held if held and held.grace_s else None):
                 return entry
         except BaseException as error:
-            self._held.pop(caller, None)
+            self._remove(entry)
             is_refused = isinstance(error, Error) and not isinstance(error, OutcomeUnknown)
             leave = partial(self._leave, entry, not is_refused)
             await repeated_if_cancelled(leave, self._db._is_async)
@@ -461,25 +540,6 @@ class AsyncLock:
                 # The search only reads, so it could overtake the commit that adds the entry.
                 await done(self._db._settle(self._steps.root))
                 await self._steps.run_pages(LEAVE, entry.owner)
-
-    async def _release_for(self, holder: object) -> None:
-        """Release the entry of a thread or task, which need not be the caller."""
-        held, is_own = self._held, holder == self._own_holder()
-        if (entry := held.get(holder)) is not None:
-            # End the lease before pop(). Otherwise an interrupt between the two would leave a lease
-            # that is renewed for ever.
-            entry.lease.end()
-        if entry is None or held.pop(holder, None) is None:
-            raise LockLost(f"lock {self.name!r} is not held by this object")
-        for later in () if is_own else self._current().values():
-            later.is_disputed = True
-            # Forget the holder's `with` block, so that the end of that block releases `later`.
-            self._entered.discard((fork_count(), holder))
-        if entry.is_lost and not is_own:
-            self._abandon_orphans()
-        await repeated_if_cancelled(partial(self._release, entry), self._db._is_async)
-        if entry.is_disputed and not is_own:
-            raise LockLost(f"lock {self.name!r} was lost by one of this object's holders")
 
     async def _release(self, entry: _Entry) -> None:
         """Delete an entry whose lease has ended. Raises LockLost if it has expired."""

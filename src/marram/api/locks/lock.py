@@ -61,7 +61,7 @@ class Lock:
         wait: `timeout`, given by position. As in threading, acquire(True, timeout=5) works too.
         blocking: False does not wait, and takes no timeout.
 
-        Raises InvalidArgument if this thread already holds the lock through this object.
+        Raises InvalidArgument if the caller holds the lock, and would wait for itself for ever.
         """
         return finished(self._waited.acquire(wait, timeout=timeout, blocking=blocking))
 
