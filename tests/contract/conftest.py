@@ -55,6 +55,8 @@ def _close_store() -> None:
 def db(store: Any) -> Any:
     """An empty keyspace."""
     store.clear()
+    for key, _ in list(store.scan(b"marram-locks/")):
+        store.delete(key)
     return store
 
 

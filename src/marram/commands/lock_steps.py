@@ -6,7 +6,7 @@ other entry waits only for its predecessor, so a release wakes one waiter.
 
 Tokens only grow. The next token is the last token plus one, or the time in milliseconds if that is
 higher. So tokens keep growing even if the counter is lost with a server, unless more than one token
-a millisecond has taken them ahead of the clock. clear() saves it (storage/store/clearing.py).
+a millisecond has taken them ahead of the clock. clear() keeps it (storage/store/clearing.py).
 
 Not here: what a step is (steps.py), and deleting unused counters (api/locks/keys.py).
 Threading: pure functions.

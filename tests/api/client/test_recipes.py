@@ -36,6 +36,8 @@ def store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 @pytest.fixture
 def db(store: Any) -> Any:
     store.clear()
+    for key, _ in list(store.scan(b"marram-locks/")):
+        store.delete(key)
     return store
 
 
@@ -263,7 +265,7 @@ def test_a_taken_lock_is_waited_for_in_time_and_its_object_is_not_reentrant(db):
         assert (other.token, other.key) == (0, b"")
         assert queue_of(db, "a%2F%7Bb%7D") == [lock.key]
         if not isinstance(db, Blocking):  # there each call is another task, which would wait
-            with pytest.raises(marram.InvalidArgument, match="already held by this object"):
+            with pytest.raises(marram.InvalidArgument, match="would wait for itself"):
                 lock.acquire()
         with db.lock("a"), db.lock("b"):
             pass

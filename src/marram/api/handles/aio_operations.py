@@ -63,7 +63,7 @@ from marram.foundation.arguments import (
     scan_bounds,
     to_bytes,
 )
-from marram.foundation.coding.batch import DELETE_RANGE
+from marram.foundation.coding.batch import DELETE_RANGE, LOCK_KEYS
 from marram.foundation.coding.position import Position
 from marram.foundation.env import Env, posix_env
 from marram.foundation.env.resource import Resource
@@ -331,7 +331,11 @@ class AsyncOperations(AsyncHandleOperators):
         return await self._commit_if(expected, writes, add, 0, timeout_s, self._ack_level(acks))
 
     async def clear(self) -> None:
-        """Delete every key of this keyspace, atomically; with several shards, shard by shard."""
+        """Delete every key of this keyspace, atomically; with several shards, shard by shard.
+
+        It frees no lock, and lowers no token. So the keys of locks that are held stay, and on etcd
+        and PostgreSQL those of all locks.
+        """
         check_write(self)
         await self._clear()
 
@@ -715,7 +719,9 @@ class AsyncOperations(AsyncHandleOperators):
         return None
 
     async def _clear(self) -> None:
-        await self._commit_batch([(DELETE_RANGE, b"", None, 0)], None)
+        # Only a store of marram's own can save the locks' counters elsewhere.
+        around = (b"", LOCK_KEYS), (LOCK_KEYS[:-1] + b"0", None)
+        await self._commit_batch([(DELETE_RANGE, start, stop, 0) for start, stop in around], None)
 
     def _in_keyspace(self, number: int) -> Self:
         self._refuse("keyspace")

@@ -90,6 +90,9 @@ OWN_KEYSPACE = DATABASES
 """The internal keyspace, where servers keep a shard's members and the users."""
 KEYSPACES = 17
 
+LOCK_KEYS = b"marram-locks/"
+"""The prefix of the keys of all locks; api/locks/keys.py has their layout."""
+
 _SAVED_COUNTERS = b"lock "  # see saved_counter()
 
 _FLAG_NUMBER = 1  # the change carries a number field
@@ -689,11 +692,16 @@ def adds_data(batch: Batch) -> bool:
         return not it.takes_away
     if type(batch) is Delete:
         return False
+    has_cleared = False
     for change in batch.changes:
-        kind, keyspace, key, _, takes_away, _ = change
-        # clear() saves each lock's counter in an internal row. That adds no data, because the row
-        # replaces a key that the same batch deletes.
-        if keyspace == OWN_KEYSPACE and key.startswith(_SAVED_COUNTERS):
+        kind, keyspace, key, value, takes_away, _ = change
+        if kind == DELETE_RANGE and not key and value is None:
+            has_cleared = True
+        # clear() puts keys of locks back, or saves them in internal rows. That adds no data,
+        # because the same batch has deleted those keys.
+        if has_cleared and key.startswith(
+            _SAVED_COUNTERS if keyspace == OWN_KEYSPACE else LOCK_KEYS
+        ):
             continue
         if kind in (PUT, PATCH) or (kind == EDIT and not takes_away):
             return True

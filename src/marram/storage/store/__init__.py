@@ -6,7 +6,7 @@ What is done with an open store
     replica/            takes over a full copy, or rolls the log back
     read/               counts and the change feed
     catch_up.py         finishes the checkpoint and the compactions that are due at an opening
-    clearing.py         empties a keyspace, and saves the counters of its locks
+    clearing.py         empties a keyspace, except for what its locks need
 
 Opening
     opening.py          opens a directory, and passes in its engine and eviction; start reading here

@@ -47,7 +47,7 @@ from marram.server.node.access.rights import (
 )
 from marram.server.node.session import Session, own_session
 from marram.server.node.state import Append, NodeState
-from marram.storage.store.room.freeing import USER_DELETED
+from marram.storage.store.room.freeing import FREES_ROOM
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -373,8 +373,8 @@ class Users:
         blank_bytes = self._blank_bytes + sum(len(line.text) for line in old)
         at = len(self._seen)
         # Deleting a user has to work on a full store, although it writes to the log. The marker
-        # USER_DELETED lets this batch use the disk space that the store keeps in reserve.
-        changes: list[Change] = [delete(*USER_DELETED)] if len(new) < len(changed) else []
+        # FREES_ROOM lets this batch use the disk space that the store keeps in reserve.
+        changes: list[Change] = [delete(*FREES_ROOM)] if len(new) < len(changed) else []
         if 2 * blank_bytes < at and len(old) <= _PATCHES_MAX:
             changes += [patch(OWN_KEYSPACE, ROW, line.at, b" " * len(line.text)) for line in old]
             changes.append(patch(OWN_KEYSPACE, ROW, at, b"".join(new.values())))

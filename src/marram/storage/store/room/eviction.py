@@ -23,7 +23,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import Final, NamedTuple
 
-from marram.foundation.coding.batch import DATABASES, Change, delete
+from marram.foundation.coding.batch import DATABASES, LOCK_KEYS, Change, delete
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.knobs import knob
@@ -51,7 +51,7 @@ _ALL_KEYS: Final = 1 << 40
 # _pass_hand() reads this many times more keys than a random sample would, because adjacent keys
 # tend to have similar scores.
 _HAND_SAMPLES: Final = 8
-_KEPT: Final = (b"marram-locks/", QUEUES)
+_KEPT: Final = (LOCK_KEYS, QUEUES)
 _NOT_KEPT: Final = tuple(zip((b"", *map(after_prefix, _KEPT)), (*_KEPT, None), strict=True))
 
 Chosen = dict[tuple[int, bytes], Change]

@@ -11,6 +11,7 @@ These batches count as freeing room:
 * The first batch of an epoch, because a new leader can commit no deletion before that batch.
 * A change of a shard's members, because nodes with more space must be able to join the shard.
 * The deletion of a user, because a full disk must not keep the operator from revoking access.
+* clear(), although it puts the keys of held locks back.
 * A change of a shard's slot map or of its moves, because a full shard must be able to give slots
   to another shard.
 * A deletion that begins with a marker for the change feed: of keys that have moved to another
@@ -30,8 +31,8 @@ from marram.storage.store import epochs
 
 QUEUES: Final = b"marram-queues/"
 """The prefix of the keys of all queues; foundation/coding/queue_keys.py has their layout."""
-USER_DELETED: Final = (OWN_KEYSPACE, b"user-deleted")
-"""A row that never exists. A batch that deletes users also deletes this row, as a marker."""
+FREES_ROOM: Final = (OWN_KEYSPACE, b"user-deleted")
+"""A row that never exists. Deleting it marks a batch that must be admitted although it has puts."""
 
 # These internal rows hold a shard's list of nodes (server/shard/membership.py), its slot map and
 # its moves of slots (own_slots.py).
@@ -47,7 +48,7 @@ def frees_room(batch: Batch) -> bool:
     changes, leaves_state = changes_of(batch), False
     if changes and changes[0][1:3] in _MARKERS:
         return not adds_data(Batch(None, changes[1:]))
-    if any(change[1:3] in (epochs.ROW, USER_DELETED, *_SHARD_ROWS) for change in changes):
+    if any(change[1:3] in (epochs.ROW, FREES_ROOM, *_SHARD_ROWS) for change in changes):
         return True
     for kind, _, key, *_ in changes:
         if kind == DELETE:
