@@ -93,13 +93,6 @@ def test_lists_are_compared_by_their_contents(store, filled):
     assert store.list(b"list") == store.list(b"list") != store.list(b"other")
 
 
-def test_a_typed_view_is_equal_only_to_itself(store):
-    """Programs of 0.5 rely on that, to tell two views apart that are both empty."""
-    first, second = views = [store.dict("first"), store.dict("second")]
-    views.remove(second)
-    assert views[0] is first and first != second
-
-
 def test_a_list_and_a_typed_view_are_still_keys_of_a_dict(store):
     views = [store.list(b"1"), store.list(b"2"), store.typed(str, str), store.typed(str, int)]
     assert len(dict.fromkeys(views)) == 4

@@ -2,7 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from datetime import date
+from datetime import UTC, date, datetime
 from decimal import Decimal
 
 import pytest
@@ -40,6 +40,42 @@ def test_concurrent_callers_agree_on_a_default_and_only_one_pops_it(db):
         (chosen,) = set(threads.map(lambda number: view.setdefault("k", number), range(1, 7)))
         popped = list(threads.map(lambda _: view.pop("k", 0), range(6)))
     assert sorted(popped) == [0] * 5 + [chosen]
+
+
+def test_a_view_for_threads_is_true_and_equal_as_a_dict_is(db):
+    view = dict_of(db)
+    if not isinstance(db, Blocking):
+        assert not view and view == {} and view == db.dict("other") and view != []
+        view["a"] = (1,)
+        assert view and view == {"a": (1,)} and view != {"a": [1]} and view != db.dict("other")
+
+
+def test_a_change_keeps_the_stored_fields_that_the_class_lacks(db):
+    db.put(b"dict/k", b'{"due":"2026-01-02","note":"new"}')
+    dict_of(db, Order).edit("k", lambda order: setattr(order, "price", Decimal(1)))
+    dict_of(db, Order).update("k", lambda order: Order(date.max, order.price))
+    assert db.get(b"dict/k") == b'{"due":"9999-12-31","price":"1","note":"new"}'
+
+
+@pytest.mark.parametrize("day", [1, 3], ids=["before the key", "after the key"])
+def test_a_bound_without_a_zone_is_refused_only_if_the_keys_have_one(db, day):
+    view = db.typed(tuple[str, datetime], int, "times/")
+    view = Blocking(db._loop, view) if isinstance(db, Blocking) else view
+    start, naive = ("a", datetime(2026, 1, day)), datetime(2026, 1, 2)
+    calls = [
+        lambda: len(list(view.scan(start=start))),
+        lambda: view.count(start=start),
+        lambda: len(view.sample(1, start=start)),
+        lambda: view.delete_range(start, None),
+    ]
+    assert [call() for call in calls] == [0, 0, 0, None]
+    view.put(("a", naive.replace(tzinfo=UTC)), 1)
+    for call in calls:
+        with pytest.raises(marram.InvalidType, match="give the bound a zone"):
+            call()
+    assert view.pop(("a", naive.replace(tzinfo=UTC))) == 1
+    view.put(("a", naive), 1)
+    assert [call() for call in calls] == [day == 1] * 3 + [None]
 
 
 def test_a_scan_does_not_show_later_writes(db):

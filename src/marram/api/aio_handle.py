@@ -146,7 +146,7 @@ class AsyncHandle(AsyncRetrying):
     def queue(
         self,
         name: str,
-        value: Any = "json",
+        value: Any = None,
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
@@ -156,7 +156,7 @@ class AsyncHandle(AsyncRetrying):
     def queue(
         self,
         name: str,
-        value: Any = "json",
+        value: Any = None,
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
@@ -175,7 +175,8 @@ class AsyncHandle(AsyncRetrying):
         `async with job:` completes the job, or retries it after an exception. A job that is not
         completed is delivered again. To keep waiting for jobs, loop with `async for job in mails`.
 
-        value: the type of the jobs, as for typed().
+        value: the type of the jobs, as for typed(). By default a job is any of Python's plain data,
+        and is stored as JSON if it comes back equal from that.
         lease: the seconds after which the job of a worker that died goes to another worker.
         attempts: how often a job is handed out before it becomes a dead letter. It is stored
         with the jobs that this object puts. Jobs that have none get the worker's, by default 5.
@@ -185,8 +186,10 @@ class AsyncHandle(AsyncRetrying):
         """
         from marram.api.codecs.values import value_codec
         from marram.api.queues.aio_queue import AsyncQueue
+        from marram.api.queues.job_format import JOBS
 
-        return AsyncQueue(self, name, value_codec(value), lease, attempts, time_limit, backoff)
+        values = JOBS if value is None else value_codec(value)
+        return AsyncQueue(self, name, values, lease, attempts, time_limit, backoff)
 
     async def queues(self) -> builtins.list[str]:
         """Return the sorted names of the queues that have jobs, results or schedules."""

@@ -147,7 +147,7 @@ class Handle(Retrying):
     def queue(
         self,
         name: str,
-        value: Any = "json",
+        value: Any = None,
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
@@ -157,7 +157,7 @@ class Handle(Retrying):
     def queue(
         self,
         name: str,
-        value: Any = "json",
+        value: Any = None,
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
@@ -176,7 +176,8 @@ class Handle(Retrying):
         `with job:` completes the job, or retries it after an exception. A job that is not
         completed is delivered again. To keep waiting for jobs, loop with `for job in mails`.
 
-        value: the type of the jobs, as for typed().
+        value: the type of the jobs, as for typed(). By default a job is any of Python's plain data,
+        and is stored as JSON if it comes back equal from that.
         lease: the seconds after which the job of a worker that died goes to another worker.
         attempts: how often a job is handed out before it becomes a dead letter. It is stored
         with the jobs that this object puts. Jobs that have none get the worker's, by default 5.
@@ -185,9 +186,11 @@ class Handle(Retrying):
         backoff: the seconds before a job's first retry. They double with each further one.
         """
         from marram.api.codecs.values import value_codec
+        from marram.api.queues.job_format import JOBS
         from marram.api.queues.queue import Queue
 
-        return Queue(self, name, value_codec(value), lease, attempts, time_limit, backoff)
+        values = JOBS if value is None else value_codec(value)
+        return Queue(self, name, values, lease, attempts, time_limit, backoff)
 
     def queues(self) -> builtins.list[str]:
         """Return the sorted names of the queues that have jobs, results or schedules."""

@@ -93,18 +93,21 @@ def test_an_alias_as_an_argument_counts_by_its_value(db):
     assert parse(State) != parse(Alias("State", Literal["new"]))
 
 
-def test_a_task_takes_classes_with_aliases_and_stores_plain_data_as_before():
+def test_a_task_checks_its_arguments_against_aliases_and_reads_unchecked_stored_jobs():
     def pay(order: Order, ids: Alias("Ids", list[int])) -> Maybe[Order]: ...
 
-    def of_release_0_7(order, ids): ...
+    def unchecked(order, ids): ...
 
     task = Function(pay, "pay", False, 0)
-    stored = json.loads(task.encode_call([Order("new"), (1, 2)], {}))
-    assert task.decode_call(stored).args == (Order("new"), (1, 2))
+    stored = json.loads(task.encode_call([Order("new"), [1, 2]], {}))
+    assert task.decode_call(stored).args == (Order("new"), [1, 2])
     assert task.decode_result(task.encode_result(Order("paid"))) == Order("paid")
-    plain = [{"state": "new"}, [1]]
-    before = Function(of_release_0_7, "pay", False, 0).encode_call(plain, {})
-    assert task.encode_call(plain, {}) == before
+    plain = {"state": "new"}, (1, "2")
+    for arguments in ([plain[0], [1]], [Order("new"), plain[1]]):
+        with pytest.raises(marram.InvalidType, match="cannot be stored"):
+            task.encode_call(arguments, {})
+    stored = json.loads(Function(unchecked, "pay", False, 0).encode_call(plain, {}))
+    assert task.decode_call(stored).args == plain
 
 
 @dataclasses.dataclass

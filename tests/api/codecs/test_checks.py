@@ -6,7 +6,6 @@ import enum
 import math
 import random
 import re
-import warnings
 from collections import deque, namedtuple
 from collections.abc import Hashable, Iterable, MutableSet, Sequence
 from datetime import UTC, date, datetime, timedelta
@@ -30,7 +29,6 @@ from typing_extensions import TypedDict as CheckedDict
 import marram
 from marram.api.codecs import shapes
 from marram.api.codecs.values import encoded, value_codec
-from marram.api.handles.warning import warn_once
 from tests.depth import SEED, deep
 from tests.each import for_each
 
@@ -205,15 +203,6 @@ class Login:
     pin: str = Hashed("pin")
 
 
-@dataclasses.dataclass
-class Toggled:
-    content: Any
-
-    def __post_init__(self):
-        is_text = isinstance(self.content, str)
-        self.content = len(self.content) if is_text else str(self.content)
-
-
 class Quantity(np.ndarray):
     def of(self, unit):
         self.unit = unit
@@ -326,11 +315,22 @@ LOSSES = [
     (*unchecked(timedelta, pd.Timedelta(1500)), "Timedelta.* to datetime"),
     (*unchecked(float, 2**53 + 1), "from 9007199254740993 to"),
     (*unchecked(float, Fraction(1, 3)), "to 0.333"),
-    (Toggled, Toggled(123), "Toggled.content would come back changed"),
-    (Note | Toggled, Toggled("abc"), "Toggled.content would come back changed"),
+    (*model_of(object, DAY), "to '2026.*declare its type"),
+    (*model_of(Hashable, DAY), "to '2026.*declare its type"),
+    (*model_of(tuple[str | date, Any], ("a", DAY)), "content.1 .*declare its type"),
+    (*model_of(dict[str | date, Any], {"a": DAY}), "content.a .*declare its type"),
+    (*model_of(Any, pydantic.RootModel[dict[str, int]]({"a": 1})), "to {'a'.*declare its type"),
+    (*model_of(Any, Note()), "Note.* to {.*declare its type"),
+    (*model_of(Any, [Preset.CORNER]), "CORNER.* to .1, 2..*declare its type"),
+    (dict[str, Any], {"a": [(1, 2)]}, "would not keep .1, 2.: declare its type.*auto"),
+    (Rounded, Rounded(), "price .*1.25 to 1.0.*a serializer"),
+    (*model_of(Annotated[dict, pydantic.PlainSerializer(lambda _: {})], {"a": 1}), "a serializer"),
+    (*model_of(pydantic.SkipValidation[Color], Color.RED), "its field is not validated"),
+    (*model_of(pydantic.SkipValidation[set[int]], {1}), "its field is not validated"),
+    (*model_of(Iterable[int], [1, 2]), "is an iterator.*declare a list"),
     ("numpy", np.zeros(2).view(Quantity).of("km"), "its unit would be lost"),
     (Open, Open(Name="field", name="extra"), "both become"),
-    (set[tuple], {((1, 2), 3)}, "a tuple in a set"),
+    (set[tuple], {((1, 2), 3)}, "would not keep"),
     (frozenset[Sequence[int]], frozenset([(1, 2)]), "a tuple in a set"),
     (Preset, Preset.BY_NUMBER, "could not be read"),
     (list[int] | Preset, Preset.CORNER, "another type"),
@@ -349,19 +349,19 @@ LOSSES = [
     ("json", {"a": [{7: 1, "7": 2}]}, 'both become "7"'),
     ("json", {None: 1, "null": 2}, "both become"),
     ("json", {1e100: 1, "1e+100": 2}, "both become"),
-    (dict, {"a": {True: 1, "true": 2}}, "both become"),
-    (set, {(1, 2)}, "a tuple in a set"),
+    (dict, {"a": {True: 1, "true": 2}}, "would not keep"),
+    (set, {(1, 2)}, "would not keep"),
     ("msgpack", {UUID(int=1): 1, str(UUID(int=1)): 2}, "same string"),
     ("msgpack", {frozenset([1]): 1, (1,): 2}, "same string"),
     (*model_of(dict, {7: 1, "7": 2}), "both become"),
     (*model_of(SecretStr, "abc"), "content .*a secret"),
     (*model_of(list[SecretBytes], [b"abc"]), "content.0 .*a secret"),
     (*model_of(set[SecretStr], {"a", "b"}), "a secret"),
-    (*model_of(Any, {1: SecretStr("abc")}), "a secret"),
+    (*model_of(Any, {"a": SecretStr("abc")}), "a secret"),
     (*model_of(float, math.nan), "could not be read"),
     (*model_of(float | None, -math.inf), "-inf to None.*finite"),
     (*model_of(set[float | None], {math.inf, None, 1.0}), "only finite numbers"),
-    (*model_of(Any, Point(math.nan)), "content.x .*nan to None"),
+    (*model_of(Point, Point(math.nan)), "content.x .*nan to None"),
     (*model_of(int, 1, exclude=True), "could not be read"),
     (Message, ToolCall(), "ToolCall.tool would be lost.*not declared"),
     (*model_of(dict[str, Message], {"a": ToolCall()}), "a.tool would be lost.*not declared"),
@@ -401,9 +401,6 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         model_of(CheckedDict("Cached", {"hits": Annotated[int, Field(0, exclude=True)]}), {}),
         (Timed, Timed("2026-01-02T03:04:05")),
         ("numpy", np.zeros(2).view(Quantity)),
-        model_of(object, DAY),
-        model_of(Hashable, DAY),
-        model_of(Any, pydantic.RootModel[dict[str, int]]({"a": 1})),
         model_of(datetime, pd.Timestamp(7000)),
         model_of(complex, complex(math.nan, 1)),
         unchecked(float, Decimal("9.95")),
@@ -415,21 +412,16 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         (set[tuple[int, str]], {(1, "a")}),
         model_of(Size | str, Size.SMALL),
         model_of(Sequence[int] | str, (1, 2)),
-        model_of(tuple[str | date, Any], ("a", DAY)),
-        model_of(dict[str | date, Any], {"a": DAY}),
         (Renamed, {"type": "Renamed", "fullName": "a", "days": {"2026-01-02": 1}}),
-        model_of(tuple[int, Any], (1, (2,)), serialization_alias="other"),
+        model_of(tuple[int, Any], (1, [2]), serialization_alias="other"),
         (Message, Greeting()),
         (Message, Note()),
         (Message | Note, Message()),
         (Message | ToolCall, ToolCall()),
-        model_of(Any, SecretStr("")),
+        model_of(SecretStr, ""),
         model_of(SecretStr | None, "abc", default=None, exclude=True),
         model_of(float | None, math.nan, default=None, exclude=True),
-        model_of(dict, {1: (1, 2), "a": {3}, "b": Message()}),
         model_of(datetime, REPEATED),
-        model_of(Any, model_of(date, DAY)[1]),
-        model_of(Any, [Rating(3), Answer.UNKNOWN, Preset.CORNER]),
         model_of(tuple[Sequence[int], ...], ((1,),)),
         (dict[str, Timed], {"a": {"when": "2026-01-02T03:04:05"}}),
         (Upload, {"data": "YWI=", "name": ""}),
@@ -439,33 +431,6 @@ def test_a_value_that_loses_nothing_is_stored_even_if_it_comes_back_unequal(case
     codec = value_codec(case[0])
     stored = encoded(codec, case[1], "value")
     assert encoded(codec, codec.decode(stored), "value") == stored
-
-
-@for_each(
-    [
-        (Rounded, Rounded()),
-        model_of(Annotated[Color | None, pydantic.PlainSerializer(lambda _: None)], Color.RED),
-        model_of(Annotated[dict, pydantic.PlainSerializer(lambda _: {})], {"left out": 1}),
-        model_of(pydantic.SkipValidation[Color], Color.RED),
-        model_of(pydantic.SkipValidation[set[int]], {1}),
-        model_of(Iterable[int], [1, 2]),
-    ]
-)
-def test_a_change_that_the_program_may_mean_is_stored_with_a_warning(case):
-    warn_once.cache_clear()
-    codec = value_codec(case[0])
-    with pytest.warns(RuntimeWarning, match=r"^(Model.content|Rounded.price|Rounded.when) "):
-        stored = encoded(codec, case[1], "value")
-    assert codec.decode(stored).model_dump_json(warnings=False).encode() == stored
-
-
-def test_a_set_that_comes_back_in_another_order_does_not_turn_a_warning_into_a_refusal():
-    warn_once.cache_clear()
-    kind, value = model_of(
-        tuple[Annotated[Any, pydantic.PlainSerializer(str)], set[int]], (5, {7, 15})
-    )
-    with pytest.warns(RuntimeWarning, match="a serializer changes it"):
-        encoded(value_codec(kind), value, "value")
 
 
 class Tracked:
@@ -529,6 +494,7 @@ class Order:
     price: int
     total: int = dataclasses.field(init=False)
     state: str = dataclasses.field(init=False, default="new")
+    pattern: re.Pattern = dataclasses.field(init=False, default=re.compile("a"))
     unset: str = dataclasses.field(init=False, compare=False)
     client: Any = dataclasses.field(init=False, compare=False, default_factory=object)
 
@@ -537,26 +503,20 @@ class Order:
 
 
 @pytest.mark.parametrize("kind", [list[Order], list[Order | Note]], ids=["own", "pydantic"])
-def test_a_field_that_init_does_not_take_warns_once_if_it_would_come_back_changed(kind):
+def test_a_field_that_init_does_not_take_comes_back_or_is_refused(kind):
     codec, order = value_codec(kind), Order(3)
-    order.unset, order.client = "a", None
+    order.unset, order.client, order.state = "a", None, "paid"
     assert codec.decode(encoded(codec, [order], "value")) == [order]
-    order.state = "paid"
-    with pytest.warns(RuntimeWarning, match=r"Order.state .*init=False") as warned:
-        encoded(codec, [order], "value"), encoded(codec, [order], "value")
-    assert [each.filename for each in warned] == [__file__]
+    order.total = 5
+    with pytest.raises(marram.InvalidType, match=r"total .*init=False"):
+        encoded(codec, [order], "value")
 
 
-@dataclasses.dataclass
-class Revoked:
-    user: str
-    kind: Literal["revoked"] = dataclasses.field(default="revoked", init=False)
-
-
-def test_a_tag_that_is_not_stored_warns_in_a_union_of_classes():
-    value_codec(Revoked | None)
-    with pytest.warns(RuntimeWarning, match=r"Revoked.kind .*kw_only"):
-        value_codec(Order | Revoked)
+def test_a_field_that_init_does_not_take_and_that_has_no_codec_is_refused_once_it_differs():
+    order = Order(3)
+    order.unset, order.pattern = "a", re.compile("b")
+    with pytest.raises(marram.InvalidType, match=r"Order.pattern .*init=False"):
+        encoded(value_codec(Order), order, "value")
 
 
 @dataclasses.dataclass
@@ -637,12 +597,11 @@ class OpenStruct(msgspec.Struct, dict=True):
         (Tagged | Note, Tagged(1, "now")),
     ],
 )
-def test_an_attribute_that_is_no_field_warns_if_it_would_come_back_changed(kind, value):
-    warn_once.cache_clear()
+def test_an_attribute_that_is_no_field_is_refused_if_it_would_come_back_changed(kind, value):
     codec, value._seen = value_codec(kind), ["private"]
     encoded(codec, value, "value")
     value.lines = ["tea"]
-    with pytest.warns(RuntimeWarning, match=rf"{type(value).__name__}.lines is not a field"):
+    with pytest.raises(marram.InvalidType, match=rf"{type(value).__name__}.lines .* not a field"):
         encoded(codec, value, "value")
 
 
@@ -658,8 +617,7 @@ class Polygon:
 @for_each([Polygon, Polygon | Note])
 def test_an_attribute_may_lead_back_to_the_whole_value(kind):
     codec = value_codec(kind)
-    with warnings.catch_warnings(action="ignore"):
-        found = codec.decode(encoded(codec, Polygon([Point()]), "value"))
+    found = codec.decode(encoded(codec, Polygon([Point()]), "value"))
     assert found.corners[0].polygon is found
 
 
@@ -735,7 +693,7 @@ def test_a_class_of_attrs_in_a_struct_is_checked_as_a_dataclass_is():
         codec.encode(holder(longer(1.0, "m")))
 
 
-def test_an_attribute_in_a_slot_warns_as_any_other():
+def test_an_attribute_in_a_slot_is_refused_as_any_other():
     @dataclasses.dataclass
     class Slotted:
         __slots__ = ("note", "number")
@@ -744,7 +702,7 @@ def test_an_attribute_in_a_slot_warns_as_any_other():
     value, codec = Slotted(1), value_codec(Slotted)
     assert codec.decode(codec.encode(value)) == value
     value.note = "mine"
-    with pytest.warns(RuntimeWarning, match="note is not a field"):
+    with pytest.raises(ValueError, match=r"note .* not a field"):
         codec.encode(value)
 
 
@@ -876,12 +834,11 @@ class Post(BaseModel):
         return token and str(token)
 
 
-def test_a_serializer_may_drop_items_but_excuses_no_other_field_and_no_masked_secret():
+def test_a_serializer_is_accepted_only_for_the_values_that_it_keeps():
     codec = value_codec(dict[str, Post])
-    warn_once.cache_clear()
-    with pytest.warns(RuntimeWarning, match="Post.tags does not come back"):
-        data = encoded(codec, {"a": Post(tags=[None, "tea"])}, "value")
-    assert codec.decode(data)["a"].tags == ["tea"]
+    assert codec.decode(encoded(codec, {"a": Post(tags=["tea"])}, "value"))["a"].tags == ["tea"]
+    with pytest.raises(marram.InvalidType, match=r"a\.tags\.0 would come back changed"):
+        encoded(codec, {"a": Post(tags=[None, "tea"])}, "value")
     with pytest.raises(marram.InvalidType, match="members of a union"):
         encoded(codec, {"a": Post(day=date(2026, 1, 2))}, "value")
     with pytest.raises(marram.InvalidType, match="stored as stars"):

@@ -43,7 +43,7 @@ def test_a_write_keeps_the_old_value_or_stores_one_that_its_type_reads(db):
     outcomes = set()
     for draw in draws(500):
         holder = draw.choice(DEFINERS)("Holder", [("x", typed_value(draw)[0])])
-        if view := view_of(db, holder):
+        if (view := view_of(db, holder)) is not None:
             db[view.key("a")] = b"old"
             wrong = getattr(holder, "model_construct", holder)(x=typed_value(draw)[1])
             for value in (wrong, typed_value(draw)[1]):
@@ -65,7 +65,7 @@ def test_each_part_whose_class_its_field_names_comes_back_equal(db):
     for draw in draws(1000):
         kind, value = typed_value(draw)
         holder = draw.choice(DEFINERS)("Holder", [("x", kind)])
-        if view := view_of(db, holder):
+        if (view := view_of(db, holder)) is not None:
             outcomes.append(is_stored(view, holder(x=value)))
             assert not outcomes[-1] or view["a"] == holder(x=value)
     assert sum(outcomes) > len(outcomes) * 2 / 3
@@ -77,17 +77,17 @@ class Open(pydantic.BaseModel):
     _private: Any = None
 
 
-def test_other_parts_come_back_as_json_and_private_or_excluded_ones_do_not(db):
-    view, outcomes = db.dict("values", Open), []
+def test_an_undeclared_part_comes_back_equal_and_a_private_or_excluded_one_does_not(db):
+    view, outcomes = db.dict("values", Open), set()
     for draw in draws(500):
         value = Open(x=typed_value(draw)[1], excluded=1)
         value._private = 1
-        outcomes.append(is_stored(view, value))
-        assert not outcomes[-1] or view["a"] == Open(**json.loads(value.model_dump_json()))
-    assert sum(outcomes) > len(outcomes) * 2 / 3
+        outcomes.add(stored := is_stored(view, value))
+        assert not stored or view["a"] == Open(x=value.x)
+    assert outcomes == {False, True}
 
 
-def test_a_class_may_lose_and_gain_fields_and_a_write_has_only_those_of_its_class(db):
+def test_a_class_may_lose_and_gain_fields_and_only_put_drops_those_that_it_lacks(db):
     def union(fields):
         if define is msgspec.defstruct:
             return [define(name, fields, tag=True) for name in "AB"]
@@ -102,6 +102,8 @@ def test_a_class_may_lose_and_gain_fields_and_a_write_has_only_those_of_its_clas
         before, after = view_of(db, old[0] | old[1]), view_of(db, new[1] | new[0])
         if is_stored(before, old[member](**{name: drawn[name][1] for name in drawn})):
             assert after.edit("a", id) == new[member](**{name: drawn[name][1] for name in kept})
+            assert before["a"] == old[member](**{name: drawn[name][1] for name in drawn})
+            after["a"] = after["a"]
             assert json.loads(db[after.key("a")]).keys() == {*kept, "more", "type"}
             checked += 1
     assert checked

@@ -28,7 +28,6 @@ from numpy.typing import NDArray
 
 import marram
 from marram.api.codecs.values import decoded_many, encoded, value_codec
-from marram.api.handles.warning import warn_once
 from tests.each import for_each
 
 
@@ -99,9 +98,6 @@ def changing(kind, change, value):
 
 @for_each(
     [
-        (Price(100), "Price.cents"),
-        (Basket({"tea": [Price(100)]}), "Basket.prices.tea.0.cents"),
-        (Doubled(1), "Doubled.number"),
         (Shifted(1), "Shifted.at"),
         (Account(password="secret"), "Account.password"),
     ]
@@ -120,7 +116,6 @@ def test_a_value_that_its_class_would_change_is_refused_with_a_format_that_keeps
         (str | None, lambda x: x or "new", None),
         (list[int] | None, lambda _: None, [1]),
         (int | float, lambda x: x * 1.5, 2),
-        (list[int], lambda x: x.append(0) or x, [1]),
         (list[int], lambda x: x[::-1], [1, 2]),
         (Any, lambda x: [x], [1]),
         (set[int], lambda x: {each + 1 for each in x}, {1}),
@@ -128,9 +123,20 @@ def test_a_value_that_its_class_would_change_is_refused_with_a_format_that_keeps
         (NDArray[np.int64], lambda x: x + (np.arange(2000) == 1000), np.zeros(2000, int)),
     ]
 )
-def test_every_kind_of_change_is_found(case):
+def test_no_stored_field_is_replaced_at_a_read(case):
     value = changing(*case)
-    with pytest.raises(marram.InvalidType, match=r"Made\.x.* would come back changed"):
+    assert np.array_equal(returned(type(value), value).x, value.x)
+
+
+@for_each([Price(100), Basket({"tea": [Price(100)]}), Doubled(1), Taxed(100)])
+def test_a_constructor_does_not_change_a_field_a_second_time(value):
+    for kind in (type(value), marram.PlainCodec([type(value)])):
+        assert returned(kind, value) == value
+
+
+def test_a_field_that_each_read_would_change_in_place_is_refused():
+    value = changing(list[int], lambda x: x.append(0) or x, [1])
+    with pytest.raises(marram.InvalidType, match=r"Made\.x would come back changed"):
         returned(type(value), value)
 
 
@@ -141,10 +147,17 @@ def test_a_class_that_cannot_take_its_own_field_is_refused_with_the_ways_out(cas
         returned(type(value), value)
 
 
-def test_a_struct_that_changes_itself_is_refused_in_every_format():
-    for kind in (Taxed, marram.PlainCodec([Taxed])):
-        with pytest.raises(marram.InvalidType, match=r"Taxed\.cents .* creates the object$"):
-            returned(kind, Taxed(100))
+def test_plain_refuses_a_struct_that_changes_a_field_in_place():
+    class Logged(msgspec.Struct):
+        events: list[str]
+
+        def __post_init__(self):
+            self.events.append("created")
+
+    value = Logged([])
+    with pytest.raises(marram.InvalidType, match=r"events .* creates the object$"):
+        returned(marram.PlainCodec([Logged]), value)
+    assert value.events == ["created"]
 
 
 @dataclass
@@ -172,12 +185,10 @@ def test_code_that_changes_nothing_at_a_read_is_accepted_beside_the_formats_conv
     reordered = {7, 15}
     assert [*set([*reordered])] != [*reordered]  # noqa: C405
     for each in (set(), reordered):
-        value = Checked(" a ", (1,), {7: (1,)}, {twice}, Decimal("NaN"), np.ones(2, "f4"), each)
+        value = Checked(" a ", (1,), {"7": [1]}, {twice}, Decimal("NaN"), np.ones(2, "f4"), each)
         value.cache.append(1)
         assert returned(Checked, value).numbers == each
-    warn_once.cache_clear()
-    with pytest.warns(RuntimeWarning, match="Rounded.price does not come back"):
-        assert returned(Rounded, Rounded(name=" a", price=1.2)) == Rounded(name="a", price=1)
+    assert returned(Rounded, Rounded(name=" a", price=1)) == Rounded(name="a", price=1)
 
 
 def test_a_scan_gives_each_field_its_own_value_if_new_and_init_take_them_in_other_orders():

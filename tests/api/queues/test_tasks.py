@@ -139,7 +139,7 @@ def test_wrong_arguments_are_refused_by_enqueue(jobs):
         (("ada",), {}, "the argument 'mail' of .*send"),
         ((mail, b"bytes"), {}, "the argument 'text'"),
         ((mail,), {"extra": [mail]}, "a Mail is not plain data"),
-        ((mail,), {"headers": {"day": date.min}}, "declare its type$"),
+        ((mail,), {"headers": {"day": mail}}, "declare its type$"),
     ):
         with pytest.raises(marram.InvalidType, match=text):
             send.enqueue(*args, **kwargs)

@@ -4,7 +4,6 @@ import asyncio
 import copy
 import dataclasses
 import random
-import warnings
 from datetime import date, timedelta
 from typing import NamedTuple
 
@@ -44,19 +43,37 @@ def test_edit_stores_its_argument_once_whatever_is_returned_and_despite_other_wr
         assert stored == users["ada"] == model
 
 
-def test_update_stores_the_result_or_the_argument_and_never_a_part_in_silence(users):
+def test_update_stores_the_result_or_the_argument_and_never_a_part(users):
     draw = random.Random(SEED)
     for change in draw.choices([*CHANGES, lambda user: {**user, "new": 1}], k=deep(500)):
         users["ada"] = before = dict(draw.sample([("token", "t"), ("tags", []), ("id", 1)], 2))
         result = change(after := copy.deepcopy(before))
-        with warnings.catch_warnings(record=True, action="always") as warned:
-            try:
-                users.update("ada", change)
-            except marram.InvalidArgument:
-                assert users["ada"] == before != after
-            else:
-                assert users["ada"] == (after if result is None else result)
-                assert bool(warned) != isinstance(users["ada"], dict)
+        try:
+            users.update("ada", change)
+        except marram.InvalidArgument:
+            assert users["ada"] == before and not isinstance(result, dict | None)
+        else:
+            assert users["ada"] == (after if result is None else result)
+            assert isinstance(users["ada"], dict)
+
+
+def test_update_stores_an_emptied_copy_but_not_the_default_of_a_pop(users):
+    def without_token(user):
+        (copied := dict(user)).pop("token")
+        return copied
+
+    users["ada"] = {"token": "t"}
+    with pytest.raises(marram.InvalidArgument, match=r"use edit\(\)"):
+        users.update("ada", lambda user: user.pop("tags", []))
+    assert users.update("ada", without_token) == {}
+
+
+def test_update_refuses_a_ttl_beside_items_but_stores_a_keyword_of_that_name(users):
+    with pytest.raises(marram.InvalidArgument, match=r"put_many\(items, ttl="):
+        users.update({"ada": 1}, ttl=60)
+    assert not users
+    users.update(ttl=60, retries=3)
+    assert users == {"ttl": 60, "retries": 3}
 
 
 @pytest.mark.parametrize(("seconds_each", "attempts"), [(10, 50), (0.25, 121)])
@@ -211,15 +228,15 @@ class Point(NamedTuple):
         ("auto", [2, 1], sorted),
     ],
 )
-def test_edit_warns_if_its_function_only_returns_a_changed_copy(users, kind, value, function):
+def test_edit_refuses_a_function_that_only_returns_a_changed_copy(users, kind, value, function):
     view = users._db.dict("values", kind)
     view["k"] = value
-    with pytest.warns(RuntimeWarning, match=r"changed copy .* use update\(\)") as warned:
-        assert view.edit("k", function) == view["k"] == value
-    assert [each.filename for each in warned] == [__file__]
+    with pytest.raises(marram.InvalidArgument, match=r"changed copy .* use update\(\)"):
+        view.edit("k", function, ttl=60)
+    assert (view["k"], view.ttl("k")) == (value, None)
 
 
-def test_edit_is_quiet_if_the_result_is_a_part_or_the_same_or_the_value_has_changed(users):
+def test_edit_ignores_a_result_that_is_a_part_or_the_same_or_if_the_value_has_changed(users):
     users["ada"] = {"settings": {"a": 1}, "old": {"b": 2}}
     users.edit("ada", lambda user: user.setdefault("settings", {}))
     users.edit("ada", lambda user: user.pop("old"))

@@ -26,17 +26,20 @@ def test_a_busy_writer_does_not_starve_pop(db):
     assert not list(hits)
 
 
-def test_a_value_that_stops_fitting_during_pop_is_kept(db):
+def test_a_value_that_stops_fitting_during_pop_is_kept_with_its_time_to_live(db):
     small = marram.Codec(bytes, [b"0", b"1", b"2"].index)
+    db.dict("hits").expire("a", 600)
     with pytest.raises(marram.WrongType):
         db.dict("hits", small).pop("a")
-    assert dict(db.dict("hits").items()) == {"a": 3}
+    assert db.dict("hits") == {"a": 3}
+    assert db.dict("hits").ttl("a") > 500
 
 
-def test_pop_works_for_a_user_who_lacks_getdel(db, monkeypatch):
-    def refuse(*_):
+@pytest.mark.parametrize("error", [marram.Unsupported("by shards"), marram.ServerError("NOPERM")])
+def test_pop_goes_on_comparing_where_it_gets_no_exclusive_transaction(db, monkeypatch, error):
+    def refuse(*_, **__):
         monkeypatch.undo()
-        raise marram.ServerError("NOPERM this user has no permissions to run the 'getdel' command")
+        raise error
 
-    monkeypatch.setattr(type(db), "pop", refuse)
+    monkeypatch.setattr(type(db), "transaction", refuse)
     assert db.dict("hits").pop("a") == 3

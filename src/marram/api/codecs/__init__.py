@@ -5,6 +5,10 @@ values.py         chooses the codec for a format's name or for a type
 signatures.py     reads a function's annotations
 aliases.py        resolves type aliases
 checks.py         refuses an encoding that has lost data
+nesting.py        refuses a value that is nested too deeply
+places.py         finds the place of each part of a value in its JSON
+restoring.py      restores the stored fields that a class of pydantic or msgspec has replaced
+unknown.py        carries the stored fields that a class does not know through edit()
 differences.py    compares a value with the result of encoding and decoding it
 expected.py       finds the types that annotations allow for one part of a value
 advice.py         chooses the format that an error recommends

@@ -16,6 +16,7 @@ import json
 from typing import Any, Final
 
 from marram.api.codecs.advice import option_for
+from marram.api.codecs.nesting import is_deeper
 from marram.api.codecs.plain import NotPlain, PlainCodec
 from marram.api.codecs.plain_classes import can_be_named
 from marram.foundation.native.json_text import dumps, loads, loads_many
@@ -37,7 +38,7 @@ def encode(value: object) -> bytes:
         return data
     try:
         data = _dumps(value).encode()
-        if _has_only_json_types(value):
+        if _has_only_json_types(value) and not is_deeper(data):
             return data
     except (TypeError, ValueError):
         # JSON cannot represent the value: it may contain a set, NaN, or a lone surrogate.

@@ -3,17 +3,14 @@
 Rule every-difference-counts: a value is read back, and each difference (differences.py) raises
 ValueError, unless it is one of these conversions:
 
-* If a part's class is not in its field's annotation, as with Any, the part comes back as a JSON
-  type, or as the annotated class.
+* A part that is not of its field's declared class comes back as that class, as a dict that was
+  given for a struct does.
 * An object of a subclass comes back as the declared class, and a tuple in a Sequence as a list.
 * An enum's member comes back as its value, in a model with use_enum_values.
 
-A difference causes only a warning if a working program may intend it. That is so for a change by
-the program's own serializer, an attribute that __init__() does not take, an iterator, and a
-container or an enum's member in a field that is not validated. In every case, the value that was
-read back must survive a second round trip unchanged.
+The value that was read back must survive a second round trip unchanged.
 
-Not here: what shapes.py and plain.py check while they encode.
+Not here: what shapes.py and plain.py check while they encode, and the depth (nesting.py).
 Threading: pure functions.
 """
 
@@ -36,13 +33,16 @@ from marram.api.codecs.declared import unread_fields
 from marram.api.codecs.differences import (
     CONTAINERS,
     KEY,
+    SCALARS,
     Part,
+    are_equal,
     differences,
     fields_of,
     unread_differences,
 )
 from marram.api.codecs.expected import Expected
-from marram.api.handles.warning import warn_once
+from marram.api.codecs.nesting import check_decoded_depth
+from marram.foundation.native.json_text import dumps
 
 _CONVERTED_NAME: Final = re.compile(r'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
 """Matches a JSON name that the json module may have converted from a number, a bool or None."""
@@ -50,18 +50,15 @@ _STARS: Final = "**********"
 _JSON: Final = (bool, float, int, str, NoneType, list, dict)
 _UNREADABLE: Final = (ValueError, TypeError, LookupError, AttributeError)
 _NO_FIELD: Final = "because the declared class has no such field: add it, or drop the key"
-_NOT_KEPT: Final = "because JSON does not keep it: convert it first"
+_NOT_KEPT: Final = "because JSON or a serializer does not keep it: convert it first"
+_NO_TYPE: Final = "because no type is declared for it, or a serializer changes it: declare its type"
 _MASKED: Final = (
     "because a secret is stored as stars: reveal it in a field_serializer, or exclude the field"
 )
 _RUNS_AGAIN: Final = (
-    "because each read runs __post_init__(), __init__(), setters and validators again. Move that "
-    "code to a function that creates the object"
+    "because each read runs validators, setters and constructors again. Move that code to a "
+    "function that creates the object"
 )
-
-
-HasSerializer = Callable[[frozenset[object] | None], bool]
-"""Returns whether a custom serializer writes the value or one of these fields (None: any field)."""
 
 
 class Changed(ValueError):
@@ -78,50 +75,43 @@ def check_json(text: str) -> None:
 def check_msgpack(
     data: bytes, encode: Callable[[Any], bytes], decode: Callable[[bytes], Any]
 ) -> None:
-    """Raise ValueError if two keys collide, because MessagePack writes UUIDs and dates as text."""
-    if len(encode(_read_back(data, decode))) < len(data):
+    """Raise ValueError if a value is too deep, or two keys collide, as a UUID and its text do."""
+    check_decoded_depth(found := _read_back(data, decode))
+    if len(encode(found)) < len(data):
         raise ValueError("two keys of a dict would become the same string: use keys of one type")
 
 
-def check_stored(
-    value: object,
-    data: bytes,
-    codec: Codec[Any],
-    kind: object,
-    has_serializer: HasSerializer = lambda fields: False,
-) -> None:
-    """Decode `data`, the JSON of `value`, and compare the result with `value`.
+def changed_by_json(value: object) -> Part | None:
+    """Return a part that the json module would convert to an unequal one, such as a tuple.
 
-    `kind` is the value's declared type. A difference raises Changed or causes a warning, as the
-    module's docstring describes.
+    Raises TypeError or ValueError if that module refuses the value.
+    """
+    if type(value) in SCALARS or dumps(value) is not None:
+        return None
+    found = json.loads(json.dumps(value))
+    return None if are_equal(value, found) else next(differences(Part(value, found)), None)
+
+
+def check_stored(value: object, data: bytes, codec: Codec[Any], kind: object) -> None:
+    """Decode `data`, the JSON of `value`, and compare the result with `value`. Raises Changed.
+
+    `kind` is the value's declared type.
     """
     found = again = _read_back(data, codec.decode)
     if not (changes := [*differences(Part(value, found))]):
         return
     _check_names(data.decode())
-    # A value is stable if writing it again gives the same JSON, apart from the order of sets.
-    is_stable = True
     with suppress(*_UNREADABLE):
         if (rewritten := codec.encode(found)) != data:
-            is_stable, again = Counter(rewritten) == Counter(data), codec.decode(rewritten)
+            again = codec.decode(rewritten)
     for part in changes:
         if part.is_unread:
-            _warn_of_unread(part)
-        elif isinstance(part.given, Iterator):
-            warn_once(f"{_field_of(part)} is an iterator, which a write uses up: give a list")
-        elif not _is_conversion(part, expected := _expected(part, kind)):
-            cause = _cause_of(part, expected)
-            # `cause` is a guess, which is wrong if the program's own serializer has written this
-            # part.
-            places = frozenset(each.place for each in (part, *_wholes(part)))
-            if cause and (cause is _MASKED or not (is_stable and has_serializer(places))):
-                raise _changed(part, cause)
-            if not (is_stable and (has_serializer(None) or _may_be_meant(part, expected))):
-                raise _changed(part, _NOT_KEPT if again is found else _RUNS_AGAIN)
-            warn_once(
-                f"{_field_of(part)} does not come back from the store as it was written, because "
-                "a serializer changes it, or nothing validates it. Give it as it is to come back"
-            )
+            raise _unread(part)
+        if isinstance(part.given, Iterator):
+            raise Changed(f"{part.path} is an iterator, which a write uses up: declare a list")
+        if not _is_conversion(part, expected := _expected(part, kind)):
+            cause = _cause_of(part, expected) or (_NOT_KEPT if again is found else _RUNS_AGAIN)
+            raise _changed(part, cause)
     if again is not found:
         check_unchanged(found, again)
 
@@ -129,10 +119,7 @@ def check_stored(
 def check_unchanged(value: object, again: object) -> None:
     """Raise Changed if `again`, which was rebuilt from the fields of `value`, differs from it."""
     for part in differences(Part(value, again)):
-        if part.is_unread:
-            _warn_of_unread(part)
-        elif not isinstance(part.given, Iterator):
-            raise _changed(part, _RUNS_AGAIN)
+        raise _unread(part) if part.is_unread else _changed(part, _RUNS_AGAIN)
 
 
 def check_keys(value: object, converted: object) -> None:
@@ -143,9 +130,9 @@ def check_keys(value: object, converted: object) -> None:
 
 
 def check_unread(value: object, found: object) -> None:
-    """Warn of each attribute that __init__() does not take, if it differs in the copy `found`."""
+    """Raise Changed if an attribute that __init__() does not take differs in the copy `found`."""
     for part in unread_differences(Part(value, found)):
-        _warn_of_unread(part)
+        raise _unread(part)
 
 
 # -- what a write may change -----------------------------------------------------------------------
@@ -168,9 +155,10 @@ def _is_conversion(part: Part, expected: Expected) -> bool:
     was, becomes = expected.classes_of(given), expected.classes_of(found)
     if len(kinds) == 1 or found is MISSING:
         return False
-    if was and not becomes:
+    if not becomes:
         configs = (getattr(each.found, "model_config", {}) for each in _wholes(part))
-        return isinstance(given, Enum) and any(each.get("use_enum_values") for each in configs)
+        is_member = bool(was) and isinstance(given, Enum)
+        return is_member and any(each.get("use_enum_values") for each in configs)
     if was:
         is_alike = _has_parts(given) or (
             isinstance(given, type(found)) and str(given) == str(found)
@@ -187,18 +175,7 @@ def _is_conversion(part: Part, expected: Expected) -> bool:
         return any(hasattr(given, name) for name in fields)
     if kinds.issubset(_JSON):
         return part.place is KEY
-    return not (becomes and kinds == {str, bytes})
-
-
-def _may_be_meant(part: Part, expected: Expected) -> bool:
-    """Return whether the program may intend this difference, which is then only a warning.
-
-    That is so if nothing validates the part, or if it is inside an object that came back as a dict,
-    whose serializers are unknown.
-    """
-    if isinstance(part.given, (Enum, *CONTAINERS)) and not expected.classes_of(part.found):
-        return True
-    return any(fields_of(each.given) and type(each.found) is dict for each in _wholes(part))
+    return kinds != {str, bytes}
 
 
 # -- messages --------------------------------------------------------------------------------------
@@ -231,9 +208,9 @@ def _cause_of(part: Part, expected: Expected) -> str:
         )
     if becomes and not was:
         return "because its field declares another type: give that type"
-    if was and not becomes and not isinstance(given, (Enum, *CONTAINERS)) and found is not None:
+    if was and not becomes and found is not None:
         return "because its field is not validated: use a model that validates it"
-    return ""
+    return "" if was or type(given) is type(found) else _NO_TYPE
 
 
 def _changed(part: Part, cause: str) -> Changed:
@@ -243,31 +220,19 @@ def _changed(part: Part, cause: str) -> Changed:
     return Changed(f"{part.path} would come back changed {change}, {cause}")
 
 
-def _warn_of_unread(part: Part) -> None:
+def _unread(part: Part) -> Changed:
     kind: type = type(_wholes(part)[0].given)
     if part.place in unread_fields(kind):
-        warn_once(
-            f"{_field_of(part)} may come back with another value, because a field with init=False "
-            "is not read from the store. Let __init__() take it, or declare it with compare=False "
-            "if it need not be stored"
+        return _changed(
+            part,
+            "because it has init=False, and each read creates it again. Add compare=False if that "
+            "is right, or let __init__() take it",
         )
-    else:
-        warn_once(
-            f"{_field_of(part)} is not a field, so it is not stored. Declare it as one, or begin "
-            "its name with _ if it need not be stored"
-        )
-
-
-def _field_of(part: Part) -> str:
-    """Return the name of the innermost field that contains a part.
-
-    Warnings use this name. With the full path, each key of a dict would cause a separate warning.
-    """
-    if part.whole is None:
-        return part.path
-    if fields_of(part.whole.given) is None:
-        return _field_of(part.whole)
-    return f"{type(part.whole.given).__qualname__}.{part.place}"
+    return _changed(
+        part,
+        "because it is not a field. Declare it as one, or make it a property, or begin its name "
+        "with _ if it need not be stored",
+    )
 
 
 # -- private ---------------------------------------------------------------------------------------

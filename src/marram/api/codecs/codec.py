@@ -25,3 +25,7 @@ class Codec(Generic[T]):
 
     encode: Callable[[T], bytes]
     decode: Callable[[bytes], T]
+
+    def _decode_to_edit(self, data: bytes) -> tuple[T, Codec[T]]:
+        """Return a value, and the codec that stores it with its unknown fields (unknown.py)."""
+        return self.decode(data), self

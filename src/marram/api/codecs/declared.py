@@ -17,6 +17,7 @@ import inspect
 import sys
 import typing
 from collections.abc import Iterable
+from datetime import date
 from functools import lru_cache
 from types import FunctionType, MemberDescriptorType
 from typing import Any, Final, NamedTuple, TypeVar
@@ -28,6 +29,8 @@ T = TypeVar("T")
 
 _GENERATED: Final = ("__create_fn__.", "<lambda>")
 """The prefixes of the names of the methods that dataclass() and namedtuple() generate."""
+_INITIALIZERS: Final = ("__post_init__", "__attrs_post_init__", "model_post_init")
+_CLOCKS: Final = frozenset(("now", "today", "utcnow"))
 
 
 class Binding(NamedTuple):
@@ -111,10 +114,50 @@ def stored_fields(kind: Any) -> tuple[str, ...] | None:
 def unread_fields(kind: type) -> tuple[str, ...]:
     """Return a dataclass's fields that == compares, but that __init__() does not take.
 
-    They are called unread, because decoding cannot pass their values to the new object.
+    They are called unread, because decoding cannot pass their values to __init__().
     """
     fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
     return tuple(field.name for field in fields if field.compare and not field.init)
+
+
+@lru_cache(256)
+def state_fields(kind: Any) -> tuple[str, ...]:
+    """Return the unread fields that are stored, and assigned after __init__().
+
+    The others are *derived*: the class computes them at each read, so they follow a change of its
+    formula. A date that __post_init__() may take from the clock cannot be computed again.
+    """
+    if not (unread := unread_fields(kind)) or not runs_own_code(kind):
+        return unread
+    named, types = _names_used_by(kind, initializer_of(kind)), field_types(kind)
+
+    def is_state(field: dataclasses.Field[object]) -> bool:
+        classes = classes_named([types.get(field.name)])
+        if named & _CLOCKS and any(issubclass(each, date) for each in classes):
+            return True
+        has_default = {id(field.default), id(field.default_factory)} != {id(dataclasses.MISSING)}
+        return has_default and field.name not in named
+
+    fields = kind.__dataclass_fields__
+    return tuple(n for n in unread if n not in fields_with_setter(kind) and is_state(fields[n]))
+
+
+def _names_used_by(kind: type, method: object) -> set[object]:
+    """Return the names and constants in a method, and in the methods of its class that it names."""
+    names: set[object] = set()
+    pending = [method]
+    for each in pending:
+        if isinstance(each, FunctionType):
+            new = {*each.__code__.co_names, *each.__code__.co_consts, each.__name__} - names
+            names |= new
+            pending += [vars(base).get(str(name)) for base in kind.__mro__ for name in new]
+    return names
+
+
+def initializer_of(kind: type) -> object:
+    """Return a class's __post_init__() or similar method, if the program has defined one."""
+    methods = (getattr(kind, name) for name in _INITIALIZERS if hasattr(kind, name))
+    return next((m for m in methods if not str(m.__module__).startswith("pydantic.")), None)
 
 
 def runs_own_code(kind: type) -> bool:

@@ -78,15 +78,16 @@ def differences(part: Part) -> Iterator[Part]:
 def unread_differences(part: Part) -> Iterator[Part]:
     """Yield the attributes that have changed, among those that __init__() does not take.
 
-    An attribute without its own ==, such as a lock, is not data, and is skipped. Attributes are not
-    compared part by part, because they may refer back to the object that contains them.
+    An attribute without its own ==, such as a lock, is not data, so it only has to exist.
+    Attributes are not compared part by part, because they may refer back to the object that
+    contains them.
     """
     kind: type = type(part.given)
     unread = unread_fields(kind) if isinstance(part.found, kind) else ()
     for name in (*unread, *other_attributes(part.given, stored_fields(kind) or ())):
         given, found = getattr(part.given, name, MISSING), getattr(part.found, name, MISSING)
         equals: object = type(given).__eq__
-        is_data = name in unread or equals is not object.__eq__
+        is_data = name in unread or found is MISSING or equals is not object.__eq__
         if is_data and not are_equal(given, found) and _content(given) != _content(found):
             yield Part(given, found, name, part, is_unread=True)
 

@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID  # noqa: TID251 - only the type
 
 from marram.api.codecs.arrays import Arrays, is_array, python_number
+from marram.api.codecs.checks import changed_by_json
 from marram.api.codecs.columns import if_all
 from marram.api.codecs.declared import newest, real_class
 from marram.api.codecs.plain_classes import full_name
@@ -148,7 +149,15 @@ def _exact(value: Any) -> float:
     return found
 
 
-ANY: Final = Shape(_same, _same, _same)
+def _write_any(value: object) -> object:
+    # Raise TypeError, as the json module does for a part that it cannot write at all.
+    if (part := changed_by_json(value)) is not None:
+        raise TypeError(f"JSON would not keep {part.given!r:.60}")
+    return value
+
+
+ANY: Final = Shape(_write_any, _same, _same)
+UNCHECKED: Final = Shape(_same, _same, _same)
 INT: Final = _exactly(int)._replace(write=_write_int)
 FLOAT: Final = Shape(_exact, _nearest, partial(if_all, float))
 ONLY_FLOAT: Final = _exactly(float)._replace(

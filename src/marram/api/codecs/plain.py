@@ -20,22 +20,25 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from marram.api.codecs.codec import Codec
 from marram.api.codecs.declared import newest, real_class
-from marram.api.codecs.plain_bytes import PastLimit, pack, unpack
+from marram.api.codecs.plain_bytes import Join, PastLimit, Split, pack, unpack
 from marram.api.codecs.plain_classes import (
     Named,
     can_be_named,
     classes_of,
+    fields_in,
     full_name,
     name_of,
     redefinition_of,
+    unknown_fields,
 )
+from marram.api.codecs.unknown import Fields, UnknownFields
 from marram.errors import Error, InvalidArgument, InvalidType
 from marram.foundation.env.installation import pip_command
 
@@ -135,19 +138,45 @@ class PlainCodec(Codec[Any]):
             f"the value contains an object of the class {stored!r:.200}: name that class in types="
         )
 
-    def _encode(self, value: Any) -> bytes:
+    def _decode_to_edit(self, data: bytes) -> tuple[Any, Codec[Any]]:
+        found: list[tuple[object, Fields]] = []
+
+        def join(tag: int, fields: tuple[Any, ...]) -> Any:
+            made = self._join(tag, fields)
+            if tag == _NAMED and (ignored := unknown_fields(made, fields[1])):
+                found.append((made, ignored))
+            return made
+
+        value = self._decode(data, join)
+        if not found:
+            return value, self
+        return value, Codec(partial(self._encode_with, UnknownFields(value, found)), self.decode)
+
+    def _encode_with(self, unknown: UnknownFields, value: Any) -> bytes:
+        by_id = unknown.after_change(value)
+
+        def split(part: Any) -> tuple[int, tuple[Any, ...]]:
+            tag, fields = self._split(part)
+            if tag == _NAMED and id(part) in by_id:
+                known = fields_in(fields[1])
+                known.update(by_id[id(part)] | known)
+            return tag, fields
+
+        return self._encode(value, split)
+
+    def _encode(self, value: Any, split: Split | None = None) -> bytes:
         try:
-            return pack(value, self._split, self._max_bytes)
+            return pack(value, split or self._split, self._max_bytes)
         except PastLimit as error:
             if self._fallback is None:
                 raise NotPlain(f"the value cannot be stored: {error}", type(value)) from None
         record = _FALLBACK, (self._fallback.encode(value),)
         return pack(..., lambda _: record, self._max_bytes)
 
-    def _decode(self, data: bytes) -> Any:
+    def _decode(self, data: bytes, join: Join | None = None) -> Any:
         data = data if type(data) is bytes else bytes(memoryview(data))
         try:
-            return unpack(data, self._join)
+            return unpack(data, join or self._join)
         except Error:
             raise
         # numpy raises SystemError if an array of strings contains an invalid code point.

@@ -7,8 +7,9 @@
     a msgspec struct    its fields by name
 
 As with pickle, decoding does not run validators, setters or __init__(). The exception is msgspec,
-which runs __post_init__() again, so a struct is refused if that would change it. A field that the
-stored object lacks gets its default. A stored field that the class no longer has is ignored.
+which runs __post_init__() again. The stored fields are assigned afterwards, and a struct is refused
+if that method changes one in place. A field that the stored object lacks gets its default. A stored
+field that the class does not have is ignored.
 
 Not here: the values of the fields (plain.py).
 Threading: pure functions.
@@ -36,8 +37,10 @@ from marram.api.codecs.declared import (
     lost_fields,
     newest,
     other_attributes,
+    stored_fields,
 )
 from marram.api.codecs.differences import Part, differences
+from marram.api.codecs.restoring import assign
 from marram.errors import InvalidArgument, InvalidType
 from marram.former_names import STORED_AS
 
@@ -127,6 +130,20 @@ def _functions_of(kind: Any) -> tuple[Callable[[Any], Any], Callable[[Any, Any],
     return None
 
 
+def fields_in(state: Any) -> dict[str, Any]:
+    """Return the dict of the fields in a result of state_of(); an empty one for an enum."""
+    fields = state[0] if type(state) is tuple else state
+    return fields if type(fields) is dict else {}
+
+
+def unknown_fields(made: Any, state: Any) -> dict[str, Any]:
+    """Return the fields in `state` that make() has ignored when it created `made`."""
+    kind: type = type(made)
+    names = getattr(kind, "__dataclass_fields__", None) or stored_fields(kind) or ()
+    known = {*names, *getattr(kind, "__pydantic_fields__", ())}
+    return {name: item for name, item in fields_in(state).items() if name not in known}
+
+
 def _fields(state: Any) -> dict[str, Any]:
     if type(state) is not dict or not all(type(name) is str for name in state):
         raise TypeError("an object has no fields")
@@ -175,15 +192,21 @@ def _tuple(kind: Any, state: Any) -> Any:
 
 
 def _struct_state(value: Any) -> dict[str, Any]:
+    state = {name: getattr(value, name) for name in value.__struct_fields__}
     if hasattr(value, "__post_init__") or other_attributes(value):
-        # deepcopy() rebuilds a struct from its fields, just as a read will.
-        check_unchanged(value, deepcopy(value))
-    return {name: getattr(value, name) for name in value.__struct_fields__}
+        # Work on copies, because __post_init__() may change a field in place.
+        copied = deepcopy(state)
+        check_unread(value, _struct(type(value), copied))
+        check_unchanged(deepcopy(state), copied)
+    return state
 
 
 def _struct(kind: Any, state: Any) -> Any:
-    given = _fields(state)
-    return kind(**{name: given[name] for name in kind.__struct_fields__ if name in given})
+    given = {name: item for name, item in _fields(state).items() if name in kind.__struct_fields__}
+    made = kind(**given)
+    for name in given if hasattr(kind, "__post_init__") else ():
+        assign(made, name, given[name])
+    return made
 
 
 def _dataclass_state(value: Any) -> tuple[dict[str, Any], dict[str, Any]]:

@@ -2,7 +2,7 @@
 
     bool int float str None          the JSON value; an int is accepted for a float if a float can
                                      represent it
-    Any object                       any JSON value
+    Any object                       any value that comes back equal from JSON
     datetime date time UUID Decimal  a string, as by str(), with a T between date and time. Of a
                                      time's zone, only the offset is kept
     pandas.Timestamp                 the same, with its nanoseconds
@@ -17,11 +17,13 @@
     X | Y | None                     the first type that fits; reading must choose the same type. A
                                      string that would be read as another type is wrapped in a tag:
                                      {"$bytes": "aGk="}
-    a dataclass, a named tuple       an object with the fields that __init__() takes
+    a dataclass, a named tuple       an object with the fields, except derived ones (declared.py)
     an enum                          its value
 
 numpy's numbers are accepted for int and float. A subclass of str or datetime is accepted, too, and
 comes back as that type; a Timestamp must have no nanoseconds.
+
+An object has the fields that were stored, whatever its __post_init__() assigns to them.
 
 A missing field gets its default, and an unknown field is ignored. So a class can gain fields with
 defaults, or lose any field, and still read older data. Every other mismatch raises ValueError with
@@ -41,6 +43,8 @@ import types
 import typing
 from collections.abc import Callable, Mapping, MutableMapping, Sequence, Sized
 from contextlib import suppress
+from copy import copy
+from dataclasses import MISSING
 from itertools import chain, cycle, islice
 from numbers import Number
 from typing import Any, Final
@@ -49,19 +53,23 @@ from marram.api.codecs.aliases import is_alias, unaliased
 from marram.api.codecs.checks import check_unread
 from marram.api.codecs.columns import if_all
 from marram.api.codecs.declared import (
+    fields_with_setter,
     has_built_in_base,
     is_named_tuple,
     is_typed_dict,
     lost_fields,
     newest,
     other_attributes,
-    unread_fields,
+    runs_own_code,
+    state_fields,
     with_newest,
 )
 from marram.api.codecs.leaves import (
+    ANY,
     FLOAT,
     INT,
     ONLY_FLOAT,
+    UNCHECKED,
     Shape,
     instance,
     leaf_of,
@@ -69,7 +77,6 @@ from marram.api.codecs.leaves import (
     wrong_type,
 )
 from marram.api.codecs.signatures import signature_of
-from marram.api.handles.warning import warn_once
 from marram.errors import InvalidType
 from marram.foundation.native.json_text import member_columns
 
@@ -85,20 +92,31 @@ class NoShape(InvalidType):
     """This module cannot convert a type to JSON. Another format may be able to store it."""
 
 
-def shape_of(kind: Any) -> Shape:
-    """Return the Shape of a type. Raises InvalidType if the type is not supported."""
-    return _shape(kind, {})
+class _Known(dict[Any, Shape]):
+    """The Shapes begun so far, which a recursive type refers to."""
+
+    is_read_back = False
 
 
-def _shape(kind: Any, known: dict[Any, Shape]) -> Shape:
-    """Build a Shape. `known` has the Shapes begun so far, which a recursive type refers to."""
+def shape_of(kind: Any, *, is_read_back: bool = False) -> Shape:
+    """Return the Shape of a type. Raises InvalidType if the type is not supported.
+
+    is_read_back: the caller compares the whole value after decoding it. Then write() accepts the
+    attributes and the parts of any type that JSON loses, because a class's code may restore them.
+    """
+    known = _Known()
+    known.is_read_back = is_read_back
+    return _shape(kind, known)
+
+
+def _shape(kind: Any, known: _Known) -> Shape:
     if hasattr(kind, "__supertype__"):  # a NewType
         return _shape(kind.__supertype__, known)
     if is_alias(kind) and (value := unaliased(kind)) is not kind:
         return known.get(kind) or _recursive(kind, value, known)
     shape = leaf_of(kind) or _container(kind, known)
     if shape is not None:
-        return shape
+        return UNCHECKED if shape is ANY and known.is_read_back else shape
     if isinstance(kind, type) and is_typed_dict(kind):
         return known.get(kind) or _typed_dict(kind, known)
     if isinstance(kind, type) and (dataclasses.is_dataclass(kind) or is_named_tuple(kind)):
@@ -106,14 +124,14 @@ def _shape(kind: Any, known: dict[Any, Shape]) -> Shape:
     raise NoShape(f"no codec for {kind!r}")
 
 
-def _recursive(alias: Any, value: Any, known: dict[Any, Shape]) -> Shape:
+def _recursive(alias: Any, value: Any, known: _Known) -> Shape:
     """Return the Shape of a type alias, which may refer to itself."""
     known[alias] = Shape(lambda part: shape.write(part), lambda part: shape.read(part))  # noqa: PLW0108 - it is built next
     shape = _shape(value, known)
     return shape
 
 
-def _container(kind: Any, known: dict[Any, Shape]) -> Shape | None:
+def _container(kind: Any, known: _Known) -> Shape | None:
     """Return the Shape of a container or a union; None for any other type."""
     origin = typing.get_origin(kind) or kind
     if origin not in (*_BARE, typing.Union, types.UnionType):
@@ -133,7 +151,6 @@ def _container(kind: Any, known: dict[Any, Shape]) -> Shape | None:
     # In `float | int`, the float's shape must refuse an int, so that it comes back as an int.
     if int in parts:
         shapes = [ONLY_FLOAT if shape is FLOAT else shape for shape in shapes]
-    _check_tags([part for part in parts if dataclasses.is_dataclass(part)])
     union = _union(parts, shapes)
     return _optional(union, shapes[0]) if parts[1:] == (types.NoneType,) else union
 
@@ -248,7 +265,7 @@ def _digits(key: Any) -> str:
     return str(INT.write(key))
 
 
-def _typed_dict(kind: Any, known: dict[Any, Shape]) -> Shape:
+def _typed_dict(kind: Any, known: _Known) -> Shape:
     shapes: dict[str, Shape] = {}
     required, tags = set(kind.__required_keys__), _tags_of(kind)
 
@@ -285,16 +302,6 @@ def _tags_of(kind: type) -> set[str]:
     before it finds that it does not fit, which takes exponential time.
     """
     return {n for n, hint in _hints(kind).items() if typing.get_origin(hint) is typing.Literal}
-
-
-def _check_tags(classes: list[Any]) -> None:
-    """Warn of a Literal field that seems to tell the classes of a union apart, but is not read."""
-    for kind in classes if len(classes) > 1 else ():
-        for name in _tags_of(kind).intersection(unread_fields(kind)):
-            warn_once(
-                f"{kind.__qualname__}.{name} is not stored, because it has init=False. So a value "
-                "may later be read as another class of its union: use kw_only=True"
-            )
 
 
 def _union(parts: Sequence[Any], shapes: list[Shape]) -> Shape:
@@ -372,14 +379,16 @@ def _optional(union: Shape, item: Shape) -> Shape:
     return union._replace(read_column=read_column, ignored=item.ignored)
 
 
-def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
+def _record(kind: Any, known: _Known) -> Shape:
     """Return the Shape of a dataclass or a named tuple."""
     shapes: dict[str, Shape] = {}
     if is_named_tuple(kind):
         fields = list(kind._fields)
     else:
         fields = [field.name for field in dataclasses.fields(kind) if field.init]
-    unread = unread_fields(kind)
+    state: dict[str, Shape] = {}
+    replaceable = [] if is_named_tuple(kind) or not runs_own_code(kind) else fields
+    restored = [n for n in (*replaceable, *state_fields(kind)) if n not in fields_with_setter(kind)]
     is_container = issubclass(kind, Sized) and has_built_in_base(kind)
     is_number = issubclass(kind, Number) and has_built_in_base(kind)
 
@@ -387,10 +396,14 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
         if type(value) is not kind:
             _check_redefined(value, kind, fields)
         written = {n: _at(n, shape.write, getattr(value, n)) for n, shape in shapes.items()}
-        if unread or other_attributes(value, fields):
-            # Ignore a value that is not JSON here: to_json() refuses it later.
-            with suppress(TypeError, ValueError):
-                check_unread(value, read(through_json(written)))
+        for name, shape in state.items():
+            # Leave out a field that is unset or cannot be written. __init__() may create it, and
+            # otherwise the caller's comparison refuses the value.
+            with suppress(AttributeError, TypeError, ValueError):
+                written[name] = through_json(shape.write(getattr(value, name)))
+        if not known.is_read_back and other_attributes(value, fields):
+            # No code runs at a read, so the new object has only the attributes of its class.
+            check_unread(value, kind)
         if is_container and len(value) > len(read(through_json(written))):
             raise ValueError(f"{kind.__name__}'s items would be lost: keep them in a field")
         if is_number and complex(value) != complex(read(through_json(written))):
@@ -401,11 +414,17 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
 
     def read(value: Any) -> Any:
         found = instance(value, dict)
+        later = state and {n: _at(n, state[n].read, found[n]) for n in state if n in found}
         given = {n: _at(n, shapes[n].read, found[n]) for n in tags_first if n in found}
         try:
-            return kind(**given)
+            made = kind(**given)
         except TypeError as error:  # a field is missing and has no default
             raise ValueError(str(error)) from None
+        for name in restored:
+            stored = given.get(name, later.get(name, MISSING))
+            if stored is not MISSING and getattr(made, name, MISSING) is not stored:
+                _restore(made, name, stored, shapes.get(name) or state[name])
+        return made
 
     def read_column(column: list[Any]) -> list[Any] | None:
         if not column or not is_positional or if_all(dict, column) is None:
@@ -426,12 +445,39 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
 
     tags_first = sorted(fields, key=_tags_of(kind).__contains__, reverse=True)
     names = [name.encode() for name in fields]
+    # The fast paths pass the fields by position, and restore none.
+    is_positional = not restored and _takes_by_position(kind, fields)
+    known[kind] = shape = Shape(
+        write,
+        read,
+        read_column,
+        load_column,
+        ignored=lambda value: value.keys() - fields - {*state},
+    )
+    hints = _record_hints(kind)
+    shapes.update({name: _shape(hints.get(name, Any), known) for name in fields})
+    for name in state_fields(kind):
+        # Build on a copy, because a failure leaves incomplete Shapes behind.
+        with suppress(InvalidType):
+            state[name] = _shape(hints[name], copy(known))
+    return shape
+
+
+def _restore(made: object, name: str, stored: object, shape: Shape) -> None:
+    """Assign a stored field, unless the class has only converted it, as from a list to a tuple."""
+    with suppress(AttributeError, TypeError, ValueError):
+        if through_json(shape.write(getattr(made, name))) == through_json(shape.write(stored)):
+            return
+    object.__setattr__(made, name, stored)
+
+
+def _takes_by_position(kind: type, fields: list[str]) -> bool:
     parameters = signature_of(kind).parameters.values()
     places = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
-    is_positional = bool(fields) and places == fields and not has_built_in_base(kind)
-    known[kind] = shape = Shape(
-        write, read, read_column, load_column, ignored=lambda value: value.keys() - fields
-    )
+    return bool(fields) and places == fields and not has_built_in_base(kind)
+
+
+def _record_hints(kind: type) -> dict[str, Any]:
     hints = _hints(kind)
     for name, hint in hints.items():
         if isinstance(hint, dataclasses.InitVar) and not hasattr(kind, name):
@@ -439,8 +485,7 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
                 f"no codec for {kind!r}: its InitVar {name} must have a default, because it is "
                 "not stored"
             )
-    shapes.update({name: _shape(hints.get(name, Any), known) for name in fields})
-    return shape
+    return hints
 
 
 def _hints(kind: type) -> dict[str, Any]:

@@ -1,7 +1,7 @@
 """Codecs: how typed views, queues and memoize() convert values to bytes and back.
 
     "bytes" "str"           unchanged; text in UTF-8
-    "auto"                  JSON if the value comes back exactly, and otherwise "plain" (auto.py)
+    "auto", Any             JSON if the value comes back exactly, and otherwise "plain" (auto.py)
     "json"                  any JSON value; decoded by json.loads(), so a tuple comes back as a list
     "msgpack"               the same plus bytes, and more compact; needs the package msgspec
     "plain", PlainCodec     Python's data, exactly: tuples, sets, dates, arrays and more (plain.py)
@@ -24,7 +24,7 @@ import json
 import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from functools import lru_cache, partial
+from functools import partial
 from importlib import import_module
 from typing import Any, Final, NamedTuple, TypeVar, get_args
 
@@ -32,7 +32,6 @@ from marram.api.codecs.aliases import unaliased
 from marram.api.codecs.arrays import Arrays, is_array
 from marram.api.codecs.checks import (
     Changed,
-    HasSerializer,
     check_json,
     check_keys,
     check_msgpack,
@@ -43,11 +42,16 @@ from marram.api.codecs.declared import (
     binding_of,
     classes_named,
     has_fields,
+    is_typed_dict,
     newest,
     runs_own_code,
+    stored_fields,
+    unread_fields,
     with_newest,
 )
-from marram.api.codecs.differences import nested_parts
+from marram.api.codecs.nesting import check_depth, check_stack_to_read
+from marram.api.codecs.restoring import Library, restoring, unstored_by_pydantic
+from marram.api.codecs.unknown import keeping_unknown
 from marram.errors import Error, InvalidType, Unsupported
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.env.installation import pip_command
@@ -75,14 +79,20 @@ class KindCodec(Codec[T]):
     """The codec for `kind`, which is a format's name or a type. Pickling it stores only `kind`.
 
     decode_many() decodes one or more values, faster than decode() would. If a value is invalid, the
-    call itself raises, and not the iteration over its result.
+    call itself raises, and not the iteration over its result. dump() returns a value's JSON without
+    any checks; it is None if `kind` has no class with fields.
     """
 
     kind: Any
     decode_many: Callable[[list[bytes]], Iterable[T]]
+    dump: Callable[[T], bytes] | None = None
 
     def __reduce__(self) -> Any:
         return value_codec, (with_newest(self.kind),)
+
+    def _decode_to_edit(self, data: bytes) -> tuple[T, Codec[T]]:
+        value = self.decode(data)
+        return value, self if self.dump is None else keeping_unknown(self, self.dump, value, data)
 
 
 def encoded(codec: Codec[Any], value: Any, what: str) -> bytes:
@@ -109,10 +119,22 @@ def decoded(codec: Codec[Any], data: bytes, key: object) -> Any:
     """Decode the value that is stored under `key`. Raises WrongType, which names that key."""
     try:
         return codec.decode(data)
-    except RecursionError:
-        raise WrongType(f"the value of {key!r} {_too_deep()}") from None
     except REFUSALS as error:
-        raise WrongType(f"{key!r} does not fit this view: {error}") from error
+        raise _wrong_type(key, error) from error
+
+
+def decoded_to_edit(codec: Codec[T], data: bytes, key: object) -> tuple[T, Codec[T]]:
+    """Like decoded(), but also return a codec that keeps the fields which the classes lack."""
+    try:
+        return codec._decode_to_edit(data)
+    except REFUSALS as error:
+        raise _wrong_type(key, error) from error
+
+
+def _wrong_type(key: object, error: Exception) -> WrongType:
+    if isinstance(error, RecursionError):
+        return WrongType(f"the value of {key!r} {_too_deep()}")
+    return WrongType(f"{key!r} does not fit this view: {error}")
 
 
 def _too_deep() -> str:
@@ -138,7 +160,8 @@ def to_json(value: Any) -> bytes:
         return data
     text = _dumps(value)
     check_json(text)
-    return text.encode()
+    check_depth(data := text.encode())
+    return data
 
 
 _PYDANTIC: Final = (2, 11)
@@ -156,7 +179,8 @@ def value_codec(kind: Any) -> Codec[Any]:
     codec = _Declared(kind)
     if not codec.bindings:
         return codec.present
-    return KindCodec(codec.encode, codec.decode, kind, codec.decode_many)
+    dump = codec.present.dump and codec.dump
+    return KindCodec(codec.encode, codec.decode, kind, codec.decode_many, dump)
 
 
 class _Declared:
@@ -191,6 +215,10 @@ class _Declared:
     def decode_many(self, column: list[bytes]) -> Iterable[Any]:
         return self._newest().decode_many(column)
 
+    def dump(self, value: Any) -> bytes:
+        present = self._newest()
+        return (present.dump or present.encode)(value)
+
     def _newest(self) -> KindCodec[Any]:
         for variables, name, value in self.bindings:
             if variables.get(name) is not value:
@@ -200,10 +228,11 @@ class _Declared:
 
     def _build(self, kind: Any) -> None:
         classes = [*filter(has_fields, classes_named([kind], are_newest=True))]
-        encode, decode, decode_many = _functions_of(kind, classes)
+        encode, decode, decode_many, dump = _functions_of(kind, classes)
         decode_many = decode_many or (lambda column: list(map(decode, column)))
         self._classes = classes
-        self.present = KindCodec(encode, decode, kind, decode_many)
+        has_records = any(is_typed_dict(c) or stored_fields(c) is not None for c in classes)
+        self.present = KindCodec(encode, decode, kind, decode_many, dump if has_records else None)
         # Assign `bindings` last, because other threads check it before they use `present`.
         self.bindings = [*map(binding_of, classes)]
 
@@ -214,6 +243,7 @@ class _Functions(NamedTuple):
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
     decode_many: Callable[[list[bytes]], Iterable[Any]] | None = None
+    dump: Callable[[Any], bytes] | None = None
 
 
 def _functions_of(kind: Any, classes: list[type]) -> _Functions:
@@ -225,14 +255,14 @@ def _functions_of(kind: Any, classes: list[type]) -> _Functions:
     if kind in (bytes, str):
         return CODECS[kind.__name__]()
     if kind is Any:
-        return _json()
+        return _auto()
     if is_array(kind):
         return _numpy(kind)
     if _has_attribute(kind, "__pydantic_core_schema__"):
         return _pydantic(kind)
     if _has_attribute(kind, "__struct_config__"):
         return _msgspec(kind)
-    return _shaped(kind, is_read_back=any(map(runs_own_code, classes)))
+    return _shaped(kind, is_read_back=any(runs_own_code(c) or unread_fields(c) for c in classes))
 
 
 def _has_attribute(kind: Any, mark: str) -> bool:
@@ -287,7 +317,7 @@ def _shaped(kind: Any, *, is_read_back: bool) -> _Functions:
     from marram.api.codecs.shapes import NoShape, shape_of
 
     try:
-        shape = shape_of(kind)
+        shape = shape_of(kind, is_read_back=is_read_back)
     except NoShape as error:
         from marram.api.codecs.advice import format_for_type
 
@@ -295,25 +325,28 @@ def _shaped(kind: Any, *, is_read_back: bool) -> _Functions:
     codec = Codec[Any](
         lambda value: to_json(shape.write(value)), lambda data: shape.read(loads(data))
     )
-    write = partial(_encode_checked, codec, kind, lambda _: False) if is_read_back else codec.encode
+    write = partial(_encode_checked, codec, kind) if is_read_back else codec.encode
 
     def encode(value: Any) -> bytes:
         try:
-            return write(value)
+            data = write(value)
         except TypeError as error:
             # A part that is declared as Any has a value that JSON cannot represent.
             raise ValueError(f"{error}: declare its type, or {_pass_format_for(value)}") from None
+        check_stack_to_read(data, codec.decode)
+        return data
 
-    return _Functions(encode, codec.decode, shape.load_all)
+    def dump(value: Any) -> bytes:
+        return dumps(written := shape.write(value)) or _dumps(written).encode()
+
+    return _Functions(encode, codec.decode, shape.load_all, dump)
 
 
-def _encode_checked(
-    codec: Codec[T], kind: object, has_serializer: HasSerializer, value: T
-) -> bytes:
+def _encode_checked(codec: Codec[T], kind: object, value: T) -> bytes:
     """Encode a value, and check that it decodes unchanged. The error suggests another format."""
     data = codec.encode(value)
     try:
-        check_stored(value, data, codec, kind, has_serializer)
+        check_stored(value, data, codec, kind)
     except Changed as error:
         raise ValueError(f"{error}, or {_pass_format_for(value)}") from None
     return data
@@ -332,55 +365,45 @@ def _pydantic(kind: Any) -> _Functions:
             f"pydantic {pydantic.VERSION} cannot read what it wrote by name: pydantic must be "
             "2.11 or newer"
         )
-    adapter = pydantic.TypeAdapter(kind)
-    decode = partial(adapter.validate_json, by_alias=True, by_name=True)
 
-    # Write the fields' own names: a model may use other aliases for input than for output.
-    dump = partial(adapter.dump_json, by_alias=False, round_trip=True, warnings="error")
-    has_serializer = lru_cache(256)(
-        lambda names: _has_serializer(_only_fields(adapter.core_schema, names))
-    )
-    return _Functions(partial(_encode_checked, Codec(dump, decode), kind, has_serializer), decode)
+    def library_of(part: Any) -> Library:
+        adapter = pydantic.TypeAdapter(part)
+        # Write the fields' own names: a model may use other aliases for input than for output.
+        return Library(
+            partial(adapter.validate_json, by_alias=True, by_name=True),
+            partial(adapter.dump_json, by_alias=False, round_trip=True, warnings=False),
+        )
 
+    decode, dump = restoring(kind, library_of)
+    codec = Codec[Any](partial(dump, warnings="error"), decode)
+    unstored = unstored_by_pydantic(kind)
 
-def _has_serializer(schema: object) -> bool:
-    """Return whether a pydantic schema has a custom serializer, or a custom exclusion of a part."""
-    for node in nested_parts(schema).values():
-        if type(node) is dict and type(own := node.get("serialization", {})) is dict:
-            module = getattr(own.get("function"), "__module__", None) or ""
-            # pydantic serializes patterns with a function of the module `operator`.
-            is_pydantics = module.startswith(("pydantic.", "operator"))
-            is_excluded = node.get("serialization_exclude") and node.get("type") != "model-field"
-            if (own and not is_pydantics) or is_excluded or node.get("serialization_exclude_if"):
-                return True
-    return False
+    def encode(value: Any) -> bytes:
+        if unstored:
+            raise ValueError(
+                f"pydantic does not store {unstored[0]}, so each read would take it from the clock "
+                "again: give that field a default"
+            )
+        return _encode_checked(codec, kind, value)
 
-
-def _only_fields(schema: object, names: frozenset[object] | None) -> object:
-    """Return a pydantic schema reduced to the fields in `names`. None keeps all fields."""
-    if isinstance(schema, list | tuple):
-        return [_only_fields(each, names) for each in schema]
-    if names is None or type(schema) is not dict:
-        return schema
-    if schema.get("type") == "dataclass-field" and schema["name"] not in names:
-        return None
-    if type(fields := schema.get("fields")) is dict:
-        schema = {**schema, "fields": [fields[name] for name in names.intersection(fields)]}
-    return {key: _only_fields(each, names) for key, each in schema.items() if key != "default"}
+    return _Functions(encode, decode, dump=dump)
 
 
 def _msgspec(kind: Any) -> _Functions:
     msgspec = import_module("msgspec")
-    codec = Codec[Any](msgspec.json.encode, msgspec.json.Decoder(kind).decode)
+    decode, dump = restoring(
+        kind, lambda part: Library(msgspec.json.Decoder(part).decode, msgspec.json.encode)
+    )
+    codec = Codec[Any](dump, decode)
 
     def encode(value: Any) -> bytes:
         converted = msgspec.convert(value, kind)
-        data = codec.encode(converted)
+        check_depth(data := dump(converted))
         check_keys(value, converted)
         check_stored(converted, data, codec, kind)
         return data
 
-    return _Functions(encode, codec.decode)
+    return _Functions(encode, decode, dump=dump)
 
 
 def _plain() -> _Functions:

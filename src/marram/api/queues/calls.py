@@ -17,8 +17,8 @@ A job outlasts the code that has stored it, so it does not rely on the reader's 
   text, so only an annotation with the same outline reads such a value, and it decodes no other as
   base 64.
 
-Under an annotation with a type alias, plain data is stored as "auto". Release 0.7 has no codec for
-an alias, so its programs may pass any plain data there, and its workers read no other encoding.
+Where an annotation leaves a part open, as a bare `dict` does, JSON may be unable to keep that part.
+The value is then stored as "auto", if it fits the rest of the annotation.
 
 Not here: which functions a queue has (registry.py), and the keys (docs/formats/queue.md).
 Threading: any thread.
@@ -175,12 +175,12 @@ class Function:
         If only its annotation can decode that form, also add its label and outline to `typed`.
         """
         codec = self._codecs[parameter]
-        if parameter in self._aliased:
-            with suppress(*REFUSALS):
-                return _embedded(_AUTO.encode(value))
         try:
             data = codec.encode(value)
         except REFUSALS as error:
+            if self._fits_loosely(parameter, value):
+                with suppress(*REFUSALS):
+                    return _embedded(_AUTO.encode(value))
             # Cut off the advice to pass value=, because a task has no such option.
             cause = str(error).partition(", or pass value=")[0]
             if isinstance(error, NotPlain):
@@ -199,6 +199,7 @@ class Function:
         """Decode one argument or result. whole: the job or the record that contains `stored`."""
         codec, typed = self._codecs[parameter], whole.get("typed", ())
         if parameter in self._aliased and label not in typed:
+            # Releases up to 0.10 have stored plain data as "auto" here, without any check.
             codec = _AUTO
         had_bytes, has_bytes = dict(whole.get("base64", {})).get(label), self._outlines[parameter]
         if codec is _AUTO and label in typed:
@@ -218,9 +219,22 @@ class Function:
             return codec.decode(_dumps(stored).encode())
         data = b64decode(stored[_BINARY])
         if codec is not _AUTO and label not in typed:
-            # The job was stored as "auto", before the parameter got its annotation.
-            data = codec.encode(_AUTO.decode(data))
+            # The value was stored as "auto": it has open parts, or the annotation is newer.
+            value = _AUTO.decode(data)
+            try:
+                data = codec.encode(value)
+            except REFUSALS:
+                if self._fits_loosely(parameter, value):
+                    return value
+                raise
         return codec.decode(data)
+
+    def _fits_loosely(self, parameter: str, value: object) -> bool:
+        """Return whether a value fits its annotation, whatever it has in the open parts."""
+        with suppress(*REFUSALS):
+            shape_of(unaliased(self._kinds[parameter]), is_read_back=True).write(value)
+            return True
+        return False
 
 
 def _split(bound: BoundArguments, count: int) -> tuple[Sequence[object], dict[str, object]]:

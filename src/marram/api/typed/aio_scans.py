@@ -9,18 +9,20 @@ Threading: each iterator by one thread or task at a time.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Self
+from typing import Any, Self
 
 from marram.api.handles.scans import CHUNK_ROWS, AsyncChunks
 from marram.api.typed.coding import Bounds, K, Pair, TypedBase, V, without_own_keys
 from marram.foundation.arguments import checked_count
 
+_Scan = Callable[[bytes, bytes | None, bytes | None, bool, int | None], AsyncChunks]
+
 
 def async_chunks_of(
     view: TypedBase[K, V],
-    scan: Callable[[bytes, bytes | None, bytes | None, bool, int | None], AsyncChunks],
+    scan: _Scan,
     bounds: Bounds,
     reverse: bool = False,
     limit: int | None = None,
@@ -29,6 +31,60 @@ def async_chunks_of(
     if not view._hidden_in(bounds):
         return scan(*bounds, reverse, limit)
     return _AsyncWithoutOwnKeys(partial(scan, *bounds, reverse), checked_count(limit, "limit"))
+
+
+def async_chunks_between(
+    view: TypedBase[K, V],
+    scan: _Scan,
+    given: tuple[Any, Any, Any],
+    reverse: bool = False,
+    limit: int | None = None,
+) -> AsyncChunks:
+    """Like async_chunks_of(), for the prefix, start and stop that a program has `given`."""
+    chunks = async_chunks_of(view, scan, view._range(*given), reverse, limit)
+    if not (places := view._naive_places(*given[1:])):
+        return chunks
+    probe = partial(async_check_zones, view, scan, *given[1:])
+    return _AsyncWithZonesChecked(chunks, partial(view._check_zones, places), probe)
+
+
+async def async_check_zones(view: TypedBase[K, V], scan: _Scan, start: Any, stop: Any) -> None:
+    """Raise InvalidType if a bound is a time without a zone, and the view's first key has one."""
+    if places := view._naive_places(start, stop):
+        async for rows in async_chunks_of(view, scan, view._range(None, None, None), limit=1):
+            view._check_zones(places, rows)
+
+
+class _AsyncWithZonesChecked:
+    """The chunks of a scan with a bound that has no zone, which would count as UTC.
+
+    The first row shows whether the keys have a zone. Only a scan without rows needs another read.
+    """
+
+    __slots__ = ("_check", "_chunks", "_is_checked", "_probe")
+
+    def __init__(
+        self,
+        chunks: AsyncChunks,
+        check: Callable[[list[Pair]], None],
+        probe: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._chunks, self._check, self._probe = chunks, check, probe
+        self._is_checked = False
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> list[Pair]:
+        if self._is_checked:
+            return await anext(self._chunks)
+        rows: list[Pair] | None = await anext(self._chunks, None)
+        if rows is None:
+            await self._probe()
+            raise StopAsyncIteration
+        self._check(rows)
+        self._is_checked = True
+        return rows
 
 
 class _AsyncWithoutOwnKeys:

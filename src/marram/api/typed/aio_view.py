@@ -23,7 +23,7 @@ from marram.api.handles.places import check_place
 from marram.api.handles.scans import AsyncChunks
 from marram.api.recipes.aio_retry import AsyncRetrying
 from marram.api.typed.aio_methods import AsyncTypedMethods
-from marram.api.typed.aio_scans import async_chunks_of
+from marram.api.typed.aio_scans import async_chunks_between, async_chunks_of
 from marram.api.typed.coding import (
     Bound,
     K,
@@ -157,7 +157,7 @@ class _AsyncReads(TypedBase[K, V], WithoutSubscripts):
         keys_only: yield only the keys, and don't read the values.
         """
         scan = self._db._key_chunks if keys_only else self._db.scan_chunks
-        chunks = async_chunks_of(self, scan, self._range(prefix, start, stop), reverse, limit)
+        chunks = async_chunks_between(self, scan, (prefix, start, stop), reverse, limit)
         return Decoded(chunks, self._read_keys if keys_only else self._pair_reader())
 
     def keys(self) -> Decoded[K]:

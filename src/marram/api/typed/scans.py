@@ -12,16 +12,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Self
+from typing import Any, Self
 
 from marram.api.handles.scans import CHUNK_ROWS, Chunks
 from marram.api.typed.coding import Bounds, K, Pair, TypedBase, V, without_own_keys
 from marram.foundation.arguments import checked_count
 
+_Scan = Callable[[bytes, bytes | None, bytes | None, bool, int | None], Chunks]
+
 
 def chunks_of(
     view: TypedBase[K, V],
-    scan: Callable[[bytes, bytes | None, bytes | None, bool, int | None], Chunks],
+    scan: _Scan,
     bounds: Bounds,
     reverse: bool = False,
     limit: int | None = None,
@@ -30,6 +32,60 @@ def chunks_of(
     if not view._hidden_in(bounds):
         return scan(*bounds, reverse, limit)
     return _WithoutOwnKeys(partial(scan, *bounds, reverse), checked_count(limit, "limit"))
+
+
+def chunks_between(
+    view: TypedBase[K, V],
+    scan: _Scan,
+    given: tuple[Any, Any, Any],
+    reverse: bool = False,
+    limit: int | None = None,
+) -> Chunks:
+    """Like chunks_of(), for the prefix, start and stop that a program has `given`."""
+    chunks = chunks_of(view, scan, view._range(*given), reverse, limit)
+    if not (places := view._naive_places(*given[1:])):
+        return chunks
+    probe = partial(check_zones, view, scan, *given[1:])
+    return _WithZonesChecked(chunks, partial(view._check_zones, places), probe)
+
+
+def check_zones(view: TypedBase[K, V], scan: _Scan, start: Any, stop: Any) -> None:
+    """Raise InvalidType if a bound is a time without a zone, and the view's first key has one."""
+    if places := view._naive_places(start, stop):
+        for rows in chunks_of(view, scan, view._range(None, None, None), limit=1):
+            view._check_zones(places, rows)
+
+
+class _WithZonesChecked:
+    """The chunks of a scan with a bound that has no zone, which would count as UTC.
+
+    The first row shows whether the keys have a zone. Only a scan without rows needs another read.
+    """
+
+    __slots__ = ("_check", "_chunks", "_is_checked", "_probe")
+
+    def __init__(
+        self,
+        chunks: Chunks,
+        check: Callable[[list[Pair]], None],
+        probe: Callable[[], None],
+    ) -> None:
+        self._chunks, self._check, self._probe = chunks, check, probe
+        self._is_checked = False
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> list[Pair]:
+        if self._is_checked:
+            return next(self._chunks)
+        rows: list[Pair] | None = next(self._chunks, None)
+        if rows is None:
+            self._probe()
+            raise StopIteration
+        self._check(rows)
+        self._is_checked = True
+        return rows
 
 
 class _WithoutOwnKeys:

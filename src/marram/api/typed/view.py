@@ -28,7 +28,7 @@ from marram.api.typed.coding import (
     Writes,
 )
 from marram.api.typed.methods import TypedMethods
-from marram.api.typed.scans import chunks_of
+from marram.api.typed.scans import chunks_between, chunks_of
 from marram.errors import NotFound
 from marram.foundation.arguments import MISSING, Duration
 
@@ -135,7 +135,7 @@ class TypedPart(TypedBase[K, V]):
         keys_only: yield only the keys, and don't read the values.
         """
         scan = self._db._key_chunks if keys_only else self._db.scan_chunks
-        chunks = chunks_of(self, scan, self._range(prefix, start, stop), reverse, limit)
+        chunks = chunks_between(self, scan, (prefix, start, stop), reverse, limit)
         read = self._read_keys if keys_only else self._pair_reader()
         return chain.from_iterable(map(read, chunks))
 
@@ -165,8 +165,7 @@ class TypedPart(TypedBase[K, V]):
 class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
     """A typed view of a handle, as an ordered mapping.
 
-    `view[key] = value` is put(): it removes a time to live. Unlike a dict, a view is equal only to
-    itself, and true even if it is empty.
+    `view[key] = value` is put(): it removes a time to live.
     """
 
     __slots__ = ()
@@ -211,11 +210,15 @@ class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
         return self.count()
 
     def __bool__(self) -> bool:
-        return True
+        bounds = self._range(None, None, None)
+        return any(list(chunks_of(self, self._db._key_chunks, bounds, limit=1)))
 
     def __eq__(self, other: object) -> bool:
-        return self is other
+        if not isinstance(other, Mapping):
+            return NotImplemented
+        return self is other or dict(self.items()) == dict(other.items())
 
+    # Stay hashable by identity in spite of __eq__(), because programs pass a view to lru_cache().
     __hash__ = object.__hash__
 
     def __copy__(self) -> dict[K, V]:
