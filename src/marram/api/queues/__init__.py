@@ -15,6 +15,7 @@
     results.py     TaskResult and AsyncTaskResult
     endings.py     how their callers wait, on one feed for all
     hosting.py     what an adapter needs for the tasks of another library
+    moving.py      moves the jobs of one queue into another
     workers/       Worker and AsyncWorker, which call a handler for each job
 
 Not here: the steps that change a queue's keys (commands/queue_steps.py). Servers run them, too.
