@@ -7,9 +7,11 @@ import time
 import pytest
 
 import marram
+from tests.api.client.faces import Blocking
 from tests.beside import beside
 from tests.contract.backends import begin, needs
 from tests.contract.rows import filled
+from tests.polling import until
 from tests.server.serving import DEADLINE_S
 
 # -- batches ---------------------------------------------------------------------------------------
@@ -220,6 +222,77 @@ def test_a_transaction_conflicts_where_a_range_it_read_was_written(db):
         beside(db.put, b"other", b"elsewhere")
         t.put(b"x", b"mine")
     assert db.get(b"x") == b"mine"
+
+
+def conflicts(db, read, write, *arguments):
+    """Return whether a write between read(t) and the commit makes that raise. It is undone then."""
+    before = dict(db.scan(b"{t}"))
+    try:
+        with db.transaction() as t:
+            read(t)
+            beside(write, *arguments)
+            t.put(b"{t}seen", b"")
+    except marram.Conflict:
+        return True
+    else:
+        return False
+    finally:
+        with db.batch() as batch:
+            for key, _ in db.scan(b"{t}"):
+                if key not in before:
+                    batch.delete(key)
+        db.put_many(before)
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("scan", ["limit", "dict", "left early", "own writes"])
+def test_a_scan_that_ends_early_conflicts_only_with_the_range_it_has_read(db, scan, reverse):
+    def key(place):
+        """The scan meets these keys in the order of `place`. The odd ones exist."""
+        return b"{t}/%d" % (9 - place if reverse else place)
+
+    def read(t):
+        if scan == "dict":
+            part = db.typed(bytes, bytes, "{t}/").on(getattr(t, "_thing", t))
+            part = Blocking(t._loop, part) if isinstance(t, Blocking) else part
+            rows = [(b"{t}/" + name, value) for name, value in part.scan(reverse=reverse, limit=2)]
+        elif scan == "left early":
+            rows = next(t.scan_chunks(b"{t}/", reverse=reverse, chunk=2))
+        elif scan == "own writes":
+            t.delete(key(1))
+            t.put(key(0), b"")
+            rows = list(t.scan(b"{t}/", reverse=reverse, limit=2))
+        else:
+            rows = list(t.scan(b"{t}/", reverse=reverse, limit=2))
+        assert [name for name, _ in rows] == [key(scan != "own writes"), key(3)]
+
+    db.put_many({key(place): b"" for place in (1, 3, 5, 7)})
+    found = [place for place in range(1, 9) if conflicts(db, read, db.put, key(place), b"new")]
+    assert found == [1, 2, 3]
+    assert [place for place in (3, 5) if conflicts(db, read, db.delete, key(place))] == [3]
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_a_scan_that_does_not_reach_its_limit_has_read_its_whole_range(db, reverse):
+    def reading(limit):
+        return lambda t: list(t.scan(b"{t}/", reverse=reverse, limit=limit))
+
+    for stored in ({}, {b"{t}/5": b""}):
+        db.put_many(stored)
+        for key in (b"{t}/0", b"{t}/9"):
+            found = [conflicts(db, reading(limit), db.put, key, b"") for limit in (0, 2, None)]
+            assert found == [False, True, True]
+
+
+@pytest.mark.slow
+def test_the_expiry_of_a_key_beyond_a_scan_s_limit_is_no_conflict(db):
+    db.put(b"{t}/1", b"first")
+    db.put(b"{t}/2", b"brief", ttl=0.3)
+    with db.transaction() as t:
+        assert list(t.scan(b"{t}/", limit=1)) == [(b"{t}/1", b"first")]
+        until(lambda: db.get(b"{t}/2") is None, "the key to expire")
+        t.delete(b"{t}/1")
+    assert db.count() == 0
 
 
 @pytest.mark.slow

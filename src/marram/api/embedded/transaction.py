@@ -153,13 +153,13 @@ class TransactionReader(SnapshotReader):
             self._until_ms = lasts_until(self._until_ms, entry)
         return entry
 
-    def _pairs(self, rows: Rows) -> list[Pair]:
-        pairs = SnapshotReader._pairs(self, rows)
+    def _pairs(self, rows: Rows, limit: int | None) -> list[Pair]:
+        pairs = SnapshotReader._pairs(self, rows, limit)
         # If _pairs() has returned `rows` itself, all values are bare bytes, without a deadline.
         if pairs is not rows:
-            for _, entry in rows:
-                if is_string(entry):
-                    self._until_ms = lasts_until(self._until_ms, entry)
+            strings = [entry for _, entry in rows if is_string(entry)]
+            for entry in strings[: len(pairs)]:
+                self._until_ms = lasts_until(self._until_ms, entry)
         return pairs
 
 

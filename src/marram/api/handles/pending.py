@@ -61,6 +61,10 @@ class Overlay:
     def __contains__(self, key: bytes) -> bool:
         return any(_indexes(run, key, key + b"\0") for run in self._runs)
 
+    def count(self, start: bytes, stop: bytes | None) -> int:
+        """Return an upper bound of the number of written keys in [start, stop)."""
+        return sum([len(_indexes(run, start, stop)) for run in self._runs])
+
     def over(
         self, stored: Iterable[_Pair], start: bytes, stop: bytes | None, reverse: bool
     ) -> Iterator[_Pair]:

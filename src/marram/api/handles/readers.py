@@ -38,7 +38,7 @@ from marram.api.handles.scans import (
     closable_rows,
     rows,
 )
-from marram.api.handles.writes import ANY_SIZE, BatchWrites, Limits, ReadsAndWrites, Write
+from marram.api.handles.writes import ANY_SIZE, BatchWrites, Limits, Range, ReadsAndWrites, Write
 from marram.errors import Conflict, InvalidArgument, InvalidType, Moved
 from marram.foundation.arguments import Duration, ended, to_bytes
 from marram.foundation.coding.position import Position
@@ -99,7 +99,11 @@ class Reader(ABC):
         limit, chunk = wanted.limit, wanted.chunk
         if limit is not None:
             chunk = min(chunk, max(limit, _STORED_ROWS_MIN))
-        return Overlaid(self.chunks(wanted._replace(limit=None, chunk=chunk)), overlay, wanted)
+            # Each write hides one stored row at most. Read no more rows than that requires, because
+            # the expiry of any row that was read is a conflict.
+            limit += overlay.count(wanted.start, wanted.stop)
+        stored = self.chunks(wanted._replace(limit=limit, chunk=chunk))
+        return Overlaid(stored, overlay, wanted)
 
     def commit(self, done: ReadsAndWrites) -> None:
         """Commit the writes, unless something that was read has changed. Raises Conflict.
@@ -277,8 +281,9 @@ class Transaction(_Reads, TransactionOperators):
     """An optimistic transaction: it commits only if nothing that it read has changed since.
 
     Reads see one snapshot, and the transaction's own writes. A scanned range counts as read: if
-    another writer adds a key to it, that is a conflict. In a cluster of several shards all its keys
-    must be in one shard, as for a snapshot.
+    another writer adds a key to it, that is a conflict. A scan that reaches its limit has read
+    nothing beyond its last key. In a cluster of several shards all keys must be in one shard, as
+    for a snapshot.
     """
 
     __slots__ = (
@@ -398,9 +403,49 @@ class Transaction(_Reads, TransactionOperators):
         return self._reader.get(key)
 
     def _chunks(self, wanted: Scan) -> Chunks:
-        return self._reader.overlaid_chunks(
-            wanted, self._done.read_range(wanted.start, wanted.stop)
-        )
+        chunks = self._reader.overlaid_chunks(wanted, self._done.written.overlay())
+        return _Recorded(chunks, wanted, self._done.ranges)
+
+
+class _Recorded:
+    """The chunks of a transaction's scan. It records the part of the range that they have shown.
+
+    That part ends at the last key so far. It is the whole range only once the caller has asked for
+    more rows than the range has.
+    """
+
+    __slots__ = ("_at", "_chunks", "_left", "_ranges", "_wanted")
+
+    def __init__(self, chunks: Chunks, wanted: Scan, ranges: list[Range]) -> None:
+        self._chunks = chunks
+        self._wanted = wanted
+        self._left = wanted.limit
+        self._ranges = ranges
+        self._at: int | None = None  # the index of this scan's range in `_ranges`
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> list[Pair]:
+        rows, wanted = next(self._chunks, None), self._wanted
+        if rows is None:
+            if self._left != 0 and wanted.stop != b"":
+                self._record(wanted.start, wanted.stop)
+            raise StopIteration
+        if self._left is not None:
+            self._left -= len(rows)
+        if wanted.reverse:
+            self._record(rows[-1][0], wanted.stop)
+        else:
+            self._record(wanted.start, rows[-1][0] + b"\0")
+        return rows
+
+    def _record(self, start: bytes, stop: bytes | None) -> None:
+        if self._at is None:
+            self._at = len(self._ranges)
+            self._ranges.append((start, stop))
+        else:
+            self._ranges[self._at] = start, stop
 
 
 class Overlaid:
@@ -409,7 +454,7 @@ class Overlaid:
     __slots__ = ("_high", "_left", "_low", "_merged", "_overlay", "_stored", "_wanted")
 
     def __init__(self, stored: Chunks, overlay: Overlay, wanted: Scan) -> None:
-        """stored: the store's rows in the range of `wanted`, without its limit."""
+        """stored: the store's rows in the range of `wanted`; all, or enough for its limit."""
         self._stored: Chunks | None = stored  # None after its last chunk
         self._overlay = overlay
         self._wanted = wanted

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from marram.api.handles.pending import Overlay, PendingWrites
+from marram.api.handles.pending import PendingWrites
 from marram.foundation.arguments import (
     Duration,
     check_key,
@@ -123,12 +123,6 @@ class ReadsAndWrites:
         self.written: PendingWrites = PendingWrites()
         self.needs_primary = False
         self._ttls_ms: dict[bytes, int] = {}  # the time to live of each written key
-
-    def read_range(self, start: bytes, stop: bytes | None) -> Overlay:
-        """Record that [start, stop) is read; return the transaction's own writes so far."""
-        if stop != b"":
-            self.ranges.append((start, stop))
-        return self.written.overlay()
 
     def put(self, key: bytes, value: bytes, ttl: Duration | None, keep_ttl: bool) -> None:
         """Record a put. Raises InvalidType, InvalidArgument."""
