@@ -96,6 +96,20 @@ def test_a_malformed_line_of_the_users_file_is_refused_without_its_password(tmp_
     assert "canary" not in str(raised.value)
 
 
+def test_a_users_password_must_be_utf_8_but_a_pattern_may_have_any_bytes(tmp_path):
+    file = tmp_path / "users"
+    file.write_bytes("user ada on >né ~* +@all".encode("cp1252"))
+    with (
+        pytest.raises(InvalidArgument, match=r"users_file .*: line 1 is not UTF-8"),
+        serving(tmp_path, users_file=str(file)),
+    ):
+        pass
+    file.write_bytes(b"user ada on >pw ~\xff* +@all")
+    with serving(tmp_path, users_file=str(file)) as running, running.connect() as client:
+        assert client.ask(b"AUTH", b"ada", b"pw") == OK
+        assert client.ask(b"SET", b"\xff1", b"v") == OK
+
+
 def test_a_tls_file_that_is_not_pem_is_named(tmp_path):
     file = tmp_path / "cert.pem"
     file.write_text("-----BEGIN CERTIFICATE-----\n", encoding="utf-16")

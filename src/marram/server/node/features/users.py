@@ -433,6 +433,12 @@ class Users:
         for number, line in enumerate(text.splitlines(), 1):
             if line.lstrip()[:1] in (b"", b"#"):
                 continue
+            # Only passwords must be text. ACL SAVE writes names and patterns with any bytes.
+            for word in line.split():
+                if word.startswith(b">") and word.decode(errors="replace").encode() != word:
+                    raise InvalidArgument(
+                        f"users_file {path}: line {number} is not UTF-8; save it as UTF-8"
+                    )
             user = self._read(line, f"{self._path}:{number}: ")
             if user.name in found:
                 raise InvalidArgument(f"{self._path}:{number}: a user must be defined only once")
