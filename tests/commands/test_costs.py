@@ -94,10 +94,10 @@ REQUESTS = """
     XGROUP CREATECONSUMER X g new; XGROUP DELCONSUMER X g new
     XINFO STREAM X | XINFO STREAM X FULL | XINFO GROUPS X | XINFO CONSUMERS X g
 """
-# Redis documents that these grow with their values.
+# These are documented to grow with their values.
 LINEAR = """
     bitop copy dump hgetall hkeys hvals lcs migrate restore restore-asking smembers sort sort_ro
-    sunion sunionstore zunion zunionstore
+    sretain sunion sunionstore zunion zunionstore
 """
 # These log the whole value under its new key, as docs/limits.md says.
 MOVING = "move rename renamenx"

@@ -27,7 +27,7 @@ pytestmark = [
     pytest.mark.skipif(MISSING, reason="redis-server is not installed: nothing to compare with"),
 ]
 
-OWN = {b"scanrange", b"cas", b"commitif", b"incrat", b"delex"} | {
+OWN = {b"scanrange", b"cas", b"commitif", b"incrat", b"sretain", b"delex"} | {
     row.name.encode() for row in hash_deadlines.ROWS
 }  # marram's alone, or of newer ones
 HERE = {b"scan", b"object"}  # control rows that belong to the data commands

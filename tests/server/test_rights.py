@@ -57,6 +57,7 @@ COMMANDS = {
     "snapshot|lock": "write dangerous",
     "snapshot|open": "read",
     "snapshot|scan": "read",
+    "sretain": "write set",
     "step": "write blocking",
     "verify": ADMIN,
     "waitpos": "blocking",

@@ -1,4 +1,4 @@
-"""Commands on sets: SADD, SMEMBERS, SINTER, SPOP, ...
+"""Commands on sets: SADD, SMEMBERS, SINTER, SPOP, ...; and marram's own SRETAIN.
 
 Threading: pure handlers (spec.py).
 """
@@ -25,7 +25,7 @@ from marram.commands.elements import (
     taking,
 )
 from marram.commands.grammar import row
-from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, integer
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, Support, integer
 from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import ADD, REMOVE, SET, Set
 from marram.foundation.knobs import knob
@@ -63,6 +63,15 @@ def srem(reader: KeyspaceReader, args: Args) -> Reply | Batch:
         return 0
     left = set_.count() - len(found)
     return taking(len(found), reader, args[1], SET, REMOVE, found, left)
+
+
+def sretain(reader: KeyspaceReader, args: Args) -> Reply | Batch:
+    """SRETAIN key [member ...]: removes all other members; how many those were."""
+    set_, kept = _set_at(reader, args[1]), set(args[2:])
+    found = [member for member in set_.names() if member not in kept]
+    if not found:
+        return 0
+    return taking(len(found), reader, args[1], SET, REMOVE, found, set_.count() - len(found))
 
 
 def scard(reader: KeyspaceReader, args: Args) -> Reply:
@@ -248,6 +257,18 @@ ROWS: Final[tuple[Command, ...]] = (
         access="RW insert",
     ),
     _row("srem", srem, -3, "fast write", "key member...", "Removes members.", access="RW delete"),
+    _row(
+        "sretain",
+        sretain,
+        -2,
+        "write",
+        "key [member...]",
+        "Removes all members but these; gives how many it has removed.",
+        since="0.11.0",
+        support=Support.OWN,
+        access="RW delete",
+        events=Events(removed="srem"),
+    ),
     _row("scard", scard, 2, "fast readonly", "key", "Counts the members.", access="RO"),
     _row(
         "sismember",

@@ -17,12 +17,12 @@ from hypothesis import strategies as st
 import marram
 from marram.api.client import elements as sent_elements
 from marram.api.embedded.handlers import Handlers
-from marram.api.handles import aio_elements, element_calls, elements
+from marram.api.handles import element_calls, elements
 from marram.api.handles.keyed import Keyed
 from marram.commands.call import Call
 from marram.server.control.table import TABLE
 from marram.testing import FakeClock
-from tests.api.client.faces import APART, FACES, Face, opened, url_of
+from tests.api.client.faces import APART, FACES, Blocking, Face, opened, url_of, url_of_user
 from tests.api.client.test_calls import REPLIES
 from tests.depth import deep
 from tests.server.serving import DEADLINE_S, serving
@@ -331,9 +331,7 @@ def test_a_member_is_taken_at_random_until_none_is_left(db):
         found.pop()
 
 
-def test_a_list_is_iterated_in_pieces_and_cut(db, monkeypatch):
-    for module in (elements, aio_elements):
-        monkeypatch.setattr(module, "PIECE", 3)
+def test_a_list_is_iterated_and_cut(db):
     found = held(db, "list")
     values = [b"%d" % number for number in range(7)]
     found.extend(values)
@@ -342,6 +340,15 @@ def test_a_list_is_iterated_in_pieces_and_cut(db, monkeypatch):
     assert found.copy() == values[1:-1]
     found.clear()
     assert not db.contains(KEY)
+
+
+def test_a_loop_over_a_list_skips_nothing_while_elements_are_taken(db):
+    found, values = held(db, "list"), [b"%d" % number for number in range(1001)]
+    found.extend(values)
+    loop = found.__aiter__() if isinstance(found, Blocking) else iter(db.list(KEY))
+    first = next(loop)
+    found.popleft()
+    assert [first, *loop] == values
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -491,8 +498,7 @@ def test_a_hash_and_a_sorted_set_are_mappings(blocking):
             found.popitem()
 
 
-def test_a_list_is_a_sequence(blocking, monkeypatch):
-    monkeypatch.setattr(elements, "PIECE", 2)
+def test_a_list_is_a_sequence(blocking):
     found = blocking.list(b"list")
     found.extend([b"%d" % number for number in range(5)])
     assert isinstance(found, collections.abc.Sequence)
@@ -524,6 +530,52 @@ def test_a_set_takes_part_in_operations_of_sets(blocking):
     assert {b"a"} < found <= {b"a", b"b"}
     found &= {b"a"}
     assert found == {b"a"}
+
+
+def test_a_reversed_loop_over_a_list_skips_nothing_while_elements_are_added(blocking):
+    found, values = blocking.list(b"reversed"), [b"%d" % number for number in range(1001)]
+    found.extend(values)
+    loop = reversed(found)
+    last = next(loop)
+    found.appendleft(b"new")
+    assert [last, *loop] == values[::-1]
+
+
+def test_an_intersection_in_place_is_one_step_and_keeps_the_time_to_live(blocking):
+    found = blocking.set(b"retained")
+    found.update([b"kept", b"old"])
+    blocking.expire(b"retained", 3600)
+    run = found._run
+
+    def with_another_writer(call):
+        result = run(call)
+        blocking.set(b"retained").update([b"old", b"new"])
+        steps.append(call)
+        return result
+
+    steps, found._run = [], with_another_writer
+    found &= {b"kept", b"absent"}
+    assert (len(steps), blocking.set(b"retained").copy()) == (1, {b"kept", b"old", b"new"})
+    found._run = run
+    found &= {b"kept"}
+    assert found.copy() == {b"kept"} and blocking.ttl(b"retained") > 0
+    found &= set()
+    assert blocking.get(b"retained") is None
+
+
+@pytest.mark.parametrize("obstacle", ["an ACL", "too many members"])
+def test_an_intersection_in_place_works_where_its_command_is_refused(
+    tmp_path, monkeypatch, obstacle
+):
+    with serving(tmp_path) as server:
+        url = url_of_user(server, ["+@all", "-sretain"] if obstacle == "an ACL" else ["+@all"])
+        if obstacle == "too many members":
+            monkeypatch.setattr(sent_elements, "MAX_ARGUMENTS", 4)
+        with marram.connect(url) as db:
+            found = db.set(b"set")
+            found.update([b"a", b"b", b"c", b"d"])
+            found &= {b"a", b"b", b"c", b"x"}
+            assert found.copy() == {b"a", b"b", b"c"}
 
 
 def test_threads_take_each_element_once(blocking):

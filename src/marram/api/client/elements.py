@@ -18,7 +18,7 @@ from typing import TypeVar
 from marram.api.client.calls import MAX_ARGUMENTS
 from marram.api.client.refusals import check_modifier, refusal
 from marram.commands.call import Call
-from marram.errors import InvalidArgument, ProtocolError
+from marram.errors import InvalidArgument, ProtocolError, Unsupported
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
 T = TypeVar("T")
@@ -42,7 +42,12 @@ def in_one_step(call: Call[T]) -> Call[T]:
 
 
 def _in_parts(call: Call[T]) -> Call[T]:
-    """Split a call's long commands. Each must be a name, a key, and then elements or pairs."""
+    """Split a call's long commands. Each must be a name, a key, and then elements or pairs.
+
+    Raises Unsupported for SRETAIN, whose parts would remove each other's members.
+    """
+    if call.commands[0][0] == b"SRETAIN":
+        raise Unsupported(f"SRETAIN must not have more than {MAX_ARGUMENTS - 2} members")
     # The size is even, so that no pair of arguments is split.
     size = MAX_ARGUMENTS - 2
     parts = [

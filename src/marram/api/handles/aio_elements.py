@@ -20,7 +20,6 @@ from marram.api.handles.aio_element_methods import (
     AsyncSetMethods,
     AsyncSortedSetMethods,
 )
-from marram.api.handles.elements import PIECE
 from marram.foundation.arguments import MISSING
 
 
@@ -71,12 +70,8 @@ class AsyncList(AsyncListMethods):
         return await self._run(calls.list_count(self.key))
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        """Iterate from the first element, in pieces; concurrent writes may be seen."""
-        start = 0
-        while found := await self.range(start, start + PIECE):
-            for value in found:
-                yield value
-            start += len(found)
+        for value in await self.copy():
+            yield value
 
 
 class AsyncSet(AsyncSetMethods):

@@ -318,6 +318,11 @@ def set_difference_update(key: bytes, members: Iterable[bytes]) -> Call[int]:
     return _many(key, b"SREM", [_member(member) for member in members])
 
 
+def set_retain(key: bytes, members: set[bytes]) -> Call[None]:
+    """Remove all members but these, for `&=`."""
+    return _changes(key, [b"SRETAIN", key, *members], _done)
+
+
 def set_among(key: bytes, members: Iterable[bytes]) -> Call[set[bytes]]:
     """Return those of `members` that are in the set."""
     asked = [_member(member) for member in members]

@@ -6,9 +6,9 @@ db.hash(key) and the like return these objects. They keep no data: each method r
 
 * The key is created with the first element and deleted with the last. A missing key looks like an
   empty collection.
-* Each method makes one commit at most, and is atomic, with these exceptions. Iterating over a list
-  fetches it in pieces, and may see concurrent writes. `&=` and `^=` of a set first read and then
-  write, and `^=` commits again for the members that another writer has changed in between.
+* Each method makes one commit at most, and is atomic, except `^=` of a set. That first reads and
+  then writes, and commits again for the members that another writer has changed in between.
+* Iteration goes over a copy, so it shows one point in time, whatever is written meanwhile.
 * Each method that these classes inherit is listed in tests/api/test_inherited.py.
 
 Not here: the other methods (element_methods.py).
@@ -29,7 +29,7 @@ from collections.abc import (
     ValuesView,
 )
 from collections.abc import Set as AbstractSet
-from typing import Any, Final, Self, TypeVar, overload
+from typing import Any, Self, TypeVar, overload
 
 from marram.api.handles import element_calls as calls
 from marram.api.handles.element_methods import (
@@ -38,13 +38,9 @@ from marram.api.handles.element_methods import (
     SetMethods,
     SortedSetMethods,
 )
-from marram.errors import NotFound
-from marram.foundation.knobs import knob
+from marram.errors import NotFound, ServerError, Unsupported
 
 T = TypeVar("T")
-
-PIECE: Final = knob("handles.elements.piece", 1000)
-"""How many elements are fetched at once when iterating over a list."""
 
 
 class Hash(HashMethods, MutableMapping[bytes, bytes]):  # type: ignore[misc]  # update() has no kwargs
@@ -131,18 +127,10 @@ class List(ListMethods, Sequence[bytes]):  # type: ignore[misc]  # index() takes
     __hash__ = object.__hash__
 
     def __iter__(self) -> Iterator[bytes]:
-        """Iterate from the first element, in pieces; concurrent writes may be seen."""
-        start = 0
-        while found := self[start : start + PIECE]:
-            yield from found
-            start += len(found)
+        return iter(self.copy())
 
     def __reversed__(self) -> Iterator[bytes]:
-        """Iterate from the last element, in pieces; concurrent writes may be seen."""
-        stop = len(self)
-        while stop > 0:
-            yield from reversed(self[max(0, stop - PIECE) : stop])
-            stop -= PIECE
+        return reversed(self.copy())
 
 
 class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() returns a bool
@@ -174,7 +162,11 @@ class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() returns
 
     def __iand__(self, members: Iterable[bytes]) -> Self:  # type: ignore[misc]
         kept = calls.members_of(members)
-        self.difference_update(self._run(calls.before_write(calls.set_copy(self.key))) - kept)
+        try:
+            self._run(calls.set_retain(self.key, kept))
+        except (ServerError, Unsupported):
+            # A server of 0.10.0 lacks SRETAIN, an ACL may refuse it, and its size is limited.
+            self.difference_update(self._run(calls.before_write(calls.set_copy(self.key))) - kept)
         return self
 
     def __ixor__(self, members: Iterable[bytes]) -> Self:  # type: ignore[override, misc]
