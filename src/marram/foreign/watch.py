@@ -5,6 +5,8 @@ resumes the feed after a broken connection.
 
 * A position within a commit counts only the changes that have the feed's prefix, so it is valid
   only for a feed with the same prefix.
+* A position needs no mark, because the driver can tell by its epoch whether it belongs to another
+  history.
 * The position also moves on while only other keys change. So a watch on a quiet prefix can resume
   after the store has dropped the history that followed its last event.
 * An initial copy starts with the deletion of the whole range, and shows one point in time. The
@@ -33,9 +35,6 @@ from marram.foundation.coding.prefix import after_prefix
 class AsyncForeignSource(Closable):
     """The source of events for a watch on a foreign store."""
 
-    # A server's feed resumes with a checksum of its history, the mark. This feed needs none,
-    # because the driver can tell from a position alone whether it belongs to another history.
-    mark = ""
     _feed: Feed | None = None
 
     def __init__(

@@ -1,6 +1,6 @@
 """FollowingSource: the events of a watch on a shared directory, across its moves.
 
-After a move, the watch resumes from the same position at the store's new owner. It also passes its
+After a move, the watch resumes from the same position at the store's new owner. The position has a
 mark (the history checksum), because the directory may have been replaced (rule
 feed-names-its-history). A file in the directory tells every owner to keep the log that the watch
 has not read yet (env/watch_files.py).
@@ -19,7 +19,7 @@ from typing import Generic, TypeVar
 from marram.api.handles.watch import Closable, OnQuiet
 from marram.errors import Closed
 from marram.foundation.coding.event import read_feed_position
-from marram.foundation.coding.position import MarkedPosition, Position
+from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.env.layout import OWNER_WATCH
 from marram.foundation.env.presence import Presence
@@ -65,11 +65,6 @@ class FollowingSource(Generic[S]):
     def position(self) -> str:
         """The position after the events that were delivered."""
         return self._source.position
-
-    @property
-    def mark(self) -> str:
-        """The history checksum that goes with `position` when the watch resumes."""
-        return self._source.mark
 
     def keep_log(self) -> None:
         """Keep the unread part of the log from being removed, whichever process owns the store."""
@@ -119,8 +114,7 @@ class FollowingSource(Generic[S]):
         # the old source's error again.
         old = self._source
         # An interrupted initial copy has no position, so it starts over.
-        after = MarkedPosition(old.position, old.mark) if old.position else None
-        self._source, self._store = self._open_source(after)
+        self._source, self._store = self._open_source(old.position or None)
         old.close()
         # A concurrent close() may have closed only the old source.
         if not self._is_open:

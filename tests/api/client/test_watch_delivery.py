@@ -66,17 +66,17 @@ def test_a_view_s_position_stays_before_an_event_that_it_cannot_decode(tmp_path)
             watch = db.typed(str, int).watch(after="1-1", timeout=0)
             with pytest.raises(marram.WrongType):
                 await anext(watch)
-            assert watch.position == "1-1"
+            assert watch.position.partition("~")[0] == "1-1"
             assert [event.key async for event in watch] == ["c"]
 
     with marram.open(tmp_path) as db:
         watch = db.typed(str, int).watch(timeout=0)
         for key, value in {b"a": b"1", b"b": b'"text"', b"c": b"3"}.items():
             db[key] = value
-        assert next(watch).position == "1-1"
+        assert next(watch).position.partition("~")[0] == "1-1"
         with pytest.raises(marram.WrongType):
             next(watch)
-        assert watch.position == "1-1"
+        assert watch.position.partition("~")[0] == "1-1"
         assert [event.key for event in watch] == ["c"]
     asyncio.run(with_asyncio())
 

@@ -289,10 +289,6 @@ class _BlockingSource(Closable):
     def position(self) -> str:
         return self._source.position
 
-    @property
-    def mark(self) -> str:
-        return self._source.mark
-
     def more(self, wait_s: float | None, on_quiet: OnQuiet = ignore_quiet) -> list[Event]:
         return block_on(self._source.more(wait_s, on_quiet))
 

@@ -64,11 +64,6 @@ class AsyncRemoteSource(Closable):
         """The position after the events that were delivered."""
         return self._feeds.position
 
-    @property
-    def mark(self) -> str:
-        """The mark that belongs to `position`."""
-        return self._feeds.mark
-
     async def locate(self) -> None:
         """Determine `position`, without asking for changes."""
         while self._is_open and not self._feeds.has_begun:

@@ -67,7 +67,7 @@ class LocalFeed(Closable, Generic[B]):
         self._store = store
         self._is_open = True
         self._checked_ns = _NEVER_NS
-        self._feed = Feed(store, scope, after, may_copy=copies, holds=True)
+        self._feed = Feed(store, scope._replace(marks=True), after, may_copy=copies, holds=True)
         self._reading = freed_lock()  # held while the feed is used
         self._resumes = after is not None
         self._ready: list[Event] = []  # read, but not handed out yet
@@ -78,12 +78,7 @@ class LocalFeed(Closable, Generic[B]):
     @property
     def position(self) -> str:
         """Where a watch continues after the events returned so far; "" during an initial copy."""
-        return self._ready_after if self._ready else self._feed.position
-
-    @property
-    def mark(self) -> str:
-        """The mark that belongs to `position`."""
-        return self._feed.mark
+        return self._ready_after if self._ready else self._feed.marked_position
 
     def check(self) -> None:
         """Check the position to resume after. If its log is gone, raise LogGone or start a copy."""
@@ -109,7 +104,7 @@ class LocalFeed(Closable, Generic[B]):
         try:
             with self._reading:
                 if self._is_open:
-                    self._ready_after = self._feed.position
+                    self._ready_after = self._feed.marked_position
                     self._ready = self._feed.read(limit)
         finally:
             self._release_if_closed()

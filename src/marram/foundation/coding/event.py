@@ -67,7 +67,10 @@ WITHIN_KEY: Final = b"within"
 
 # _within() returns this for a batch without WITHIN_KEY, whose deletions cover all slots.
 _ALL: Final = b"*"
-_PLACE: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})(?:\.([0-9]{1,9}))?", re.ASCII)
+_PLACE: Final = re.compile(
+    r"([0-9]{1,19})-([0-9]{1,19})(?:\.([0-9]{1,9}))?"
+    r"(?:~([0-9]{1,19}-[0-9]{1,19}-)?([0-9a-f]{8}))?"
+)
 
 
 class Event(NamedTuple):
@@ -84,8 +87,8 @@ class Event(NamedTuple):
           "given", "taken": a shard gave slots to the shard `key`, or took them from it with all
           changes up to the position `value` there. Only clients that ask for these receive them.
     number: depends on the kind. deadline_ms: ms since 1970 by the wall clock, 0 for none.
-    position: "epoch-sequence". Pass it to watch(after=...) to resume after this event. It is ""
-    within the initial copy of the keys, which is usable only once it is complete.
+    position: a text such as "1-42~9f3a01bc". Pass it to watch(after=...) to resume after this
+    event. It is "" within the initial copy of the keys, which is usable only once it is complete.
     type: for "put" and "edit", the value's type: "string" (Redis's name for plain bytes), "hash",
     "list", "set", "zset" or "stream". The value of a collection is the ops that build it
     (docs/formats/batch.md). For "delete_range", the slots whose keys were deleted, such as
@@ -170,9 +173,13 @@ def from_fields(fields: Sequence[Any]) -> list[Event]:
 class FeedPosition(NamedTuple):
     """A point between two changes: after batch `sequence`, or after its first `part` changes.
 
-    mark: the checksum of the history up to this batch, or up to the end of its frame, as text; ""
-    if it is not known. A feed that resumes compares it with its store's (store/read/feed.py). It is
-    no part of the position's text, which every release has to accept.
+    mark: the checksum of the history up to this batch or a later one, as "epoch-sequence-checksum";
+    "" if it is not known. A feed that resumes compares it with its store's (store/read/feed.py).
+
+    str() is the bare position, which every server accepts. `text` also has the mark:
+
+        1-42.3~9f3a01bc       the mark is 1-42-9f3a01bc
+        2-42~1-42-9f3a01bc    the mark has another epoch or sequence than the position
     """
 
     epoch: int
@@ -184,13 +191,26 @@ class FeedPosition(NamedTuple):
         text = f"{self.epoch}-{self.sequence}"
         return f"{text}.{self.part}" if self.part else text
 
+    @property
+    def suffix(self) -> str:
+        """What `text` adds to the bare position."""
+        return self.mark and "~" + self.mark.removeprefix(f"{self.epoch}-{self.sequence}-")
+
+    @property
+    def text(self) -> str:
+        """The position as a watch gives it to a program."""
+        return f"{self!s}{self.suffix}"
+
 
 def read_feed_position(text: str, mark: str = "") -> FeedPosition:
-    """Parse an event's position. Raises ValueError."""
+    """Parse an event's position. mark: its mark, if the text has none. Raises ValueError."""
     match = _PLACE.fullmatch(text)
     if match is None:
         raise ValueError(f"a position must be epoch-sequence, for instance 1-42, not {text[:60]!r}")
-    return FeedPosition(int(match[1]), int(match[2]), int(match[3] or 0), mark)
+    epoch, sequence = int(match[1]), int(match[2])
+    if match[5]:
+        mark = (match[4] or f"{epoch}-{sequence}-") + match[5]
+    return FeedPosition(epoch, sequence, int(match[3] or 0), mark)
 
 
 class Scope(NamedTuple):
@@ -198,12 +218,14 @@ class Scope(NamedTuple):
 
     slots: report only keys in these slots (Slots.flags); None for all slots.
     moves: also report when the shard gives slots away or takes them over.
+    marks: the events' positions include their marks.
     """
 
     keyspace: int
     prefix: bytes = b""
     slots: bytes | None = None
     moves: bool = False
+    marks: bool = False
 
 
 def events_of(
@@ -214,7 +236,7 @@ def events_of(
     ahead_ms: how far the store's clock, which its deadlines use, is ahead of the wall clock.
     Raises LogGone if the keyspace was swapped with another, or if one of the scope's slots arrived.
     """
-    keyspace, prefix, slots, moves = scope
+    keyspace, prefix, slots, moves, marks = scope
     epoch, sequence, seen, _ = place
     # A batch that migrates keys between shards changes no data, so it has no events.
     if changes and changes[0][1:3] == (OWN_KEYSPACE, MOVED_KEY):
@@ -257,10 +279,12 @@ def events_of(
                 value = by_clock(flag, value or b"", -ahead_ms)
             event = Event(KINDS[kind], key, value, number, "", type_)
         if before is not None:
-            yield before._replace(position=f"{epoch}-{sequence}.{behind}")
+            yield before._replace(
+                position=f"{epoch}-{sequence}.{behind}{place.suffix if marks else ''}"
+            )
         before, behind = event, at + 1
     if before is not None:
-        yield before._replace(position=f"{epoch}-{sequence}")
+        yield before._replace(position=f"{epoch}-{sequence}{place.suffix if marks else ''}")
 
 
 def is_move(change: Change) -> bool:

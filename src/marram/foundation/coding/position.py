@@ -50,17 +50,6 @@ class NamedPosition(Position):
         return type(self), (self.text, *self)
 
 
-class MarkedPosition(NamedPosition):
-    """Where an open watch continues after its store has moved. mark: as in FeedPosition."""
-
-    mark: str
-
-    def __new__(cls, text: str, mark: str) -> Self:
-        made = super().__new__(cls, text)
-        made.mark = mark
-        return made
-
-
 class Positions(NamedPosition):
     """A position in each shard of a cluster, as text. Its only use is watch(after=...).
 

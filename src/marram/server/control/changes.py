@@ -15,6 +15,9 @@ feed-names-its-history). The first request has MARK "". After a reply without th
 keeps its mark. A reply without events from a feed that has not caught up has a fourth item: the
 sequence number that the feed has yet to reach.
 
+With MARKED, each event's position includes its own mark, as in 1-43~9f3a01bc. Any request may begin
+at such a position.
+
 Not here: reading the log, and waiting for changes (server/node/features/feeds.py).
 Threading: control handlers, which run on the node's thread.
 """
@@ -39,6 +42,7 @@ DEFAULT_COUNT: Final = 1000
 MAX_COUNT: Final = 100_000
 
 NOW: Final = b"$"
+_FLAGS: Final = (b"SNAPSHOT", b"MOVES", b"MARKED")
 _MARK: Final = re.compile(rb"[0-9]{1,19}-[0-9]{1,19}-[0-9a-f]{8}")
 
 
@@ -50,19 +54,20 @@ class _Options(NamedTuple):
     may_copy: bool
     moves: bool
     mark: str | None
+    marks: bool
 
 
 def _options(args: Args) -> _Options:
     """Parse the options; a repeated one has its last value. Raises CommandError."""
-    prefix, count, may_copy, moves = b"", DEFAULT_COUNT, False, False
+    prefix, count, flags = b"", DEFAULT_COUNT, set()
     slots: Slots | None = None
     wait_ms: int | None = None
     mark: str | None = None
     at = 2
     while at < len(args):
         option = args[at].upper()
-        if option in (b"SNAPSHOT", b"MOVES"):
-            may_copy, moves = may_copy or option == b"SNAPSHOT", moves or option == b"MOVES"
+        if option in _FLAGS:
+            flags.add(option)
             at += 1
             continue
         if at + 1 == len(args):
@@ -85,12 +90,13 @@ def _options(args: Args) -> _Options:
         else:
             raise CommandError(SYNTAX)
         at += 2
-    return _Options(prefix, slots, count, wait_ms, may_copy, moves, mark)
+    may_copy, moves, marks = (flag in flags for flag in _FLAGS)
+    return _Options(prefix, slots, count, wait_ms, may_copy, moves, mark, marks)
 
 
 def _changes(context: Context, args: Args) -> Answer:
-    """CHANGES after [PREFIX p] [SLOTS s] [COUNT n] [BLOCK ms] [SNAPSHOT] [MOVES] [MARK mark]."""
-    prefix, slots, count, wait_ms, may_copy, moves, mark = _options(args)
+    """CHANGES after [option ...]: see this module's header."""
+    prefix, slots, count, wait_ms, may_copy, moves, mark, marks = _options(args)
     after = args[1]
     if after == NOW:
         # After a full sync, the log may begin at a position that is not known to be committed yet.
@@ -108,7 +114,7 @@ def _changes(context: Context, args: Args) -> Answer:
     if member is not None and slots is not None and position is None:
         member.membership.shard.check_whole(slots)
     flags = None if slots is None else slots.flags
-    scope = Scope(context.session.keyspace, prefix, flags, moves)
+    scope = Scope(context.session.keyspace, prefix, flags, moves, marks)
     is_import = context.session.user is context.node.users.member
     request = ChangesRequest(
         scope, after, position, may_copy, count, wait_ms, mark is not None, is_import
@@ -136,7 +142,7 @@ ROWS: Final[tuple[Command, ...]] = (
         -2,
         "readonly noscript blocking no_multi",
         "position [PREFIX prefix] [SLOTS slots] [COUNT count] [BLOCK milliseconds] [SNAPSHOT] "
-        "[MOVES] [MARK mark]",
+        "[MOVES] [MARK mark] [MARKED]",
         "Gives the changes after a position, in order, each change once.",
         since="0.3.0",
         complexity="O(N) for N changes since",

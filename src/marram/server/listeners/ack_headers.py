@@ -33,8 +33,9 @@ HeaderValues = dict[str, list[str]]
 WAIT_MS_MAX: Final = 3_600_000
 _NAMES: Final = {name.lower() for name in (MIN_POSITION, ACKS, ACK_LEVEL, WAIT_MS, CONSISTENCY)}
 _REPLICAS_MAX: Final = 1000
-# An event's position may also name a part of its batch. A server has all of a batch, or none.
-_POSITION: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})(?:\.[0-9]{1,9})?", re.ASCII)
+# An event's position may also name a part of its batch, and have a mark. A server has all of a
+# batch, or none.
+_POSITION: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})(?:\.[0-9]{1,9})?(?:~[-0-9a-f]{8,48})?")
 
 
 class AckHeaders(NamedTuple):

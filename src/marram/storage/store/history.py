@@ -39,6 +39,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakSet
 
 from marram.errors import Corruption, InvalidArgument, LogGone
+from marram.foundation.coding.batch import batch_end
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
@@ -93,6 +94,20 @@ def mark_after(frame: Frame) -> Mark:
     """Return the mark of the last batch of a frame that a LogTail has read."""
     assert frame.chain is not None
     return Mark(frame.epoch, frame.last_sequence, frame.chain)
+
+
+def batches_in(frame: Frame, chain: int) -> Iterator[tuple[Mark, int, int]]:
+    """Yield the mark of each batch in a frame that a LogTail has read, and its start and end there.
+
+    chain: the history checksum before the frame.
+    """
+    payload, at = frame.payload, 0
+    for sequence in range(frame.first_sequence, frame.last_sequence):
+        end = batch_end(payload, at, len(payload))
+        chain = crc32(payload[at:end], chain)
+        yield Mark(frame.epoch, sequence, chain), at, end
+        at = end
+    yield mark_after(frame), at, len(payload)
 
 
 def is_newly_restored(epoch: int, newest_epoch: int) -> bool:

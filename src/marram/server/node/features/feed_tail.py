@@ -16,10 +16,10 @@ from contextlib import suppress
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from marram.errors import InvalidArgument
-from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Change, batch_end, decode
+from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Change, decode
 from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of, is_move
 from marram.foundation.knobs import knob
-from marram.storage.store.history import LogTail, mark_after
+from marram.storage.store.history import LogTail, batches_in, read_mark
 from marram.storage.store.store import Store
 
 RECENT_BYTES: Final = knob("node.live.recent_bytes", 4 << 20)
@@ -32,7 +32,7 @@ T = TypeVar("T")
 class _RecentBatch(NamedTuple):
     epoch: int
     sequence: int
-    mark: str  # the history mark at the end of the batch's frame
+    mark: str  # the history mark after the batch
     size_bytes: int
     changes: list[Change]
 
@@ -57,7 +57,7 @@ class RecentChanges:
         return self._tail is not None
 
     def begin(self, position: FeedPosition) -> None:
-        """Start following the log after a position. Raises LogGone."""
+        """Start following the log after a position, which has its batch's mark. Raises LogGone."""
         self.stop()
         # InvalidArgument means that the store's history was replaced in the meantime.
         with suppress(InvalidArgument):
@@ -83,14 +83,12 @@ class RecentChanges:
             if not frames:
                 break
             for frame in frames:
-                at, mark = 0, str(mark_after(frame))
-                for sequence in range(frame.first_sequence, frame.last_sequence + 1):
-                    end = batch_end(frame.payload, at, len(frame.payload))
-                    changes = decode(frame.payload, at, end)
-                    size_bytes = end - at + _OVERHEAD
-                    self._add(_RecentBatch(frame.epoch, sequence, mark, size_bytes, changes))
+                for mark, at, end in batches_in(frame, read_mark(self.end.mark).chain):
+                    changes, size_bytes = decode(frame.payload, at, end), end - at + _OVERHEAD
+                    self._add(
+                        _RecentBatch(mark.epoch, mark.sequence, str(mark), size_bytes, changes)
+                    )
                     found += changes
-                    at = end
         return found
 
     def covers(self, position: FeedPosition) -> bool:
@@ -126,9 +124,10 @@ class RecentChanges:
         events: list[Event] = []
         first = position.sequence - self._start.sequence - (1 if position.part else 0)
         for at in range(first, len(self._recent)):
-            epoch, sequence, _, _, changes = self._recent[at]
+            epoch, sequence, mark, _, changes = self._recent[at]
             seen = position.part if sequence == position.sequence else 0
-            for event in events_of(changes, scope, FeedPosition(epoch, sequence, seen), ahead_ms):
+            place = FeedPosition(epoch, sequence, seen, mark)
+            for event in events_of(changes, scope, place, ahead_ms):
                 events.append(event)
                 if len(events) == limit:
                     return events

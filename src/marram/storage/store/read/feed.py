@@ -17,7 +17,8 @@ an initial copy yields no event until its snapshot is committed.
 
 Rule feed-names-its-history: two stores, or a store and its backup, may have different batches at
 the same position. So a feed has a `mark`, the checksum of the history that it has read. A reader
-that resumes with both position and mark gets LogGone from a store with a different history.
+that resumes with both position and mark gets LogGone from a store with a different history. The
+mark is that of the position's own batch, so every copy that has this batch gives and accepts it.
 
 Between two calls a feed holds at most one piece of the log, and during a copy the snapshot.
 
@@ -33,7 +34,7 @@ from contextlib import suppress
 from typing import Final
 
 from marram.errors import Forked, LogGone, Moved, StoreFailed
-from marram.foundation.coding.batch import batch_end, decode
+from marram.foundation.coding.batch import decode
 from marram.foundation.coding.collections import DUE, by_clock
 from marram.foundation.coding.entry import TYPE_STRING, Entry, entry_of, flat
 from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of, read_feed_position
@@ -45,7 +46,7 @@ from marram.foundation.native.elements import op
 from marram.storage.engines.contract import SLICE_KEYS, Pin
 from marram.storage.log.tail import Frame
 from marram.storage.store.clock import wall_time
-from marram.storage.store.history import Mark, mark_after, read_mark
+from marram.storage.store.history import Mark, batches_in, read_mark
 from marram.storage.store.store import Store
 
 _PIECE_BYTES: Final = knob("store.feed.piece_bytes", 256 * 1024)
@@ -92,6 +93,11 @@ class Feed:
     def position(self) -> str:
         """How far the feed has read; "" during an initial copy, which cannot be resumed."""
         return self._cursor.position
+
+    @property
+    def marked_position(self) -> str:
+        """`position` with its mark."""
+        return self.position and read_feed_position(self.position, self.mark).text
 
     @property
     def mark(self) -> str:
@@ -144,7 +150,7 @@ class Feed:
                 event = next(self._generator)
                 if event is None:
                     break
-                self._cursor.position = event.position
+                self._cursor.position = event.position.partition("~")[0]
                 events.append(event)
                 size += len(event.value or b"")
         except Exception as error:
@@ -265,13 +271,13 @@ class _Cursor:
         try:
             # Check the mark only after opening the log. In the other order, the history could be
             # replaced between the check and the opening.
-            self.mark = self._checked_mark(after)
+            self.mark = mark = self._checked_mark(after)
+            chain = (self._mark_at(start, after) if after.part else mark).chain
             while True:
                 committed = store.committed
                 frames = tail.read(_PIECE_BYTES, committed)
                 for frame in frames:
-                    self.mark = mark_after(frame)
-                    yield from self._events(frame, after)
+                    chain = yield from self._events(frame, chain, after)
                     self.position = f"{frame.epoch}-{frame.last_sequence}"
                     self.examined = frame.last_sequence
                     self.read_bytes += len(frame.payload) + frame.count * _BATCH_BYTES
@@ -295,9 +301,7 @@ class _Cursor:
         Raises LogGone if `after` is from another history.
         """
         history = self._store.history
-        mark = history.mark(after.sequence)
-        if mark is None or mark.epoch > after.epoch:
-            raise LogGone(f"{after} belongs to a history that was discarded")
+        mark = self._mark_at(after.sequence, after)
         if mark.epoch < after.epoch != self._store.epoch:
             # `after` comes from a store that had just been restored or promoted. If that was in
             # this history, the next batch must have the epoch of `after`.
@@ -309,14 +313,20 @@ class _Cursor:
             raise LogGone(f"{after} belongs to another store, or to writes that this one has lost")
         return mark
 
-    def _events(self, frame: Frame, after: FeedPosition) -> Iterator[Event]:
-        payload, at, ahead_ms = frame.payload, 0, self._store.clock.ahead_ms
-        for sequence in range(frame.first_sequence, frame.last_sequence + 1):
-            end = batch_end(payload, at, len(payload))
-            seen = after.part if sequence == after.sequence else 0
-            place = FeedPosition(frame.epoch, sequence, seen)
-            yield from events_of(decode(payload, at, end), self._scope, place, ahead_ms)
-            at = end
+    def _mark_at(self, sequence: int, after: FeedPosition) -> Mark:
+        mark = self._store.history.mark(sequence)
+        if mark is None or mark.epoch > after.epoch:
+            raise LogGone(f"{after} belongs to a history that was discarded")
+        return mark
+
+    def _events(self, frame: Frame, chain: int, after: FeedPosition) -> Generator[Event, None, int]:
+        """Generate a frame's events. It takes and returns the history checksum."""
+        ahead_ms = self._store.clock.ahead_ms
+        for mark, at, end in batches_in(frame, chain):
+            self.mark, seen = mark, after.part if mark.sequence == after.sequence else 0
+            place = FeedPosition(mark.epoch, mark.sequence, seen, str(mark))
+            yield from events_of(decode(frame.payload, at, end), self._scope, place, ahead_ms)
+        return mark.chain
 
     def _pin(self) -> Pin:
         """Take the snapshot for an initial copy, and hold the log that follows the snapshot."""
@@ -339,7 +349,7 @@ class _Cursor:
 
         Returns None, without an event, if a failover may have discarded the snapshot.
         """
-        store, (keyspace, prefix, slots, _) = self._store, self._scope
+        store, (keyspace, prefix, slots, *_) = self._store, self._scope
         # An import of slots gets expired keys too, so that the new shard reports their deletion.
         now_ms = self._pinned_ms if slots is None else 0
         slots = slots or self._pinned_slots
@@ -375,7 +385,8 @@ class _Cursor:
         # Name the snapshot's own epoch, so that _changes() notices a failover during the copy.
         place = FeedPosition(self._pinned_epoch, pin.position)
         self.mark = store.history.mark(pin.position) or ""
-        yield before._replace(position=str(place))
+        mark_text = str(self.mark) if self._scope.marks else ""
+        yield before._replace(position=place._replace(mark=mark_text).text)
         return place
 
     def _building(self, key: bytes, entry: Entry, ahead_ms: int) -> Iterator[Event]:
