@@ -10,6 +10,7 @@ import pytest
 import marram
 from marram.api.recipes.coroutines import finished
 from tests.api.client.faces import Blocking
+from tests.contract.backends import needs
 from tests.polling import until
 from tests.server.serving import DEADLINE_S
 
@@ -21,13 +22,16 @@ def in_thread(function, *args):
         return thread.submit(function, *args).result(DEADLINE_S)
 
 
-def clear_dict(db):
+@needs("any keys")
+def test_a_dict_without_a_prefix_clears_no_lock(db):
     view = db.typed(bytes, "bytes")
-    (Blocking(db._loop, view) if isinstance(db, Blocking) else view).clear()
+    with db.lock("x") as lock:
+        db.put(b"k", b"")
+        (Blocking(db._loop, view) if isinstance(db, Blocking) else view).clear()
+        assert db.keys() == [COUNTER, lock.key]
 
 
-@pytest.mark.parametrize("clear", [lambda db: db.clear(), clear_dict], ids=["handle", "dict"])
-def test_clear_keeps_a_held_lock_and_its_waiters(db, clear):
+def test_clear_keeps_a_held_lock_and_its_waiters(db):
     holder, waiter = db.lock("x"), db.lock("x")
     assert holder.acquire()
     token = holder.token
@@ -36,7 +40,7 @@ def test_clear_keeps_a_held_lock_and_its_waiters(db, clear):
         until(lambda: db.count(ENTRIES) == 2, "the waiter to join")
         for key in (b"a", b"marram-locks", b"marram-locks0", b"z"):
             db.put(key, b"")
-        clear(db)
+        db.clear()
         assert (db.count(ENTRIES), db.count()) == (2, db.count(b"marram-locks/"))
         assert db.ttl(holder.key) > 0
         assert not db.lock("x").acquire(False)

@@ -74,6 +74,8 @@ class LocalFeed(Closable, Generic[B]):
         self._ready_after = ""  # the position before them
         self._listener = listener
         store.group_commit.wait_queue.listeners[listener] = None
+        if scope.is_programs:
+            store.expiry.watches.add(listener)
 
     @property
     def position(self) -> str:
@@ -96,6 +98,7 @@ class LocalFeed(Closable, Generic[B]):
         """Stop listening, wake the reader, and release the feed."""
         self._is_open = False
         self._store.group_commit.wait_queue.listeners.pop(self._listener, None)
+        self._store.expiry.watches.discard(self._listener)
         self._listener.notify()
         self._release_if_closed()
 
@@ -146,7 +149,7 @@ class LocalFeed(Closable, Generic[B]):
             count = store.expire_due(_DUE_KEYS)
             if count:
                 store.wait(store.last)
-            if count >= _DUE_KEYS:
+            if count >= _DUE_KEYS or store.expiry.is_searching:
                 # More keys may have expired, so check again at once.
                 self._checked_ns = _NEVER_NS
 
@@ -156,12 +159,15 @@ class LocalFeed(Closable, Generic[B]):
             left_s = sleep_limit_s(self._store.env, left_s)
         if not self._has_deadlines:
             return left_s
+        if self._checked_ns == _NEVER_NS:
+            return 0
         return _EXPIRY_CHECK_S if left_s is None else min(left_s, _EXPIRY_CHECK_S)
 
     def __del__(self) -> None:
         listener = getattr(self, "_listener", None)
         if listener is not None:
             self._store.group_commit.wait_queue.listeners.pop(listener, None)
+            self._store.expiry.watches.discard(listener)
 
 
 class LocalSource(LocalFeed[ThreadListener]):

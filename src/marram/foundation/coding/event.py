@@ -227,6 +227,11 @@ class Scope(NamedTuple):
     moves: bool = False
     marks: bool = False
 
+    @property
+    def is_programs(self) -> bool:
+        """Whether a program reads the feed, and not a waiting lock or queue, or another shard."""
+        return self.slots is None and not self.prefix.startswith(b"marram-")
+
 
 def events_of(
     changes: Sequence[Change], scope: Scope, place: FeedPosition, ahead_ms: int

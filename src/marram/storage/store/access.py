@@ -278,12 +278,12 @@ class StoreAccess:
         return ""
 
     def expire_due(self, limit: int) -> int:
-        """Delete up to `limit` expired keys in one batch; return how many.
+        """Delete about `limit` expired keys at most; return how many. See Expiry.sweep().
 
         Raises StoreFull, StoreFailed.
         """
         with self.lock:
-            return self.expiry.delete_due(self.writer, limit) if self.expiry.is_leading else 0
+            return self.expiry.sweep(self.writer, limit)
 
     def drop_expired(self, limit: int) -> int:
         """Drop up to `limit` expired keys without logging deletions; return how many.

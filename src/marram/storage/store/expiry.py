@@ -16,6 +16,10 @@ time before each flush that finds expired rows, and the same batch lets its foll
 rows. The memory engine needs no flush, because its rollback reloads all data: it drops the rows in
 slices after that batch.
 
+A row that is dropped in that way has no event in the change feed. So while the store is watched,
+sweep() also searches the tables for expired keys, and no time is logged that this search has not
+reached. A store without a watch does no such search.
+
 Rule only-leader-sweeps: reads and checkpoints delete nothing in a store that may be a follower,
 such as the store of a stopped replica. Such a deletion would later be mistaken for a write that the
 primary has lost.
@@ -69,21 +73,29 @@ class Expiry:
     count, field_count: how many expired keys and hash fields were deleted, here or by commands.
     on_expire, on_expire_fields: called under the lock with what is about to be deleted.
     began_ms: returns the start time of the commands that are running without the lock.
+    watches: an item for each open change feed that wants the events of expired keys; any thread
+        may add or discard one.
+    watched_until_ms: until this time, a feed that has ended may resume.
+    is_searching: the last sweep() has not reached the end of its search.
     """
 
     __slots__ = (
         "_now_ms",
+        "_swept_ms",
         "began_ms",
         "count",
         "field_count",
         "is_active",
         "is_leading",
         "is_paused",
+        "is_searching",
         "kept_since_ms",
         "may_write",
         "on_expire",
         "on_expire_fields",
         "watch_clocks",
+        "watched_until_ms",
+        "watches",
     )
 
     def __init__(
@@ -105,7 +117,12 @@ class Expiry:
         self.on_expire_fields: Callable[[list[Change]], None] | None = None
         self.watch_clocks: Callable[[], None] | None = watch_clocks
         self.began_ms: Callable[[], int] = now_ms
+        self.watches: set[object] = set()
+        self.watched_until_ms: int = 0
+        self.is_searching: bool = False
         self._now_ms = now_ms
+        # All keys that had expired by this time have their deletions in the log.
+        self._swept_ms = 0
 
     def passed_ms(self) -> int:
         """Return the time up to which deadlines have passed for every running command."""
@@ -114,7 +131,22 @@ class Expiry:
     def time_to_log(self) -> int:
         """Return the time that may be logged to make expiry final; 0 if no time may be logged."""
         is_allowed = self.is_leading and self.may_write()
-        return min(self.passed_ms(), self.kept_since_ms) if is_allowed else 0
+        swept_ms = self._swept_ms if self._is_watched() else NEVER_MS
+        return min(self.passed_ms(), self.kept_since_ms, swept_ms) if is_allowed else 0
+
+    def sweep(self, writer: Deleter, limit: int) -> int:
+        """Like delete_due(), for a timer. If the store is watched, it searches the tables too."""
+        self.is_searching = False
+        if not (self.is_leading and self._may_delete(writer)):
+            return 0
+        count = self.delete_due(writer, limit)
+        if count < limit and self._is_watched():
+            now_ms, engine = self.passed_ms(), writer.engine
+            count += (more := self.delete_due(writer, limit, now_ms, searches=True))
+            self.is_searching = engine.has_unsearched(now_ms)
+            if not (more or self.is_searching or engine.hides_expired(now_ms)):
+                self._swept_ms = now_ms
+        return count
 
     def delete_due(
         self,
@@ -133,9 +165,7 @@ class Expiry:
             find somewhat more than `limit` keys.
         Raises StoreFull, Corruption, OSError.
         """
-        if writer.group_commit.closed is not None or writer.group_commit.failure is not None:
-            return 0
-        if writer.read_only or self.is_paused or not self.is_active:
+        if not self._may_delete(writer):
             return 0
         if self.watch_clocks is not None:
             self.watch_clocks()
@@ -170,6 +200,14 @@ class Expiry:
                 keys.append(expire_delete(keyspace, key))
         self._count(keys, hashes)
         return self._announced(keys, hashes)
+
+    def _is_watched(self) -> bool:
+        return bool(self.watches) or self._now_ms() < self.watched_until_ms
+
+    def _may_delete(self, writer: Deleter) -> bool:
+        if writer.group_commit.closed is not None or writer.group_commit.failure is not None:
+            return False
+        return self.is_active and not (writer.read_only or self.is_paused)
 
     def _due(
         self, spaces: Sequence[Space], limit: int, now_ms: int, but: Collection[bytes]

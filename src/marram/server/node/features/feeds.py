@@ -57,6 +57,9 @@ The import may have been cancelled. Its session stays open for gossip, so the fe
 retain the log for ever.
 """
 
+_RESUME_MS: Final = 3_600_000
+"""For so long after a feed has ended, the store still logs every expiry, in case it resumes."""
+
 _HOLDER: Final = "following feeds"
 _COPY: Final = b"copy-"  # the prefix of an initial copy's cursor
 
@@ -197,6 +200,8 @@ class Feeds:
             if request.position is None or not self._recent.covers(request.position):
                 self._fall_behind(reader, request.position)
             self._readers[session] = reader
+            if request.scope.is_programs:
+                self._node.store.expiry.watches.add(reader)
             self._hold_log()
             self.on_change()
         reader.request, reader.asked_ms = request, self._node.now_ms
@@ -223,6 +228,10 @@ class Feeds:
         if reader is None:
             return
         reader.deferred = None
+        if reader.request.scope.is_programs:
+            store = self._node.store
+            store.expiry.watches.discard(reader)
+            store.expiry.watched_until_ms = store.now_ms() + _RESUME_MS
         self._upkeep.stalls.forget_import(reader.pace)
         self._stop_waiting(reader)
         if reader.feed is not None:

@@ -142,10 +142,11 @@ class Upkeep:
         """Delete expired keys for one slice, and schedule the next slice if more are due."""
         self._expiring = False
         store = self._store
-        expire = store.expire_due if self._node.allows_own_writes() else store.drop_expired
+        may_write = self._node.allows_own_writes()
+        expire = store.expire_due if may_write else store.drop_expired
         until_ns = self._env.monotonic_ns() + EXPIRY_SLICE_MS * 1_000_000
         try:
-            while expire(EXPIRY_KEYS) >= EXPIRY_KEYS:
+            while expire(EXPIRY_KEYS) >= EXPIRY_KEYS or (may_write and store.expiry.is_searching):
                 if self._env.monotonic_ns() >= until_ns:
                     self._expiring = True
                     self._loop.call_later(2 * EXPIRY_SLICE_MS / 1000, self._expire)

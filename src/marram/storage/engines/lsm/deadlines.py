@@ -1,8 +1,8 @@
 """Reads the deadlines of a table's rows. The manifest has only the earliest and the latest.
 
-The compactor asks when a table is worth rewriting, a full store asks for expired keys, and eviction
-asks which keys expire next. The results stay in the table's notes (notes.py). All functions may
-raise Corruption and OSError.
+The compactor asks when a table is worth rewriting, a full or a watched store asks for expired keys,
+and eviction asks which keys expire next. The results stay in the table's notes (notes.py). All
+functions may raise Corruption and OSError.
 
 Not here: removing expired rows (compactor.py, store/expiry.py).
 Threading: half_expired_ms() from any thread; the others under the store's lock.
@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterator
-from heapq import merge
-from itertools import accumulate, repeat
+from heapq import heappop, heappush, merge
+from itertools import accumulate, chain, repeat
 from operator import itemgetter
 from typing import Final
 
@@ -22,20 +22,21 @@ from marram.foundation.knobs import knob
 from marram.storage.engines.lsm.files.blob import is_pointer, pointer_of
 from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.ranges.key_ranges import stored_range
+from marram.storage.engines.lsm.read.notes import DueBlock, TableNotes
 from marram.storage.engines.lsm.read.tables import Tables
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import Version, stop_after
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow, stored_key
 
+_DEADLINE: Final = itemgetter(3)
 _SAMPLES: Final = 128
 # Multiples of the golden ratio spread the samples evenly, even if the rows have a periodic pattern.
 _GOLDEN: Final = 0.6180339887
 
-# One search for expired keys reads this many rows at most, which takes some milliseconds.
+# One search for expired keys decodes this many rows at most, which takes some milliseconds.
 _SEARCHED_ROWS: Final = 8192
-# Before a table is searched again, at least 1 ms must pass for each _ROWS_PER_MS rows in the store.
-# So a full store that keeps refusing writes spends little of its time on searches.
-_ROWS_PER_MS: Final = 50
+# A block without deadlines is not decoded. Reading it counts as this many rows.
+_SKIPPED_ROWS: Final = 16
 # soonest() sorts the deadlines only if the tables that have any total at most this many rows.
 _SORTED_ROWS: Final = knob("lsm.deadlines.sorted_rows", 8192)
 
@@ -68,34 +69,85 @@ def half_expired_ms(tables: Tables, meta: TableMeta) -> int:
 def find_expired(map_: LsmMap, now_ms: int, wanted: int) -> list[tuple[int, bytes]]:
     """Resume the search of the tables; return about `wanted` expired (physical keyspace, key).
 
-    The caller must delete these keys, because a later search may not find them again.
+    A table is first read when one of its rows is due. That pass notes the earliest deadline of each
+    block, so later searches read only the blocks that are due.
     """
     found: list[tuple[int, bytes]] = []
     rows_left = _SEARCHED_ROWS
-    for rows in _searched_blocks(map_.tables, map_.tree.version, now_ms):
-        for physical, key, _, deadline_ms, _, _ in rows:
-            if 0 < deadline_ms <= now_ms and _has_deadline(map_, physical, key, deadline_ms):
-                found.append((physical, key))
-        rows_left -= len(rows)
-        if len(found) >= wanted or rows_left <= 0:
-            break
+    searched: list[tuple[TableNotes, DueBlock]] = []
+    try:
+        for notes, since_ms, rows in _due_blocks(map_, now_ms):
+            rows_left -= len(rows) or _SKIPPED_ROWS
+            due_ms = NEVER_MS
+            for physical, key, _, deadline_ms, _, _ in filter(_DEADLINE, rows):
+                if deadline_ms > now_ms:
+                    due_ms = min(due_ms, deadline_ms)
+                elif deadline_ms >= since_ms and _has_deadline(map_, physical, key, deadline_ms):
+                    found.append((physical, key))
+                    # The block stays due, because the caller may fail to delete the key.
+                    due_ms = min(due_ms, deadline_ms)
+            if due_ms < NEVER_MS:
+                start, last = stored_key(*rows[0][:2]), stored_key(*rows[-1][:2])
+                searched.append((notes, (due_ms, start, stop_after(last))))
+            if len(found) >= wanted or rows_left <= 0:
+                break
+    except BaseException:
+        # The block that was being read is in no list now, so the search has to start over.
+        for _, notes in _due_tables(map_, now_ms):
+            notes.due_blocks, notes.search_from = [], b""
+        raise
+    for notes, block in searched:
+        heappush(notes.due_blocks, block)
     return found
 
 
-def _searched_blocks(tables: Tables, version: Version, now_ms: int) -> Iterator[list[VersionRow]]:
-    """Yield the rows of the next blocks that may have expired keys, likely tables first."""
-    due = [meta for meta in expirable_tables(version) if meta.earliest_deadline_ms <= now_ms]
-    for meta in sorted(due, key=lambda meta: -meta.expired_rows(now_ms) / meta.rows):
-        notes = tables.notes[meta.number]
-        if notes.search_at_ms > now_ms:
+def has_unsearched(map_: LsmMap, now_ms: int) -> bool:
+    """Whether find_expired() has more to read."""
+    return any(
+        notes.search_from is not None or _has_due_block(notes, now_ms)
+        for _, notes in _due_tables(map_, now_ms)
+    )
+
+
+def _due_tables(map_: LsmMap, now_ms: int) -> list[tuple[TableMeta, TableNotes]]:
+    """Return the tables that have an expired row, with their notes."""
+    metas = expirable_tables(map_.tree.version)
+    return [(it, map_.tables.notes[it.number]) for it in metas if it.earliest_deadline_ms <= now_ms]
+
+
+def _has_due_block(notes: TableNotes, now_ms: int) -> bool:
+    return bool(notes.due_blocks) and notes.due_blocks[0][0] <= now_ms
+
+
+def _due_blocks(map_: LsmMap, now_ms: int) -> Iterator[tuple[TableNotes, int, list[VersionRow]]]:
+    """Yield the rows of the blocks that are known to be due, and then of the unread blocks.
+
+    The list is empty for a block without deadlines. The number before it is a time: the rows that
+    have expired earlier are known to be deleted.
+    """
+    due = _due_tables(map_, now_ms)
+    for meta, notes in due:
+        while _has_due_block(notes, now_ms):
+            since_ms, start, stop = heappop(notes.due_blocks)
+            yield (
+                notes,
+                since_ms,
+                [*chain.from_iterable(map_.tables.get(meta).versions(start, stop))],
+            )
+    # Begin with the tables in which an expired key is likely.
+    for meta, notes in sorted(due, key=lambda it: -it[0].expired_rows(now_ms) / it[0].rows):
+        if notes.search_from is None:
             continue
-        for rows in tables.get(meta).versions(notes.search_from):
-            later = [row[3] for row in rows if row[3] > now_ms]
-            notes.next_deadline_ms = min([notes.next_deadline_ms, *later])
-            notes.search_from = stop_after(stored_key(*rows[-1][:2]))
-            yield rows
-        notes.search_at_ms = max(notes.next_deadline_ms, now_ms + version.rows // _ROWS_PER_MS)
-        notes.search_from, notes.next_deadline_ms = b"", NEVER_MS
+        table = map_.tables.get(meta)
+        for block, first, end in table.stretches(notes.search_from):
+            if first < end:
+                start = notes.search_from
+                notes.search_from = stop = stop_after(
+                    stored_key(block.keyspace, block.key(end - 1))
+                )
+                rows = table.versions(start, stop) if block.has_deadlines else ()
+                yield notes, 0, [*chain.from_iterable(rows)]
+        notes.search_from = None
 
 
 def soonest(map_: LsmMap, physical: int, count: int) -> list[tuple[bytes, int]]:

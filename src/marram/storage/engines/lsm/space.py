@@ -150,7 +150,7 @@ class LsmSpace:
     def due(self, now_ms: int, limit: int) -> list[bytes]:
         """Up to `limit` keys of the active memtable past their deadlines.
 
-        Expired keys in tables are removed by compactions, or when they are read.
+        Expired keys in tables are removed by compactions, by a search, or when they are read.
         """
         return self._map.tree.active.spaces[self.number].due(now_ms, limit)
 

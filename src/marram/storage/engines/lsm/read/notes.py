@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from marram.foundation.coding.entry import NEVER_MS
 from marram.storage.engines.lsm.ranges.coverage import Coverage
 from marram.storage.engines.lsm.ranges.key_ranges import KeyRanges
+
+DueBlock = tuple[int, bytes, bytes]
+"""A block's earliest deadline, and its range [start, stop) of stored keys."""
 
 
 @dataclass(slots=True)
@@ -20,15 +22,13 @@ class TableNotes:
     coverage, deleted: its range deletions, for lookups and for scans.
     half_expired_ms: when half of its data has expired.
     deadlines: by physical keyspace, the deadline of each key that has one, the earliest first.
-    search_at_ms, search_from: the time and the stored key at which the search for expired keys
-        resumes.
-    next_deadline_ms: the earliest future deadline that the current search has seen.
+    search_from: the stored key at which the first search for expired keys resumes; None at its end.
+    due_blocks: a heap of the blocks before that key in which a key has yet to expire.
     """
 
     coverage: Coverage | None = None
     deleted: KeyRanges | None = None
     half_expired_ms: int | None = None
     deadlines: dict[int, dict[bytes, int]] = field(default_factory=dict)
-    search_at_ms: int = 0
-    search_from: bytes = b""
-    next_deadline_ms: int = NEVER_MS
+    search_from: bytes | None = b""
+    due_blocks: list[DueBlock] = field(default_factory=list)
