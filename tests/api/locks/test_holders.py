@@ -11,7 +11,7 @@ import sys
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import ExitStack, closing, nullcontext, suppress
 from itertools import count, product
 from types import NoneType
 from unittest.mock import MagicMock, create_autospec
@@ -23,6 +23,7 @@ from marram.api.locks import aio_lock
 from marram.api.recipes import leases
 from marram.api.recipes.coroutines import done
 from marram.api.recipes.stepping import Stepper
+from marram.foundation.coding.batch import DELETE, OWN_KEYSPACE, decode
 from marram.storage.store.commit.wait_queue import ThreadListener
 from marram.testing import FakeClock
 from tests.api.client.faces import FACES, opened
@@ -508,6 +509,16 @@ def test_clear_leaves_no_key_of_a_free_lock_but_its_token_still_grows(key, tmp_p
         assert db.count() == 0
         with db.lock("x") as lock:
             assert lock.token > last
+
+
+def test_a_clear_that_puts_a_lock_back_begins_with_the_marker_that_0_10_admits(tmp_path):
+    with marram.open(tmp_path) as db, db.lock("x"):
+        before = db.store.last
+        db.clear()
+        with closing(db.store.history.tail(before)) as tail:
+            (frame,) = tail.read(10**6)
+        first, *_ = decode(frame.payload, 0, len(frame.payload))
+        assert first[:3] == (DELETE, OWN_KEYSPACE, b"user-deleted")
 
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
