@@ -69,7 +69,8 @@ def test_a_thread_that_has_lost_the_mutex_does_not_release_it_for_the_next_one(t
     mutex = backend.get_mutex("k")
     assert mutex.acquire(False)
     with backend._location.db as db:
-        db.clear()
+        for key, _ in list(db.scan(b"marram-locks/")):
+            db.delete(key)
         assert mutex.acquire(False)
         with pytest.raises(marram.LockLost):
             mutex.release()
