@@ -415,6 +415,8 @@ Options.__doc__ = f"{(Options.__doc__ or '').rstrip()}\n\n" + "".join(
 def options_from(values: dict[str, Any]) -> Options:
     """Return Options from keyword arguments. Raises InvalidArgument, also for an unknown name."""
     for name in values:
+        if name in ("linger_s", "timeout_s"):
+            raise InvalidArgument(f"{name} was removed: use {name.removesuffix('_s')} instead")
         if name not in _DECLARED:
             raise InvalidArgument(f"unknown option {name!r}{_suggestion(name, _DECLARED)}")
     return Options(**values)

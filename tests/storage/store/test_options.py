@@ -86,3 +86,10 @@ def test_a_background_owner_gets_such_sizes_and_the_stored_compression(tmp_path)
         with pytest.raises(marram.InvalidArgument, match="compression='zlib' now"):
             marram.open(data, shared=True, compression="none")
     wait_ended(data)
+
+
+@pytest.mark.parametrize("name", ["linger", "timeout"])
+def test_a_removed_spelling_names_its_replacement(tmp_path, name):
+    for place in (tmp_path / "data", "marram://127.0.0.1:1"):
+        with pytest.raises(marram.InvalidArgument, match=f"{name}_s was removed: use {name} "):
+            marram.open(place, shared=True, **{f"{name}_s": 1})
