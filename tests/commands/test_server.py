@@ -678,10 +678,10 @@ def test_active_expiry_can_be_turned_off(world: World, client: Client) -> None:
     client("SET", "k", "v", "PX", "10")
     world.advance(1000)
     world.node.tick()
-    assert client("DBSIZE") == 1
+    assert (world.stored_keys(), client("DBSIZE")) == (1, 0)
     client("DEBUG", "SET-ACTIVE-EXPIRE", "1")
     world.node.tick()
-    assert client("DBSIZE") == 0
+    assert world.stored_keys() == 0
     assert int(info(client, "stats")["expired_keys"]) == 1
 
 

@@ -190,6 +190,10 @@ class World:
             if not self.loop.run():
                 return
 
+    def stored_keys(self) -> int:
+        """The number of keys in keyspace 0, with the expired ones that are not deleted yet."""
+        return len(self.store.engine.spaces[0])
+
     def advance(self, ms: int) -> None:
         """Let time pass."""
         self.machine.advance(ms)

@@ -119,5 +119,5 @@ def test_a_count_after_a_restart_has_the_expired_hashes_deleted() -> None:
     world.client()("DBSIZE")
     world.settle()
     world.node.tick()
-    assert world.client()("DBSIZE") == 0
+    assert world.stored_keys() == 0
     world.close()

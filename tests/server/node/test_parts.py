@@ -229,13 +229,13 @@ def test_expired_keys_are_deleted_in_slices(monkeypatch: pytest.MonkeyPatch) -> 
 
     monkeypatch.setattr(world.store, "expire_due", slow)
     world.node.tick()
-    assert client("DBSIZE") == 2 * EXPIRY_KEYS
+    assert world.stored_keys() == 2 * EXPIRY_KEYS
     assert [event for event, *_ in client("LATENCY", "LATEST")] == [b"expire-cycle"]
     world.node.tick()
-    assert client("DBSIZE") == 2 * EXPIRY_KEYS, "first comes a pause"
+    assert world.stored_keys() == 2 * EXPIRY_KEYS, "first comes a pause"
     for left in (EXPIRY_KEYS, 0):
         world.advance(2 * EXPIRY_SLICE_MS)
-        assert client("DBSIZE") == left, "no tick was needed"
+        assert world.stored_keys() == left, "no tick was needed"
     world.close()
 
 
@@ -256,7 +256,7 @@ def test_a_tick_on_a_full_disk_warns_once(caplog: pytest.LogCaptureFixture) -> N
     assert client("GET", "k0000") is None
     complaints = [record for record in caplog.records if record.name == "marram.server.node"]
     assert len(complaints) == 1
-    assert client("DBSIZE") > 0
+    assert world.stored_keys() > 0
     world.store.close()
 
 
@@ -272,9 +272,9 @@ def test_expiry_goes_on_after_an_error(error: Exception, monkeypatch: pytest.Mon
         patch.setattr(world.store, "expire_due", fail)
         world.machine.advance(1000)  # without a flush, which would drop the key
         world.node.tick()
-    assert client("DBSIZE") == 1
+    assert world.stored_keys() == 1
     world.node.tick()
-    assert client("DBSIZE") == 0
+    assert world.stored_keys() == 0
     world.close()
 
 
@@ -316,5 +316,5 @@ def test_a_replica_hides_an_expired_key_and_does_not_delete_it() -> None:
     world.node.begin_turn()
     assert client("GET", "k") is None
     world.node.tick()
-    assert (world.store.last, client("DBSIZE")) == (1, 1)
+    assert (world.store.last, world.stored_keys()) == (1, 1)
     world.close()

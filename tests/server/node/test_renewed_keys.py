@@ -112,7 +112,7 @@ def test_a_promoted_memory_copy_makes_a_new_collection_where_its_replica_has_an_
     net.advance(30_000)
     late = net.world("c", of="a", options=memory)
     net.advance(1000)
-    assert (early.client()("DBSIZE"), late.client()("DBSIZE")) == (1, 0)
+    assert (early.stored_keys(), late.stored_keys()) == (1, 0)
     late.client()("REPLICAOF", "NO", "ONE")
     net.settle()
     if restarts:
@@ -188,12 +188,12 @@ def test_a_memory_replica_frees_what_its_lsm_primary_drops() -> None:
     net.advance(30_000)
     primary.store.compact()
     net.advance(1000)
-    assert (primary.client()("DBSIZE"), replica.client()("DBSIZE")) == (1, 1)
+    assert (primary.stored_keys(), replica.stored_keys()) == (1, 1)
     assert b"list" in [row[1] for rows in replica.store.rows(pin, 0) for row in rows]
     replica.store.release(pin)
     again = net.restart("b")
     net.advance(100)
-    assert again.client()("DBSIZE") == 1
+    assert again.stored_keys() == 1
     close(net)
 
 

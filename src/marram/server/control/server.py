@@ -42,11 +42,20 @@ def _time(context: Context, args: Args) -> Reply:
 
 
 def _dbsize(context: Context, args: Args) -> Answer:
-    """DBSIZE. A long count runs in the background, except in a transaction, which can't wait."""
-    counted = Counted(context.reader.keyspace, with_expired=True)
-    if context.in_transaction or count_at_once(context.node.store, counted) is not None:
+    """DBSIZE, without expired keys. A long count runs in the background.
+
+    A transaction or a script can't wait, so it gets Redis's count, which includes expired keys.
+    """
+    if context.in_transaction:
         return context.reader.count()
-    return context.node.upkeep.count(counted)
+    store, counted = context.node.store, Counted(context.reader.keyspace)
+    with store.lock:
+        found = count_at_once(store, counted)
+    if found is None:
+        return context.node.upkeep.count(counted)
+    # Let the reader count, too, because that makes the reply wait for uncommitted writes.
+    context.reader.count()
+    return found
 
 
 def _lolwut(context: Context, args: Args) -> Reply:

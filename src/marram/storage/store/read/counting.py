@@ -2,7 +2,8 @@
 
 The engine usually knows how many keys a keyspace has. If not, count() runs the engine's counting
 passes, after which the engine can answer later requests at once. A range, or a keyspace that
-changes too fast for those passes, is counted by scanning a snapshot.
+changes too fast for those passes, is counted by scanning a snapshot. So is a keyspace with many
+expired fields, or on the lsm engine with any expired key.
 
 Not here: how the lsm engine keeps its count (engines/lsm/counts.py, recount.py).
 Threading: count() and list_keys() from any thread, without the store's lock. The others say
@@ -20,6 +21,7 @@ from marram.foundation.coding.collections import HASH
 from marram.foundation.coding.entry import TYPE_STRING, Entry, is_expired
 from marram.foundation.coding.live import TYPE_NUMBERS, is_gone
 from marram.foundation.coding.slots import slot_of
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import Pin, Range, Rows
 
 if TYPE_CHECKING:
@@ -27,7 +29,8 @@ if TYPE_CHECKING:
 
 # count() runs at most this many of the engine's counting passes, and then scans a snapshot instead.
 _PASSES: Final = 6
-_ALL: Final = 1 << 30  # passed to due_fields() to mean "no limit"
+# count_at_once() examines fewer expired fields of hashes than this, because it holds the lock.
+_DUE_FIELDS_MAX: Final = knob("store.counting.due_fields_max", 1000)
 
 
 class Counted(NamedTuple):
@@ -114,7 +117,10 @@ def count_at_once(store: Store, counted: Counted) -> int | None:
     space = engine.spaces[keyspace]
     if counted.with_expired:
         return len(space)
-    emptied = sum(due.gone > 0 and not due.fields for due in space.due_fields(now_ms, _ALL))
+    hashes = space.due_fields(now_ms, _DUE_FIELDS_MAX)
+    if sum(due.gone or 1 for due in hashes) >= _DUE_FIELDS_MAX:
+        return None
+    emptied = sum(due.gone > 0 and not due.fields for due in hashes)
     return len(space) - (space.expired_count(now_ms) if space.volatile else 0) - emptied
 
 
