@@ -29,7 +29,7 @@ from marram.api.handles.job_steps import JobSteps
 from marram.api.handles.loading import Portion
 from marram.api.handles.scans import AsyncChunks, AsyncKeys, Fetched, Pair, Scan
 from marram.api.handles.writes import KEEP_TTL, Write, checked_key, checked_value, ttl_ms_of
-from marram.errors import Behind, Conflict, Error, NotFound, Unsupported
+from marram.errors import Behind, Conflict, Error, InvalidArgument, NotFound, Unsupported
 from marram.foreign import DRIVERS
 from marram.foreign.driver import Driver
 from marram.foreign.keys import Keys, OnePage, Pages, ReadAt, has_room, value_of
@@ -307,6 +307,15 @@ class AsyncForeignDB(AsyncRemoteDB):
     def _ack_level(self, acks: int | Acks) -> None:
         if acks and checked_acks(acks):
             self._refuse("acks")
+
+    def _check_owns_all_keys(self) -> None:
+        self._check_open()
+        if self._target.scheme == "etcd" and not self._target.prefix:
+            raise InvalidArgument(
+                "clear() would delete every key of the etcd cluster, also those of other programs, "
+                "because the URL has no prefix. Connect with one, as in etcd://host/app, or name "
+                "the keys with a batch's delete_range()"
+            )
 
     def _refuse(self, feature: str) -> NoReturn:
         self._keys.need(feature)

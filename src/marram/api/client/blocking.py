@@ -186,6 +186,9 @@ class BlockingDB(RemoteDB):
     def _clear(self) -> None:
         block_on(self._db._clear())
 
+    def _check_owns_all_keys(self) -> None:
+        self._db._check_owns_all_keys()
+
     def _in_keyspace(self, number: int) -> Self:
         return type(self)(self._db._in_keyspace(number), self._max_connections)
 

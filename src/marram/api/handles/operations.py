@@ -328,9 +328,11 @@ class Operations(HandleOperators):
         """Delete every key of this keyspace, atomically; with several shards, shard by shard.
 
         It frees no lock, and lowers no token. So the keys of locks that are held stay, and on etcd
-        and PostgreSQL those of all locks.
+        and PostgreSQL those of all locks. On etcd it raises InvalidArgument unless the URL has a
+        prefix.
         """
         check_write(self)
+        self._check_owns_all_keys()
         self._clear()
 
     def count(
@@ -711,6 +713,9 @@ class Operations(HandleOperators):
         # Only a store of marram's own can save the locks' counters elsewhere.
         around = (b"", LOCK_KEYS), (LOCK_KEYS[:-1] + b"0", None)
         self._commit_batch([(DELETE_RANGE, start, stop, 0) for start, stop in around], None)
+
+    def _check_owns_all_keys(self) -> None:
+        """Raise InvalidArgument if clearing all keys would reach those of unrelated programs."""
 
     def _in_keyspace(self, number: int) -> Self:
         self._refuse("keyspace")
