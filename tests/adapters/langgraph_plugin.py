@@ -52,7 +52,7 @@ def marram_saver(
     made = []
 
     def saver() -> closing[MarramSaver]:
-        made.append(MarramSaver(directory))
+        made.append(MarramSaver(directory, durability="none"))
         return closing(made[-1])
 
     db.clear()

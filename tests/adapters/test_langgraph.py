@@ -19,6 +19,7 @@ from langgraph.checkpoint.base import empty_checkpoint
 from langgraph.checkpoint.conformance import checkpointer_test, validate
 from upstream import sources
 
+import marram
 from marram.adapters.langgraph import MarramSaver
 from tests.depth import DEPTH
 
@@ -115,12 +116,13 @@ def test_a_deleted_run_leaves_only_the_values_that_other_checkpoints_have(
     saver.close()
 
 
-async def test_a_store_that_evicts_checkpoints_is_warned_of(tmp_path: Path) -> None:
+async def test_no_checkpoint_is_written_to_a_store_that_evicts(tmp_path: Path) -> None:
     saver = MarramSaver(tmp_path, max_bytes=10**8, eviction="lru")
-    config: Any = {"configurable": {"thread_id": "t"}}
-    with pytest.warns(RuntimeWarning, match="checkpoints can be lost"):
-        saver.get_tuple(config)
-    with pytest.warns(RuntimeWarning, match="checkpoints can be lost"):
-        await saver.aget_tuple(config)
+    config: Any = {"configurable": {"thread_id": "t", "checkpoint_ns": ""}}
+    with pytest.raises(marram.InvalidArgument, match="checkpoints are not written"):
+        saver.put(config, empty_checkpoint(), {}, {})
+    with pytest.raises(marram.InvalidArgument, match="checkpoints are not written"):
+        await saver.aput(config, empty_checkpoint(), {}, {})
+    assert saver.get_tuple(config) is await saver.aget_tuple(config) is None
     saver.close()
     await saver.aclose()

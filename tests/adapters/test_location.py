@@ -1,4 +1,4 @@
-"""Rule one-counted-handle, and the warning of a store that evicts keys."""
+"""Rule one-counted-handle, and the refusal of a store that evicts keys."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import threading
 import warnings
 import weakref
 from collections.abc import AsyncIterator, Iterator
-from contextlib import closing
+from contextlib import AbstractContextManager, closing, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -248,29 +248,36 @@ def test_a_pickled_location_is_equal_and_has_its_own_share(where: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("eviction", "adapter", "warns"),
+    ("eviction", "adapter", "refuses"),
     [
         ("lru", {"_holds": "arrays"}, True),
-        ("lru", {}, False),
         ("none", {"_holds": "arrays"}, False),
         ("ttl", {"_holds": "arrays"}, False),
         ("volatile-lfu", {"_holds": "arrays"}, False),
         ("ttl", {"_holds": "arrays", "_has_ttl": True}, True),
     ],
 )
-def test_data_that_is_no_cache_is_warned_of_eviction(
-    tmp_path: Path, eviction: str, adapter: dict[str, Any], warns: bool
+def test_data_that_is_no_cache_is_not_added_to_a_store_that_evicts_it(
+    tmp_path: Path, eviction: str, adapter: dict[str, Any], refuses: bool
 ) -> None:
     limit: dict[str, Any] = {"max_bytes": 10**8, "eviction": eviction}
-    with (
-        marram.open(tmp_path / "store", shared=True, **limit),
-        serving(tmp_path / "server", **limit) as running,
-        warnings.catch_warnings(record=True, action="always") as caught,
-    ):
-        for place in (tmp_path / "store", "marram://{}:{}".format(*running.address())):
-            with closing(Location(place, "a/", **adapter)) as location:
-                location.view["k"] = location.view["l"] = b"v"
-            asyncio.run(count(awaited := AsyncLocation(place, "a/", **adapter)))
-            awaited.close_soon()
-    texts = [str(each.message) for each in caught if each.category is RuntimeWarning]
-    assert [text.startswith("arrays can be lost") for text in texts] == [True] * 4 * warns
+
+    def expected() -> AbstractContextManager[object]:
+        refusal = pytest.raises(marram.InvalidArgument, match="arrays are not written")
+        return refusal if refuses else nullcontext()
+
+    async def add(location: AsyncLocation) -> None:
+        async with location._use(adds=True) as view:
+            await view.put("l", b"v")
+
+    with serving(tmp_path / "server", **limit) as running:
+        url = "marram://{}:{}".format(*running.address())
+        for place, options in (tmp_path / "store", limit), (url, {}):
+            with closing(Location(place, "a/", **adapter, **options)) as location:
+                with expected(), location._use(adds=True) as view:
+                    view["k"] = b"v"
+                awaited = AsyncLocation(place, "a/", **adapter, **options)
+                with expected():
+                    asyncio.run(add(awaited))
+                awaited.close_soon()
+                assert len(location.view) == (0 if refuses else 2)

@@ -15,6 +15,7 @@ pytest.importorskip("aiosqlite")
 from agents import SQLiteSession
 from upstream import UpstreamTests
 
+import marram
 from marram.adapters.openai_agents import MarramSession
 
 UPSTREAM = UpstreamTests("openai-agents")
@@ -84,8 +85,9 @@ async def test_items_come_back_as_from_the_sdks_own_session() -> None:
     theirs.close()
 
 
-async def test_a_store_that_evicts_conversations_is_warned_of(tmp_path: Path) -> None:
+async def test_no_conversation_is_written_to_a_store_that_evicts(tmp_path: Path) -> None:
     session = MarramSession("ada", tmp_path, ttl=100, max_bytes=10**8, eviction="ttl")
-    with pytest.warns(RuntimeWarning, match="conversations can be lost"):
-        await session.get_items()
+    with pytest.raises(marram.InvalidArgument, match="conversations are not written"):
+        await session.add_items([{"role": "user", "content": "hello"}])
+    assert await session.get_items() == []
     await session.close()

@@ -81,12 +81,19 @@ def test_a_reader_sees_what_is_written_beside_it(place: str) -> None:
         assert list(read[:]) == [7] * 4
 
 
-def test_a_store_that_evicts_arrays_is_warned_of(tmp_path: Path) -> None:
+def test_no_array_is_written_to_a_store_that_evicts(tmp_path: Path) -> None:
     with (
         MarramStore(tmp_path, max_bytes=10**8, eviction="lru") as store,
-        pytest.warns(RuntimeWarning, match="arrays can be lost"),
+        pytest.raises(marram.InvalidArgument, match="arrays are not written"),
     ):
         zarr.open_group(store)
+
+
+def test_a_reader_need_not_repeat_the_writers_durability(tmp_path: Path) -> None:
+    with MarramStore(tmp_path, durability="none") as store:
+        zarr.create_array(store, shape=(1,), dtype="i4")[0] = 7
+        with MarramStore(tmp_path, read_only=True) as reader:
+            assert zarr.open_array(reader, mode="r")[0] == 7
 
 
 def test_a_store_of_one_process_can_be_used_again_after_its_close(tmp_path: Path) -> None:

@@ -72,15 +72,16 @@ def test_the_configuration_expands_every_path(home):
 
 
 @pytest.mark.parametrize("shared", [False, True])
-def test_a_store_in_a_folder_named_tilde_still_opens_until_it_is_moved(home, caplog, shared):
+def test_a_store_in_a_folder_named_tilde_is_refused_with_its_replacement(home, shared):
     with marram.open("./~/store") as db:
         db.put(b"k", b"old")
     Path("~/empty").mkdir()
-    with marram.open("~/store", shared=shared) as db:
+    with pytest.raises(marram.InvalidArgument, match=f"write ./~/store .* move it to {home}/store"):
+        marram.open("~/store", shared=shared)
+    with pytest.raises(marram.InvalidArgument, match=r"write \./~/store"):
+        load({"dir": "~/store"}, {})
+    with marram.open("./~/store", shared=shared) as db:
         assert db.get(b"k") == b"old"
-    assert [each.getMessage().endswith(f"move it to {home}/store") for each in caplog.records] == [
-        True
-    ]
     marram.open("~/empty").close()
     Cache("~/store").close()  # it has always expanded the path
     assert sorted(os.listdir(home)) == ["empty", "store"]

@@ -37,7 +37,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 @pytest.fixture
 def cache(directory: Path) -> Iterator[Cache]:
-    with Cache(directory, timeout=0.01) as cache:
+    with Cache(directory, timeout=0.01, durability="none") as cache:
         cache.clear()
         yield cache
 
@@ -45,7 +45,7 @@ def cache(directory: Path) -> Iterator[Cache]:
 @pytest.fixture
 def rival(directory: Path) -> Iterator[Cache]:
     """It has connections and a client-side cache of its own, as another process does."""
-    with Cache(directory) as rival:
+    with Cache(directory, durability="none") as rival:
         yield rival
 
 
@@ -171,7 +171,7 @@ def test_a_transaction_that_has_lost_its_lock_writes_nothing(cache: Cache, rival
 
 def test_rivals_lose_no_update(directory: Path, cache: Cache) -> None:
     def work(_: int) -> None:
-        with Cache(directory) as own:
+        with Cache(directory, durability="none") as own:
             for _ in range(25):
                 own.incr("n")
                 own.incr("float", 0.5)

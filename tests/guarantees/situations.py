@@ -924,8 +924,8 @@ def the_directory_of_a_stopped_node(trial: Trial) -> None:
     NO_SERVER,
     NO_CLUSTER,
     AT_REST,
-    served(ALL),
-    Excuse("the manual says that the replica rolls such writes back", WRITES),
+    served(ALL, but=WRITES),
+    refused(WRITES, number=16),
 )
 def the_directory_of_a_stopped_replica(trial: Trial) -> None:
     primary, replica = _pair(trial)

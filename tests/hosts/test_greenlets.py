@@ -35,9 +35,9 @@ def together(*works):
     if errors:
         raise errors[0]
 
-def visit():
-    code = "import marram, sys; marram.open(sys.argv[1], shared=True).increment(b'visits')"
-    subprocess.run([sys.executable, "-c", code, place], check=True)
+def visit(**options):
+    code = f"import marram; marram.open({place!r}, shared=True, **{options}).increment(b'visits')"
+    subprocess.run([sys.executable, "-c", code], check=True)
 """
 
 STARTS = pytest.mark.parametrize(
@@ -132,10 +132,10 @@ def count():
         counts.append(db.increment(b"n"))
         time.sleep(0.001)
 def visit_and_wait():
-    visit()
+    visit(durability="none")
     while "alone" not in repr(db):
         time.sleep(0.01)
-    visit()
+    visit(durability="none")
     visited.append(True)
 together(*[count] * 5, visit_and_wait)
 assert sorted(counts) == list(range(1, int(db[b"n"]) + 1)) and db[b"visits"] == b"2"

@@ -129,7 +129,7 @@ def main():
     assert [line for line in lines if line[0] == b"e"] == []
     acknowledged = {line[1]: int(line[2]) for line in lines if line[0] == b"a"}
     assert len(set(acknowledged.values())) == len(acknowledged), "an increment was lost"
-    with marram.open(directory, shared=True) as db:
+    with marram.open(directory, shared=True, **options) as db:
         assert [key for key in acknowledged if db.get(key) != key] == []
         assert int(db[b"n"]) >= max(acknowledged.values())
         assert db.verify().ok

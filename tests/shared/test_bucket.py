@@ -297,7 +297,7 @@ def test_a_pickled_handle_asks_for_backups_too(data, url):
 def test_a_process_with_the_option_replaces_one_that_came_first_without_it(data, url):
     with other(data, durability="none") as ask:
         ask("db.put(b'before', b''), db.checkpoint()")
-        with shared(data, backup_to=url) as db:
+        with shared(data, backup_to=url, durability="none") as db:
             ask("db.put(b'after', b'')")
             assert db.stats()["durability"] == "none"
         assert list(restored(url)) == [b"after", b"before"]

@@ -35,7 +35,7 @@ def locked():
         db.increment(b"n")
 
 async def awaited():
-    async with marram.open_async(sys.argv[1], shared=True) as handle:
+    async with marram.open_async(sys.argv[1], shared=True, durability="none") as handle:
         async with handle.transaction(exclusive=True, timeout=60) as transaction:
             await transaction.get(b"t")
         await handle.increment(b"n")
@@ -107,7 +107,7 @@ def test_the_owner_stays_while_its_container_has_another_program(containers, dat
     first, second = containers
     assert second.run("db = opened()") == "ok"
     before = owners(str(data))
-    visit = "import marram, sys; marram.open(sys.argv[1], shared=True).close()"
+    visit = "import marram, sys; marram.open(sys.argv[1], shared=True, durability='none').close()"
     line = (
         f"import subprocess; subprocess.check_call([sys.executable, '-c', {visit!r}, sys.argv[1]])"
     )

@@ -53,9 +53,10 @@ def come_back(db, data):
 
 
 @contextmanager
-def program(data, code):
+def program(data, code, **options):
     """Another process with the handle `db`. It has run `code` up to its first print()."""
-    first = "import marram, os, sys\ndb = marram.open(sys.argv[1], shared=True, linger=0.1)\n"
+    first = "import marram, os, sys\n"
+    first += f"db = marram.open(sys.argv[1], shared=True, linger=0.1, **{options!r})\n"
     with subprocess.Popen(
         [sys.executable, "-c", first + code, str(data)],
         stdin=subprocess.PIPE,
@@ -459,24 +460,6 @@ def test_open_takes_a_url(tmp_path, monkeypatch):
     with pytest.raises(marram.InvalidArgument, match="the URL is not marram"):
         marram.open("ftp://host/data")
     assert [path.name for path in tmp_path.iterdir()] == ["data"]
-
-
-@pytest.mark.skipif(sys.platform == "win32", reason="a folder's name has no colon there")
-@pytest.mark.parametrize("shared", [False, True])
-def test_open_warns_of_an_address_without_a_scheme(tmp_path, monkeypatch, caplog, shared):
-    async def open_twice(name):
-        marram.open(name, shared=shared).close()
-        await (await marram.open_async(name, shared=shared)).close()
-
-    monkeypatch.chdir(tmp_path)
-    for name in ("./db:7379", "2026-12-31T12:30", tmp_path / "db:7379"):
-        asyncio.run(open_twice(name))
-    assert not caplog.text
-    for name in ("db:7379", "[::1]:7379", "a:7379,b", ":7379/1?tls=1", "ada:secret@db:7379"):
-        caplog.clear()
-        asyncio.run(open_twice(name))
-        assert caplog.text.count("marram://") == 2 and "secret" not in caplog.text
-        assert (tmp_path / name).is_dir()
 
 
 WAYS = list(itertools.product(ENGINES, ("sync", "interval", "none")))

@@ -18,11 +18,12 @@ from tests.shared.test_processes import kill, owner_of, until
 pytestmark = pytest.mark.slow
 
 CHOSEN = {"durability": "interval", "max_bytes": 1 << 20, "eviction": "lru"}
+WEAKER = {"durability": "interval", "eviction": "lru"}
 NEWCOMER = """
-assert db.stats()["durability"] == "interval", db.stats()
+assert db.stats()["eviction"]["max_bytes"] == 1 << 20, db.stats()
 db.close()
 try:
-    marram.open(sys.argv[1], shared=True, durability="none")
+    marram.open(sys.argv[1], shared=True, durability="none", eviction="lru")
 except marram.InvalidArgument:
     print(flush=True)
 """
@@ -41,7 +42,7 @@ def leave_without_an_owner(db, directory, how):
 def test_options_hold_while_an_idle_handle_has_no_owner(data, how):
     with shared(data, **CHOSEN) as db:
         leave_without_an_owner(db, data, how)
-        with program(data, NEWCOMER):
+        with program(data, NEWCOMER, **WEAKER):
             pass
         with visit(data):
             db.put_many({b"%d" % n: bytes(1000) for n in range(100)})
@@ -51,7 +52,7 @@ def test_options_hold_while_an_idle_handle_has_no_owner(data, how):
 
 
 def test_options_end_with_the_last_handle_however_it_ends(data):
-    with shared(data, **CHOSEN) as db, program(data, "print(flush=True); input()"):
+    with shared(data, **CHOSEN) as db, program(data, "print(flush=True); input()", **WEAKER):
         db.ping()
     until(lambda: not owners(str(data)))
     with shared(data) as db:
@@ -70,7 +71,7 @@ def test_a_redis_client_holds_the_options_until_it_is_closed(data):
         client.ping()
         kill(owner_of(data))
         with pytest.raises(marram.InvalidArgument, match="'interval' now"):
-            shared(data, durability="none")
+            shared(data, durability="none", eviction="lru")
     until(lambda: not owners(str(data)))
     shared(data, durability="none").close()
 
@@ -88,7 +89,9 @@ def test_a_handle_refuses_a_weaker_durability_until_that_has_ended(data, monkeyp
             weaker.ping()
         with weaker:
             for handle in (db, copied):
-                with pytest.raises(marram.InvalidArgument, match="this handle needs 'sync'"):
+                with pytest.raises(
+                    marram.InvalidArgument, match="durability='none' now, which can"
+                ):
                     handle.put(b"k", b"v")
         until(lambda: not owners(str(data)))
         db.put(b"k", b"v")

@@ -209,7 +209,9 @@ def test_a_newer_version_has_the_owner_replaced_and_others_do_not_notice(
         # Else it takes the store itself if the old owner is quick to leave. It would then hand it
         # to an owner that lacks this false version, and replace that one too.
         monkeypatch.setattr(Sharing, "_can_host", lambda _: False)
-        with marram.open(tmp_path / "data", shared=True, linger=LINGER_S) as newer:
+        with marram.open(
+            tmp_path / "data", shared=True, linger=LINGER_S, durability="none"
+        ) as newer:
             assert newer.stats()["durability"] == "none"
             after, seen = owner_of(tmp_path / "data"), len(counts)
             until(lambda: len(counts) > seen or not counting.is_alive())
@@ -258,12 +260,12 @@ def test_a_directory_that_is_removed_takes_no_more_writes(tmp_path: Path) -> Non
 @pytest.mark.slow
 def test_the_next_owner_starts_with_the_same_options(tmp_path: Path) -> None:
     with open_shared(tmp_path, durability="interval", interval_ms=7) as db:
-        other = marram.open(tmp_path / "data", shared=True, linger=LINGER_S)
+        other = marram.open(tmp_path / "data", shared=True, linger=LINGER_S, durability="interval")
         db.close()
         kill(owner_of(tmp_path / "data"))
         assert other.stats()["durability"] == "interval"
         with pytest.raises(marram.InvalidArgument, match="interval_ms=7 now, not 8"):
-            marram.open(tmp_path / "data", shared=True, interval_ms=8)
+            marram.open(tmp_path / "data", shared=True, durability="interval", interval_ms=8)
         other.close()
 
 

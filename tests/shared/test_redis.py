@@ -13,8 +13,8 @@ import socket
 import subprocess
 import sys
 import threading
-import warnings
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -52,23 +52,25 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 @pytest.mark.slow
 def test_clients_and_handles_share_the_directory(data: Path) -> None:
     async def increment() -> int:
-        async with marram.redis_async(data, single_connection_client=True) as client:
+        async with marram.redis_async(data, store=STORE, single_connection_client=True) as client:
             return await client.incr("n")
 
-    with marram.redis(data, decode_responses=True, single_connection_client=True) as client:
+    with marram.redis(
+        data, store=STORE, decode_responses=True, single_connection_client=True
+    ) as client:
         assert isinstance(client, redis.Redis)
         assert client.connection is not None
         assert client.connection.socket_timeout is None
         assert client.incr("n") == 1
         assert asyncio.run(increment()) == 2
-        with marram.open(data, shared=True) as db:
+        with marram.open(data, shared=True, **STORE) as db:
             assert db.increment(b"n") == 3
         assert client.get("n") == "3"
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_a_client_works_after_fork_and_after_pickling(data: Path) -> None:
-    with marram.redis(data, db=3, decode_responses=True) as client:
+    with marram.redis(data, store=STORE, db=3, decode_responses=True) as client:
         client.rpush("from", "parent")
         if not (pid := os.fork()):
             try:
@@ -91,7 +93,7 @@ def test_an_option_that_differs_from_the_stores_is_refused(data: Path) -> None:
 def test_an_option_agrees_with_the_stores_however_it_is_written(data: Path) -> None:
     size = f"{marram.Options().max_value_bytes >> 10}kb"
     for store in ({"compression": "auto"}, {"max_value_bytes": size}):
-        with marram.redis(data, store=store) as client:
+        with marram.redis(data, store=STORE | store) as client:
             assert client.ping()
 
 
@@ -102,26 +104,29 @@ def test_dockets_url_names_a_directory(data: Path) -> None:
         await pool.aclose()
 
     asyncio.run(write())
-    with marram.redis(data, db=5) as client:
+    with marram.redis(data, store=STORE, db=5) as client:
         assert client.get("from") == b"docket"
     with pytest.raises(marram.InvalidArgument, match="marram:///absolute/path"):
         connection_pool("marram://data")
 
 
 @pytest.mark.parametrize(
-    ("policy", "limit", "warns"),
+    ("policy", "limit", "refuses"),
     [("allkeys-lru", 10**9, True), ("allkeys-lru", 0, False), ("volatile-lru", 10**9, False)],
 )
-def test_docket_is_warned_of_a_store_that_evicts_its_tasks(
-    data: Path, policy: str, limit: int, warns: bool
+def test_docket_refuses_a_store_that_evicts_its_tasks(
+    data: Path, policy: str, limit: int, refuses: bool
 ) -> None:
     async def ping(**options: Any) -> None:
-        pool = connection_pool(f"marram://{data}", **options)
-        assert await redis.asyncio.Redis(connection_pool=pool).ping()
+        pool = connection_pool(f"marram://{data}?durability=interval", **options)
+        refusal = pytest.raises(marram.InvalidArgument, match="tasks are not written")
+        # The second command must not find the refused connection in the pool.
+        for _ in range(2):
+            with refusal if refuses else nullcontext():
+                assert await redis.asyncio.Redis(connection_pool=pool).ping()
         await pool.aclose()
 
-    with marram.redis(data) as client, warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always", RuntimeWarning)
+    with marram.redis(data, store=STORE) as client:
         before = client.config_get("maxmemory", "maxmemory-policy")
         client.config_set("maxmemory", limit, "maxmemory-policy", policy)
         try:
@@ -129,7 +134,6 @@ def test_docket_is_warned_of_a_store_that_evicts_its_tasks(
             asyncio.run(ping(protocol=3, decode_responses=True))
         finally:
             client.config_set(*chain(*before.items()))
-    assert [str(each.message)[:17] for each in caught] == ["tasks can be lost"] * 2 * warns
 
 
 def test_bad_arguments_are_refused_before_anything_is_created(tmp_path: Path) -> None:
@@ -161,7 +165,7 @@ def test_a_star_import_leaves_the_module_redis_alone() -> None:
 
 @pytest.mark.slow
 def test_a_client_takes_the_store_from_a_handle_and_replaces_a_killed_owner(tmp_path: Path) -> None:
-    with marram.redis(tmp_path / "data") as client:
+    with marram.redis(tmp_path / "data", store={"durability": "interval"}) as client:
         with marram.open(tmp_path / "data", shared=True, **STORE) as db:  # it has the store itself
             db[b"k"] = b"v"
             assert client.append("k", "w") == 2
@@ -327,7 +331,7 @@ def test_run_becomes_the_program_and_gives_it_the_urls(data: Path) -> None:
     given = {"CELERY_BROKER_URL": "redis://127.0.0.1:1", "CELERY_RESULT_BACKEND": "django-db"}
     command = [sys.executable, "-m", "marram", "run", "--db", "1", str(data), "--"]
     command += [sys.executable, "-c", PROGRAM]
-    with marram.redis(data) as client:
+    with marram.redis(data, store=STORE) as client:
         before = {each["id"] for each in client.client_list()}
         with subprocess.Popen(command, env=os.environ | given, stdout=subprocess.PIPE) as program:
             pid, owner, environment = json.loads(program.communicate()[0])

@@ -199,7 +199,7 @@ class Embedded(System):
 
 
 class Shared(Embedded):
-    """The program shares the store with visitors, which come without options but the bucket's.
+    """The program shares the store with visitors, which give only its terms and the bucket.
 
     resident: a visitor that stays from the start, so that the store stays with an owner.
     """
@@ -299,6 +299,8 @@ class Shared(Embedded):
             raise
 
     def _open(self, program: Program, **options: Any) -> None:
+        chosen = self._options or {}
+        options |= {name: chosen[name] for name in ("durability", "eviction") if name in chosen}
         if "no near cache" in self.plan.traits:
             options["near_bytes"] = 0
         if program is self.program or "visitors without bucket" not in self.plan.traits:

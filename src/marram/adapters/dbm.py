@@ -106,7 +106,7 @@ def open(file: str | bytes | os.PathLike[str], flag: str = "r", mode: int = 0o66
     try:
         db = marram.open(path, create=flag in "cn", **how)
     except marram.Error as why:
-        raise error(f"{path}: {why}") from why
+        raise error(str(why)) from why
     if flag == "n":
         db.clear()
     return Database(db)

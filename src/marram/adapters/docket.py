@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 import marram
-from marram.adapters.location import _warn_of_eviction
+from marram.adapters.location import _eviction_error
 
 if TYPE_CHECKING:
     from redis.asyncio import Connection, ConnectionPool
@@ -37,10 +37,11 @@ def connection_pool(url: str, **options: Any) -> ConnectionPool:
 
 
 async def _on_connect(connection: Connection) -> None:
-    """Do redis-py's handshake, and warn if the store evicts keys that have no time to live."""
+    """Do redis-py's handshake, and refuse a store that evicts keys without a time to live."""
     await connection.on_connect()
     await connection.send_command("INFO", "memory", check_health=False)
     info = await connection.read_response(disable_decoding=True)
     policy = re.search(rb"maxmemory_policy:allkeys-(\w+)", info)
     if policy and b"maxmemory:0\r" not in info:
-        _warn_of_eviction("tasks", policy[1].decode())
+        await connection.disconnect()
+        raise _eviction_error("tasks", policy[1].decode())

@@ -353,7 +353,7 @@ class _Blocking:
             return view.get_many(keys)
 
     async def put_many(self, rows: list[Row]) -> None:
-        with self.location._use() as view:
+        with self.location._use(adds=True) as view:
             view.put_many(rows)
 
     async def rows(self, prefix: str, **how: Any) -> list[Row]:
@@ -376,7 +376,7 @@ class _Awaited:
             return await view.get_many(keys)
 
     async def put_many(self, rows: list[Row]) -> None:
-        async with self.location._use() as view:
+        async with self.location._use(adds=True) as view:
             await view.put_many(rows)
 
     async def rows(self, prefix: str, **how: Any) -> list[Row]:

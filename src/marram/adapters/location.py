@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import warnings
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Generic, TypeVar
@@ -85,20 +84,26 @@ class Location:
         return self._view_of(self.db)
 
     @contextmanager
-    def _use_db(self) -> Iterator[marram.Handle]:
-        """Yield the handle, and keep it open until the block ends."""
+    def _use_db(self, *, adds: bool = False) -> Iterator[marram.Handle]:
+        """Yield the handle, and keep it open until the block ends.
+
+        adds: the block stores data. Raises InvalidArgument then if the store could evict that data.
+        """
         share = Share()
         try:
-            yield share.take(self._counted())
+            db = share.take(self._counted())
+            if adds and share.counted is not None:
+                self._settings.check_keeps(share.counted.eviction)
+            yield db
         finally:
             # BackupFailed is already logged, and does not mean that the caller's operation failed.
             with suppress(marram.BackupFailed):
                 share.end()
 
     @contextmanager
-    def _use(self) -> Iterator[marram.TypedDB[str, bytes]]:
+    def _use(self, *, adds: bool = False) -> Iterator[marram.TypedDB[str, bytes]]:
         """As _use_db(), but yield a view of the keys below the prefix."""
-        with self._use_db() as db:
+        with self._use_db(adds=adds) as db:
             yield self._view_of(db)
 
     def delete_many(self, keys: Iterable[str]) -> None:
@@ -129,7 +134,6 @@ class Location:
             if settings.holds and counted.eviction is None:
                 with suppress(marram.Error):  # a user may lack the permission
                     counted.eviction = counted.db.stats().get("eviction", {})
-            settings.warn_of(counted.eviction)
         return counted
 
 
@@ -169,13 +173,13 @@ class AsyncLocation:
         """Return a view of the keys below the prefix, which is valid until close()."""
         return self._view_of(await self.db())
 
-    def _use_db(self) -> _Use[marram.AsyncHandle]:
+    def _use_db(self, *, adds: bool = False) -> _Use[marram.AsyncHandle]:
         """For `async with`: give the running loop's handle, and keep it open during the block."""
-        return _Use(self, lambda db: db)
+        return _Use(self, lambda db: db, adds)
 
-    def _use(self) -> _Use[marram.AsyncTypedDB[str, bytes]]:
+    def _use(self, *, adds: bool = False) -> _Use[marram.AsyncTypedDB[str, bytes]]:
         """As _use_db(), but give the keys below the prefix."""
-        return _Use(self, self._view_of)
+        return _Use(self, self._view_of, adds)
 
     async def children(self, folder: str = "", limit: int | None = None) -> AsyncIterator[str]:
         """Yield the distinct names in `folder`: what follows it in a key, up to the next "/"."""
@@ -239,7 +243,6 @@ class AsyncLocation:
             if settings.holds and counted.eviction is None:
                 with suppress(marram.Error):  # a user may lack the permission
                     counted.eviction = (await counted.db.stats()).get("eviction", {})
-            settings.warn_of(counted.eviction)
         return counted
 
     def __eq__(self, other: object) -> bool:
@@ -263,12 +266,18 @@ class _Use(Generic[T]):
     still running.
     """
 
-    def __init__(self, location: AsyncLocation, part: Callable[[marram.AsyncHandle], T]) -> None:
+    def __init__(
+        self, location: AsyncLocation, part: Callable[[marram.AsyncHandle], T], adds: bool
+    ) -> None:
         self._location = location
+        self._adds = adds
         self._part = part
 
     async def __aenter__(self) -> T:
-        self._share = await self._location._counted()
+        counted = await self._location._counted()
+        if self._adds:
+            self._location._settings.check_keeps(counted.eviction)
+        self._share = counted
         return self._part(self._share.db)
 
     async def __aexit__(self, *exc: object) -> None:
@@ -290,7 +299,7 @@ class _Settings:
     ) -> None:
         """The arguments that begin with "_" describe the adapter.
 
-        _holds: a name for its data in the warning about eviction; "" for a cache, which needs none.
+        _holds: a name for its data in the refusal of an evicting store; "" for a cache.
         _has_ttl: whether its data has a time to live.
         _only_reads: it refuses writes. No store is created, and the directory may be read-only.
         """
@@ -308,7 +317,9 @@ class _Settings:
             return options
         if os.access(os.path.expanduser(self.place), os.W_OK):
             # Don't use read_only=True here, because other processes may be writing to the store.
-            return {**options, "create": False}
+            # A reader loses nothing, whatever durability the writers have chosen.
+            terms = {"_least_terms": None} if options["shared"] else {}
+            return {**options, "create": False, **terms}
         of_store = {name: value for name, value in options.items() if name not in _OF_SHARING}
         return {**of_store, "shared": False, "read_only": True}
 
@@ -317,21 +328,17 @@ class _Settings:
         start = self.prefix + folder
         return start.encode(), (start[:-1] + _AFTER_SLASH).encode()
 
-    def warn_of(self, eviction: dict[str, Any] | None) -> None:
-        """Warn if the store may evict data that is not a cache. eviction: stats()["eviction"]."""
-        if not self.holds or not eviction or not eviction["max_bytes"]:
-            return
-        policy = eviction["policy"]
-        needs_ttl = policy == "ttl" or policy.startswith("volatile-")
-        if policy != "none" and (self._has_ttl or not needs_ttl):
-            _warn_of_eviction(self.holds, policy)
+    def check_keeps(self, eviction: dict[str, Any] | None) -> None:
+        """Raise InvalidArgument if the store may evict this data. eviction: as in stats()."""
+        if eviction and eviction["max_bytes"]:
+            policy = eviction["policy"]
+            needs_ttl = policy == "ttl" or policy.startswith("volatile-")
+            if policy != "none" and (self._has_ttl or not needs_ttl):
+                raise _eviction_error(self.holds, policy)
 
 
-def _warn_of_eviction(holds: str, policy: str) -> None:
-    warnings.warn(
-        f"{holds} can be lost, because their store evicts keys when it is full "
-        f"(eviction={policy!r}): keep them apart from caches",
-        RuntimeWarning,
-        # The warning names this line, because a line in the host's code would not help the user.
-        stacklevel=1,
+def _eviction_error(holds: str, policy: str) -> marram.InvalidArgument:
+    return marram.InvalidArgument(
+        f"{holds} are not written to this store, because it evicts keys when it is full "
+        f"(eviction={policy!r}): give them a directory or a server that is not a cache"
     )

@@ -69,7 +69,7 @@ class MarramSession(SessionABC):
     async def add_items(self, items: list[TResponseInputItem]) -> None:
         """Append items atomically."""
         rows, ttl = [_written(item) for item in items], self._ttl
-        async with self._at()._use_db() as db:
+        async with self._at()._use_db(adds=True) as db:
             if not rows:
                 return
             # Extend the deadline first, or the conversation could expire with the new items in it.

@@ -110,20 +110,20 @@ class MarramStore(Store):
     async def set(self, key: str, value: Buffer) -> None:
         self._check_writable()
         await self._ensure_open()
-        async with self._keys._use() as view:
+        async with self._keys._use(adds=True) as view:
             await view.put(key, _bytes(value))
 
     async def set_if_not_exists(self, key: str, value: Buffer) -> None:
         self._check_writable()
         await self._ensure_open()
-        async with self._keys._use() as view:
+        async with self._keys._use(adds=True) as view:
             await view.setdefault(key, _bytes(value))
 
     async def _set_many(self, values: Iterable[tuple[str, Buffer]]) -> None:
         self._check_writable()
         await self._ensure_open()
         pairs = [(key, _bytes(value)) for key, value in values]
-        async with self._keys._use() as view:
+        async with self._keys._use(adds=True) as view:
             await view.put_many(pairs)
 
     async def delete(self, key: str) -> None:

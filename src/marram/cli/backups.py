@@ -32,7 +32,7 @@ from marram.cli.sharing import connect_to_owner, directly_or_shared, needing_the
 from marram.errors import CrossSlot, InvalidArgument
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import SLOTS
-from marram.foundation.env.paths import absolute
+from marram.foundation.env.paths import absolute, directory_path
 
 if TYPE_CHECKING:
     from marram.storage.bucket.archive import Archive
@@ -174,9 +174,9 @@ def backup(
     elif archive is not None:
         target, position = archive.url, _upload(directory, archive, keep_s if add else 0, report)
     elif add:
-        target, position = _add(directory, absolute(target), keep_s, report)
+        target, position = _add(directory, directory_path(target), keep_s, report)
     else:
-        target = absolute(target)
+        target = directory_path(target)
         position = _copy(directory, target)
     if as_json:
         print_json(

@@ -22,7 +22,7 @@ import click
 
 from marram.cli.sharing import connect_to_owner, directly_or_shared
 from marram.errors import InvalidArgument
-from marram.foundation.env.paths import absolute, expand_home, is_url
+from marram.foundation.env.paths import directory_path, expand_home, is_url, refuse_address
 from marram.foundation.options import ENGINES
 
 if TYPE_CHECKING:
@@ -206,7 +206,10 @@ def make_location(
             directory = served_directory(os.environ)
         if is_url(directory) and not directory.startswith(_BACKUP_SCHEMES):
             raise click.UsageError(_NO_DIRECTORY)
-        return Location(expand_home(directory), None, keyspace)
+        directory = expand_home(directory)
+        if not is_url(directory):
+            refuse_address(directory)
+        return Location(directory, None, keyspace)
     if directory is not None:
         raise click.UsageError("give --dir or --connect, not both")
     # A bare port number would be parsed as a host.
@@ -238,7 +241,7 @@ def new_directory(path: str) -> str:
     """Return the absolute path for a copy of a store. Raises click.UsageError for a URL."""
     if is_url(path):
         raise click.UsageError("the new store's directory can't be a URL; give a local path")
-    return absolute(path)
+    return directory_path(path)
 
 
 # -- bytes in and out ------------------------------------------------------------------------------

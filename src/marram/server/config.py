@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from marram import compiled
 from marram.errors import InvalidArgument
 from marram.foundation.coding.text import BYTE_ORDER_MARK, encoding_of, utf8_of
-from marram.foundation.env.paths import expand_home, is_url
+from marram.foundation.env.paths import expand_home, is_url, refuse_address
 from marram.foundation.options import (
     AUTO,
     INTEGER,
@@ -261,6 +261,7 @@ class ServerConfig:
         for name in ("dir", "host", "announce"):
             if is_url(getattr(self, name)):
                 raise InvalidArgument(f"{name} can't be a URL")
+        refuse_address(self.dir)
         if not self.dir:
             raise InvalidArgument("dir must not be empty")
         if not self.host:

@@ -16,6 +16,7 @@ These terms recur in this package:
 The modules:
 
     opening.py         marram.open() and open_async(): embedded, shared, or a server
+    terms.py           whether a running store is as safe as open() has asked
     aio_forwarding.py  runs each call where the store is
     forwarding.py      its generated twin for threads
     handle.py          SharedDB, and its two sides

@@ -44,6 +44,7 @@ from marram.shared.connect import (
     launch_owner,
     wait_until_ready,
 )
+from marram.shared.terms import ANY_TERMS
 
 _logger = logging.getLogger("marram.store")
 
@@ -60,13 +61,14 @@ _lock = threading.RLock()
 _keepers: dict[str, Keeper] = {}  # by absolute path; guarded by _lock
 
 
-def keep(path: str, options: dict[str, Any], linger_s: float) -> None:
+def keep(path: str, options: dict[str, Any], linger_s: float, least_terms: dict[str, Any]) -> None:
     """Return once the directory has an owner, and keep one running while this process runs.
 
-    Raises what marram.open() does.
+    least_terms: see OwnerConnector. Raises what marram.open() does.
     """
     notice_fork()
     keeper = Keeper(path, options, linger_s)
+    keeper.least_terms = least_terms
     with _lock, ExitStack() as unless_started:
         unless_started.callback(keeper.release)
         connection = unless_started.enter_context(keeper.connect())
@@ -232,7 +234,7 @@ in_child(_restart_in_child)
 
 
 def keep_for(pid: int, path: str, options: dict[str, Any], linger_s: float) -> None:
-    """Like keep(), from a detached process that ends with process `pid`."""
+    """Like keep() with any terms, from a detached process that ends with process `pid`."""
     with pipe() as (status, tells):
         argument = json.dumps([pid, tells.fd, path, options, linger_s])
         start_detached(__name__, argument, [tells.fd], f"{path}/{OWNER_LOG}")
@@ -242,13 +244,13 @@ def keep_for(pid: int, path: str, options: dict[str, Any], linger_s: float) -> N
 
 def main(text: str) -> None:
     """Run keep_for()'s process. text: its arguments as JSON."""
-    pid, status_fd, *arguments = json.loads(text)
+    pid, status_fd, path, options, linger_s = json.loads(text)
     # Ignore SIGTERM. A service manager sends it to all processes at once, and the program still
     # needs an owner while it shuts down.
     signal.signal(signal.SIGTERM, lambda *_: None)
     with open(status_fd, "wb") as status:
         try:
-            keep(*arguments)
+            keep(path, options, linger_s, ANY_TERMS)
         except Exception as error:
             status.write(encode_error(error))
             return

@@ -31,7 +31,7 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Collection
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary, ref
 
@@ -69,6 +69,7 @@ from marram.shared.connect import (
 )
 from marram.shared.local_host import LocalHost
 from marram.shared.preloading import load_client
+from marram.shared.terms import DEFAULT_TERMS
 from marram.shared.uploads import NOT_UPLOADED, upload_at_owner, upload_here
 from marram.shared.waits import LINGER_S
 from marram.storage.bucket.plan import BackupPlan, lack_text
@@ -125,7 +126,7 @@ class _Directory:
                 if host is not None:
                     host.close()
             elif host is not None and all(each.refuses(host.options) for each in self.sharings):
-                # The store's durability is too weak for all remaining handles. Release it, so that
+                # The store's terms are too weak for all remaining handles. Release it, so that
                 # their next call reopens it with their own options.
                 host.give_up()
         finally:
@@ -149,6 +150,7 @@ class Sharing(OwnerConnector, Resource):
     """
 
     library = SHARING_LIBRARY
+    least_terms = DEFAULT_TERMS
     restore_from: Source | None = None
     may_create = True
 
@@ -204,7 +206,8 @@ class Sharing(OwnerConnector, Resource):
     def find(self) -> None:
         """Open the store, or wait until its owner answers. Raises what marram.open() does.
 
-        Raises InvalidArgument if an option that was given differs from the store's.
+        Raises InvalidArgument if an option that was given differs from the store's, or if the
+        store's terms are weaker than this handle accepts.
         """
         try:
             self.connect().close()
@@ -258,9 +261,13 @@ class Sharing(OwnerConnector, Resource):
 
     def call_owner(self) -> None:
         """Move the store to a background owner and wait for that, for calls that need a server."""
+        self._visitor().connect().close()
+
+    def _visitor(self) -> OwnerConnector:
+        """Return a connector that reaches a background owner, as another process's would."""
         connector = OwnerConnector(self.name, self.options, self.linger_s, 0)
-        connector.backup = self.backup
-        connector.connect().close()
+        connector.backup, connector._version = self.backup, self._version
+        return connector
 
     # -- closing (rule close-is-a-state) ---------------------------------------------------------
 
@@ -298,23 +305,50 @@ class Sharing(OwnerConnector, Resource):
             super()._run_shielded(job)
 
     def _release(self) -> None:
-        """Finish the uploads, and close the store if no other open() uses it."""
+        """Sync, finish the uploads, and close the store if no other open() uses it."""
+        # The callbacks run in reverse order, and each runs even if another has raised.
+        with ExitStack() as steps:
+            steps.callback(self._leave)
+            # `_agreed` is None if open() has failed.
+            if self._agreed is None:
+                return
+            # Skip the upload if this process only inherited or unpickled the handle.
+            if self.plan and self._asking_pid == posix_env().pid():
+                steps.callback(self._finish_uploads, self.plan)
+            if self._agreed.get("durability") != "sync":
+                self._sync()
+
+    def _sync(self) -> None:
+        """Sync this handle's writes, because the store may stay open for other handles."""
+        host = self._directory.host
+        if host is not None and (store := host.store) is not None:
+            # A store that moves meanwhile is synced by its hand-over.
+            with suppress(Closed):
+                if store.failure is None:
+                    store.sync()
+        # An owner that has exited cleanly has synced, and has removed its socket.
+        elif (
+            self._was_client
+            and os.path.lexists(f"{self.name}/{OWNER_SOCKET}")
+            and ALONE not in self._owner_info()
+        ):
+            from marram.api.client.pooled import PooledDB
+            from marram.api.client.target import Target
+
+            with PooledDB.at(Target(self.name, connector=self._visitor()), None, 1) as owner:
+                owner.sync()
+
+    def _leave(self) -> None:
         directory = self._directory
-        try:
-            # Skip the final upload if open() failed, or if this process only inherited or unpickled
-            # the handle and never used it.
-            if self.plan and self._asking_pid == posix_env().pid() and self._agreed is not None:
-                self._finish_uploads(self.plan)
-        finally:
-            with directory.lock:
-                directory.sharings.discard(self)
-                self._asking.end()
-                # A failed upload has already been logged. Only a handle with `backup_to` raises it,
-                # in _finish_uploads().
-                with suppress(BackupFailed):
-                    directory.close_if_unused()
-                if not directory.is_used():
-                    self.end_unused_owner()
+        with directory.lock:
+            directory.sharings.discard(self)
+            self._asking.end()
+            # A failed upload has already been logged. Only a handle with `backup_to` raises it, in
+            # _finish_uploads().
+            with suppress(BackupFailed):
+                directory.close_if_unused()
+            if not directory.is_used():
+                self.end_unused_owner()
 
     def _finish_uploads(self, plan: BackupPlan) -> None:
         """Return once the bucket has all writes so far, or raise BackupFailed."""
@@ -397,7 +431,7 @@ class Sharing(OwnerConnector, Resource):
 
     def __reduce__(self) -> Any:
         arguments = self.name, self.options, self.linger_s, self.near_bytes, self.plan
-        kept = ("_given", "_agreed", "path", "restore_from", "may_create")
+        kept = ("_given", "_agreed", "path", "restore_from", "may_create", "least_terms")
         return Sharing, arguments, {name: getattr(self, name) for name in kept}
 
     # -- as a connector --------------------------------------------------------------------------

@@ -350,15 +350,18 @@ def test_the_embedded_store_has_no_replicas_and_says_so(tmp_path: Path) -> None:
                 read()
 
 
-def test_a_replicas_directory_opened_by_hand_is_warned_of(
-    pair: Pair, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_replicas_directory_can_be_read_but_refuses_writes(pair: Pair) -> None:
     _, replica, _ = pair
     directory = replica.server.directory
     replica.stop()
     with marram.open(directory) as db:
         assert db[b"k"] == b"v"
-    assert "belongs to a replica" in caplog.text
+        with pytest.raises(marram.ReadOnly, match="delete its file `role`"):
+            db[b"k"] = b"lost"
+        db.compact()
+    Path(directory, "role").unlink()
+    with marram.open(directory) as db:
+        assert db.pop(b"k") == b"v"
 
 
 @pytest.fixture

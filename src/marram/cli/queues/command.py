@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import click
 
-import marram
 from marram.api.recipes.coroutines import finished
 from marram.api.recipes.stepping import Stepper
 from marram.cli.options import Location, json_option, location_options, print_json, write_bytes
@@ -28,6 +27,7 @@ from marram.commands.queue_figures import STATES, Ranges, Summary
 from marram.commands.queue_steps import DROP_LISTED, OK
 from marram.foundation.coding.queue_keys import QueueKeys, id_of, root_of
 from marram.foundation.env.paths import is_url
+from marram.shared.opening import open_shared
 
 if TYPE_CHECKING:
     from marram.api.handle import Handle
@@ -298,7 +298,7 @@ def _sharing(location: Location, *, create: bool = False) -> Iterator[Handle]:
         with location.open() as db:
             yield db
     else:
-        with marram.open(location.directory, shared=True, create=create) as shared:
+        with open_shared(location.directory, create=create, _least_terms=None) as shared:
             yield shared.keyspace(location.keyspace)
 
 

@@ -35,7 +35,7 @@ class _OfThread(threading.local):
 _thread: Final = _OfThread()
 
 
-class BriefLock(Guard):
+class BriefLock(Guard):  # type: ignore[misc]  # the stub of Guard's base class is final
     """A lock that is not reentrant. Use it in a `with` statement, which raises Reentered."""
 
     def __init__(self) -> None:

@@ -1,10 +1,10 @@
 """The file `written`, which says from where on a replica's log may not have come from its upstream.
 
 A replica keeps the batches that its primary has sent and then lost (rule own-epoch-stays). But its
-log may also end in batches that were written here: by a program that opened the stopped replica's
-directory, or before the store became a replica. Those must be rolled back, although they have the
-primary's epoch. So the directory is marked before such batches can be taken for the primary's, and
-the mark is removed once the log has been compared with the upstream's.
+log may also end in batches that were written here: before the store became a replica, or by a
+program of an earlier release in the stopped replica's directory. Those must be rolled back,
+although they have the primary's epoch. So the directory is marked before such batches can be taken
+for the primary's, and the mark is removed once the log has been compared with the upstream's.
 
 The file has a sequence number, in decimal. Only the batches after it may have been written here.
 

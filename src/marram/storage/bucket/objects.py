@@ -23,7 +23,7 @@ from marram.errors import InvalidArgument
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.installation import install_command
-from marram.foundation.env.paths import absolute, expand_home, is_url
+from marram.foundation.env.paths import absolute, directory_path, is_url
 from marram.storage.tools.backup import check_room, make_folder
 
 CLOUDS: Final = ("s3", "gs", "az")
@@ -61,7 +61,7 @@ def locate(url: str) -> str:
     Raises InvalidArgument if `url` is neither such a URL nor a path.
     """
     if "://" not in url and url and "\0" not in url:
-        return absolute(expand_home(url))
+        return directory_path(url)
     scheme, _, rest = url.partition("://")
     bucket = rest.partition("/")[0]
     # A secret key may contain a slash, so after "KEY:" search the whole URL for the "@".
