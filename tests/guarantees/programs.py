@@ -276,7 +276,7 @@ class Terminal(Caller):
 
     def run_as_is(self, *words: object, stdin: bytes = b"") -> bytes:
         printed = io.BytesIO()
-        _streams.stdin = io.TextIOWrapper(io.BytesIO(stdin))
+        _streams.stdin = io.TextIOWrapper(io.BufferedReader(io.BytesIO(stdin)))
         _streams.stdout = _streams.stderr = io.TextIOWrapper(printed, "utf-8", write_through=True)
         texts = [word.decode() if isinstance(word, bytes) else str(word) for word in words]
         try:
