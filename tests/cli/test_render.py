@@ -14,9 +14,9 @@ from marram.cli.render import (
     line_text,
     plain,
     reply_lines,
-    size_text,
     value_text,
 )
+from marram.foundation.options import size_text
 from marram.foundation.protocol.replies import (
     NULL_ARRAY,
     OK,

@@ -27,12 +27,12 @@ from marram.cli.options import (
     print_json,
     store_options,
 )
-from marram.cli.render import size_text
 from marram.cli.sharing import connect_to_owner, directly_or_shared, needing_the_store
 from marram.errors import CrossSlot, InvalidArgument
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import SLOTS
 from marram.foundation.env.paths import absolute, directory_path
+from marram.foundation.options import size_text
 
 if TYPE_CHECKING:
     from marram.storage.bucket.archive import Archive

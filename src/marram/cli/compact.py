@@ -29,12 +29,11 @@ from marram.cli.options import (
     store_options,
 )
 from marram.cli.progress import Callback
-from marram.cli.render import size_text
 from marram.cli.sharing import needing_the_store
 from marram.cli.upkeep import print_by_shard, stats_by_shard
 from marram.errors import Error
 from marram.foundation.env.paths import absolute
-from marram.foundation.options import AUTO, COMPRESSIONS, ENGINES
+from marram.foundation.options import AUTO, COMPRESSIONS, ENGINES, size_text
 
 if TYPE_CHECKING:
     from marram.cli.cluster.each_node import Shard

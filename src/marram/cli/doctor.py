@@ -29,13 +29,13 @@ import click
 from marram.cli import progress
 from marram.cli.backups import archive_at, key_option, verify_archive
 from marram.cli.options import Location, json_option, print_json, store_options
-from marram.cli.render import size_text
 from marram.cli.sharing import connect_to_owner, directly_or_shared
 from marram.errors import Error, Locked, NotAStore
 from marram.foundation.arguments import LOCK_WAIT_S
 from marram.foundation.env import layout, posix_env
 from marram.foundation.env.api import Env
 from marram.foundation.env.paths import absolute
+from marram.foundation.options import size_text
 
 if TYPE_CHECKING:
     from marram.api.client.url import Target

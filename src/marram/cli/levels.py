@@ -11,7 +11,8 @@ import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from marram.cli.render import figures_lines, line_text, size_text
+from marram.cli.render import figures_lines, line_text
+from marram.foundation.options import size_text
 
 _BAR_COLUMNS = 30
 _HEADER = ("level", "tables", "size", "rows", "tombstones")

@@ -19,6 +19,7 @@ from math import isfinite
 from typing import Any
 
 from marram.cli.shell.parse import quote
+from marram.foundation.options import size_text
 from marram.foundation.protocol.replies import (
     ErrorReply,
     NullArray,
@@ -30,24 +31,7 @@ from marram.foundation.protocol.replies import (
 )
 
 _JOINERS = {"\u200c", "\u200d"}  # zero-width joiners in scripts and emoji: unprintable but harmless
-_UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 MAX_DEPTH = 32
-
-
-def size_text(size_bytes: int) -> str:
-    """A size in human-readable units.
-
-    >>> size_text(1), size_text(1536), size_text(5 << 30)
-    ('1 byte', '1.5 KiB', '5.0 GiB')
-    """
-    if size_bytes == 1:
-        return "1 byte"
-    size = float(size_bytes)
-    for unit in _UNITS:
-        if size < 1024 or unit == _UNITS[-1]:
-            break
-        size /= 1024
-    return f"{size_bytes} bytes" if unit == "bytes" else f"{size:.1f} {unit}"
 
 
 def value_text(data: bytes, limit: int | None = None, *, inline: bool = False) -> str:

@@ -28,10 +28,10 @@ from marram.cli.options import (
     print_json,
     store_options,
 )
-from marram.cli.render import size_text
 from marram.cli.sharing import connect_to_owner, directly_or_shared
 from marram.errors import CrossSlot, NotAStore
 from marram.foundation.env.paths import absolute
+from marram.foundation.options import size_text
 
 if TYPE_CHECKING:
     from marram.api.client.url import Target

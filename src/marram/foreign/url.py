@@ -15,9 +15,10 @@ from dataclasses import dataclass, field
 from urllib.parse import quote, quote_from_bytes, unquote, unquote_to_bytes
 
 from marram.api.client.tls import Tls
-from marram.api.client.url import address_of, hosts_of, query_of, tls_of
+from marram.api.client.url import hosts_of, query_of, tls_of
 from marram.errors import InvalidArgument
 from marram.foreign import DRIVERS
+from marram.foundation.env.host_port import join_address
 
 _URL = re.compile(
     r"(?P<scheme>etcd)(?P<tls>s?)://"
@@ -76,7 +77,7 @@ def parse_foreign_url(url: str) -> ForeignTarget:
     prefix = unquote_to_bytes(match["prefix"] or "")
     return ForeignTarget(
         match["scheme"],
-        tuple(address_of(*host) for host in hosts),
+        tuple(join_address(*host) for host in hosts),
         # Without the "/", a handle on "ap" would see the keys of "app".
         prefix if not prefix or prefix.endswith(b"/") else prefix + b"/",
         unquote(match["user"] or ""),

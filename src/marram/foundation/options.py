@@ -455,6 +455,22 @@ def _number(name: str, given: Any, declared: Declaration) -> float:
     return -int(-value // 1) if type(declared.default) is int else value
 
 
+def size_text(size_bytes: int) -> str:
+    """A size in human-readable units.
+
+    >>> size_text(1), size_text(1536), size_text(5 << 30)
+    ('1 byte', '1.5 KiB', '5.0 GiB')
+    """
+    if size_bytes == 1:
+        return "1 byte"
+    size = float(size_bytes)
+    for unit in ("bytes", "KiB", "MiB", "GiB", "TiB"):
+        if size < 1024 or unit == "TiB":
+            break
+        size /= 1024
+    return f"{size_bytes} bytes" if unit == "bytes" else f"{size:.1f} {unit}"
+
+
 def closest(word: str, known: Iterable[str]) -> str | None:
     """Return the known word that `word` is probably a misspelling of, or None."""
     from difflib import get_close_matches

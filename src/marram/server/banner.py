@@ -1,40 +1,21 @@
 """The welcome text of a server that was started on a terminal: its addresses, and commands to try.
 
-It suggests only commands that this machine can run. If the package rich is installed, it colours
-the text.
+It suggests only commands that this machine can run.
 
 Threading: called once, on the main thread.
 """
 
 from __future__ import annotations
 
-import re
 import shutil
 from importlib.util import find_spec
-from typing import Any, Final
+from typing import Any
 
+from marram.foundation.env.host_port import join_address, split_address
 from marram.foundation.env.installation import install_command
+from marram.foundation.options import size_text
 from marram.server.config import ServerConfig
 from marram.version import __version__
-
-_HEADING: Final = re.compile(r"^  (\S[^:]*):", re.MULTILINE)
-
-
-def show(
-    config: ServerConfig, addresses: dict[str, str], directory: str, figures: dict[str, Any]
-) -> None:
-    """Print the text of lines() to stdout."""
-    text = lines(config, addresses, directory, figures)
-    try:
-        from rich.console import Console
-        from rich.text import Text
-    except ImportError:
-        print(text, flush=True)
-        return
-    styled = Text(text)
-    styled.highlight_regex(_HEADING, "bold cyan")
-    styled.highlight_words([f"marram {__version__}"], "bold")
-    Console(soft_wrap=True).print(styled)
 
 
 def lines(
@@ -60,8 +41,8 @@ def lines(
     if "http" in addresses:
         out.append(f"  page:  http{secure}://{addresses['http']}/")
     if "resp" in addresses:
-        host, port = addresses["resp"].rsplit(":", 1)
-        command = f"redis-cli{tls} -h {host.strip('[]')} -p {port} SET greeting hello"
+        host, port = split_address(addresses["resp"])
+        command = f"redis-cli{tls} -h {host} -p {port} SET greeting hello"
         url = f"redis{secure}://{addresses['resp']}"
         out.append(f"  RESP:  {command if shutil.which('redis-cli') else url}")
     if "http" in addresses and shutil.which("curl"):
@@ -81,7 +62,7 @@ def _about_role(figures: dict[str, Any]) -> list[str]:
     """Return a line on the store's upstream, or on min_acks; none for a primary without that."""
     upstream = figures.get("upstream")
     if upstream is not None:
-        at = f"{upstream['host']}:{upstream['port']}"
+        at = join_address(upstream["host"], upstream["port"])
         return [f"  role:  replica of {at}; it takes reads. marram promote makes it the primary"]
     if figures.get("min_acks"):
         return [f"  role:  primary; every write waits for {_count(figures['min_acks'], 'replica')}"]
@@ -93,30 +74,20 @@ def _about_lsm(figures: dict[str, Any] | None) -> list[str]:
     if figures is None:
         return []
     levels = [
-        f"level {level['level']}: {_count(level['tables'], 'table')}, {_size(level['bytes'])}"
+        f"level {level['level']}: {_count(level['tables'], 'table')}, {size_text(level['bytes'])}"
         for level in figures["levels"]
     ]
     memtable, memory = figures["memtable"], figures["memory"]
     out = [
         f"  lsm:   {'; '.join(levels) or 'no tables yet'}",
-        f"         memtables of {_size(memtable['limit_bytes'])}, "
-        f"{_size(memory['limit_bytes'])} of memory in all",
+        f"         memtables of {size_text(memtable['limit_bytes'])}, "
+        f"{size_text(memory['limit_bytes'])} of memory in all",
     ]
     debt, throttle = figures.get("compaction_debt_bytes", 0), figures.get("throttle", 0.0)
     if debt:
-        out.append(f"         {_size(debt)} to compact; writers are delayed {throttle:.0%}")
+        out.append(f"         {size_text(debt)} to compact; writers are delayed {throttle:.0%}")
     return out
 
 
 def _count(count: int, noun: str) -> str:
     return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
-
-
-def _size(size_bytes: int) -> str:
-    """Return a size as text, such as "64.0 MiB"."""
-    size = float(size_bytes)
-    for unit in ("bytes", "KiB", "MiB", "GiB", "TiB"):
-        if size < 1024 or unit == "TiB":
-            break
-        size /= 1024
-    return f"{size_bytes} bytes" if unit == "bytes" else f"{size:.1f} {unit}"

@@ -27,6 +27,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
+from marram.foundation.env.host_port import split_address
 from marram.server.assembly import Node
 from marram.server.node.reports.problems import Note, Problem
 from marram.server.replication.address import WILDCARDS, read_addresses
@@ -103,8 +104,8 @@ class Certificate:
         if node.member is not None:
             # A cluster node has learned from its peers which host a wildcard address stands for.
             addresses = node.member.membership.address_of(node.member.membership.node_id)
-        host = addresses.get("frame", "").rpartition(":")[0]
-        return None if host in WILDCARDS or not node.role.has_peers else host.strip("[]") or None
+        host = split_address(addresses.get("frame", ""))[0]
+        return None if host in WILDCARDS or not node.role.has_peers else host
 
 
 def _try(tls: Tls, name: str | None) -> _Trial:

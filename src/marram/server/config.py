@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from marram import compiled
 from marram.errors import InvalidArgument
 from marram.foundation.coding.text import BYTE_ORDER_MARK, encoding_of, utf8_of
+from marram.foundation.env.host_port import checked_address
 from marram.foundation.env.paths import expand_home, is_url, refuse_address
 from marram.foundation.options import (
     AUTO,
@@ -45,7 +46,6 @@ from marram.foundation.options import (
 )
 from marram.foundation.thresholds import Thresholds
 from marram.server.node.settings import PUBSUB_LIMIT, OutputLimit, ReplicationSettings, Settings
-from marram.server.replication.address import split_address
 
 if TYPE_CHECKING:
     from marram.server.node.access.passwords import Password
@@ -268,7 +268,7 @@ class ServerConfig:
             raise InvalidArgument("host must not be empty; write 0.0.0.0 or :: for every address")
         if self.replica_of not in ("", "none") and "://" not in self.replica_of:
             try:
-                split_address(self.replica_of)
+                checked_address(self.replica_of)
             except InvalidArgument as error:
                 raise InvalidArgument(
                     f"replica_of: {error}; it must be HOST:PORT, a URL or none"
@@ -321,7 +321,7 @@ class ServerConfig:
             return
         if self.cluster != "new":
             try:
-                split_address(self.cluster)
+                checked_address(self.cluster)
             except InvalidArgument as error:
                 raise InvalidArgument(f"cluster: {error}; it must be HOST:PORT or new") from None
         if self.durability != "sync":

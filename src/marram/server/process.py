@@ -96,7 +96,8 @@ async def run_started(
         print(ready_line(server), flush=True)
         systemd.notify(os.environ, "READY=1")
         if sys.stdout.isatty():
-            banner.show(server.config, server.addresses, server.directory, server.figures())
+            text = banner.lines(server.config, server.addresses, server.directory, server.figures())
+            print(text, flush=True)
         await server.wait_stopped()
         systemd.notify(os.environ, "STOPPING=1")
         await stop()

@@ -8,7 +8,6 @@ Threading: frozen values. A ClusterIdentity changes by the assignment of a singl
 
 from __future__ import annotations
 
-import re
 import socket
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
@@ -17,7 +16,7 @@ from marram.api.client import tcp
 from marram.errors import ConnectionLost, InvalidArgument
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.env.forks import keep_from_children
-from marram.foundation.env.paths import without_password
+from marram.foundation.env.host_port import join_address
 
 if TYPE_CHECKING:
     from marram.api.client.near_cache import NearCache
@@ -25,10 +24,6 @@ if TYPE_CHECKING:
 
 DEFAULT_PORT = 7379
 SCHEME = "marram"
-
-_ADDRESS = (
-    r"(?:\[(?P<literal>[0-9A-Fa-f:.%]+)\]|(?P<host>[^\[\]:/@?#,\s]+))(?::(?P<port>[0-9]{1,5}))?"
-)
 
 
 class Connector(Protocol):
@@ -98,7 +93,7 @@ class Target:
 
     def __post_init__(self) -> None:
         address = (
-            address_of(self.host, self.port) if self.connector is None else self.connector.name
+            join_address(self.host, self.port) if self.connector is None else self.connector.name
         )
         object.__setattr__(self, "address", address)
         for _, port in self.hosts:
@@ -144,22 +139,9 @@ class Target:
     def _url(self, password: str) -> str:
         login = f"{_quoted(self.user)}:{password}@" if self.user or password else ""
         keyspace = f"/{self.keyspace}" if self.keyspace else ""
-        hosts = ",".join(address_of(*each) for each in self.hosts)
+        hosts = ",".join(join_address(*each) for each in self.hosts)
         scheme, query = (SCHEME, "") if self.tls is None else (f"{SCHEME}s", self.tls.query())
         return f"{scheme}://{login}{hosts}{keyspace}{query}"
-
-
-def address_of(host: str, port: int) -> str:
-    """Return host:port, with an IPv6 address in brackets."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def host_and_port(text: str, default_port: int = DEFAULT_PORT) -> tuple[str, int]:
-    """Parse HOST[:PORT]. Raises InvalidArgument."""
-    match = re.fullmatch(_ADDRESS, text)
-    if match is None:
-        raise InvalidArgument(f"{without_password(text)!r} is not HOST:PORT")
-    return match["literal"] or match["host"], int(match["port"] or default_port)
 
 
 def _quoted(text: str) -> str:

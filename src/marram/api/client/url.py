@@ -15,14 +15,14 @@ import re
 from dataclasses import replace
 from urllib.parse import unquote
 
-from marram.api.client.target import DEFAULT_PORT, SCHEME, Target, address_of, host_and_port
+from marram.api.client.target import DEFAULT_PORT, SCHEME, Target
 from marram.api.client.tls import FILES, Tls
 from marram.errors import InvalidArgument
+from marram.foundation.env.host_port import checked_address
 
 __all__ = [
     "SCHEME",
     "Target",
-    "address_of",
     "hosts_of",
     "parse_address",
     "parse_url",
@@ -43,7 +43,7 @@ _HOSTS_MAX = 64
 def hosts_of(text: str, default_port: int) -> list[tuple[str, int]]:
     """Parse a comma-separated list of addresses into (host, port) pairs; [] if it is invalid."""
     try:
-        found = [host_and_port(each, default_port) for each in text.split(",")]
+        found = [checked_address(each, default_port) for each in text.split(",")]
     except InvalidArgument:
         return []
     return found if len(found) <= _HOSTS_MAX else []
@@ -116,4 +116,4 @@ def parse_address(text: str, keyspace: int = 0, password: str = "") -> Target:
         return replace(
             found, keyspace=found.keyspace or keyspace, password=found.password or password
         )
-    return Target(*host_and_port(text), keyspace, password=password)
+    return Target(*checked_address(text, DEFAULT_PORT), keyspace, password=password)

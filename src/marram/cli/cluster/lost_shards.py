@@ -17,10 +17,10 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from marram.api.client import tcp
-from marram.api.client.target import address_of
 from marram.api.client.url import Target
 from marram.cli.cluster.status import Json, leaders, map_in, slots_of, status_of, target_at
 from marram.errors import Error, InvalidArgument
+from marram.foundation.env.host_port import join_address, split_address
 from marram.server.replication.address import WILDCARDS, read_addresses
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ def heir_of(server: Target, found: Json, lost: Json) -> Json:
     """
     others: list[Json] = [shard for shard in found["groups"] if shard["id"] != lost["id"]]
     nodes = _addresses(node["address"] for node in lost["members"])
-    _check_down(server, {lost["id"]}, [*(address_of(*host) for host in server.hosts), *nodes])
+    _check_down(server, {lost["id"]}, [*(join_address(*host) for host in server.hosts), *nodes])
     for shard in others:
         if not any(_leads(report, shard["id"]) for _, report in _reports(server, leaders(shard))):
             raise InvalidArgument(
@@ -212,7 +212,7 @@ def _report_at(login: Target, address: str) -> Json | None:
 
 
 def _is_wildcard(address: str) -> bool:
-    return address.rpartition(":")[0] in WILDCARDS
+    return split_address(address)[0] in WILDCARDS
 
 
 def _addresses(announced: Iterable[str]) -> list[str]:

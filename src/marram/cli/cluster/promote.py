@@ -47,10 +47,10 @@ def follow(location: Location, as_json: bool, upstream: str) -> None:
     a server whose history starts like its own. Writes that only it has are rolled back and saved to
     a diverged-*.log file.
     """
-    from marram.server.replication.address import split_address
+    from marram.foundation.env.host_port import checked_address
 
     try:
-        host, port = split_address(upstream)
+        host, port = checked_address(upstream)
     except Error as error:
         raise click.BadParameter(str(error), param_hint="'HOST:FRAMEPORT'") from None
     with location.connect() as server:

@@ -16,8 +16,8 @@ import click
 
 from marram.cli.imports.skipped import SkippedKeys, number_of, skipped_text
 from marram.cli.options import print_json
-from marram.cli.render import size_text
 from marram.cli.sink import Sink
+from marram.foundation.options import size_text
 from marram.storage.interchange.dump import Row
 
 CHANGED: Final = "changed meanwhile"

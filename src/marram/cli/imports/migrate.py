@@ -39,12 +39,12 @@ from marram.cli.options import (
     print_json,
 )
 from marram.cli.progress import Callback
-from marram.cli.render import size_text
 from marram.cli.sink import Batches, Sink, sink_for
 from marram.cli.transfer import Rows, all_rows
 from marram.errors import Error
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.env import layout
+from marram.foundation.options import size_text
 
 # Don't reword the reasons for skipping: they are keys of the JSON report, which scripts read.
 _UNFIT = "not for --value"

@@ -28,6 +28,7 @@ from marram.cli.imports.redis_values import OLD_READS, READS, command_of, value_
 from marram.cli.render import line_text
 from marram.errors import ConnectionLost, InvalidArgument, ProtocolError, ServerError
 from marram.foundation.env.current import system
+from marram.foundation.env.host_port import join_address
 from marram.foundation.env.polling import READABLE, WRITABLE, new_poll
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply, Reply, Simple
@@ -64,8 +65,7 @@ class RedisUrl:
     @property
     def address(self) -> str:
         """host:port or the path, as people write it."""
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return self.path or f"{host}:{self.port}"
+        return self.path or join_address(self.host, self.port)
 
 
 def parse_redis_url(text: str) -> RedisUrl:

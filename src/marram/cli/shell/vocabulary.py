@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from difflib import get_close_matches
 from functools import cache
 from typing import NamedTuple
 
@@ -21,6 +20,7 @@ from marram.commands.grammar import syntax
 from marram.commands.spec import Arg, Command
 from marram.errors import InvalidArgument
 from marram.foundation.coding.prefix import after_prefix
+from marram.foundation.options import closest
 from marram.server.control.table import TABLE
 
 
@@ -124,8 +124,8 @@ def find(words: Sequence[str]) -> Found | None:
 
 def did_you_mean(name: str) -> str:
     """The hint " Did you mean X?" if a command has a similar name, else ""."""
-    close = get_close_matches(name.upper(), topics(), n=1, cutoff=0.6)
-    return f" Did you mean {close[0]}?" if close else ""
+    close = closest(name.upper(), topics())
+    return f" Did you mean {close}?" if close else ""
 
 
 # -- own words as commands -------------------------------------------------------------------------

@@ -20,6 +20,7 @@ import marram
 from marram.api.client.url import Target
 from marram.compiled import VARIABLES
 from marram.errors import Error
+from marram.foundation.env.host_port import split_address
 from marram.lab.bench.machine import marram_version
 from marram.lab.bench.target import Endpoint
 
@@ -117,7 +118,7 @@ class Marram:
             if ready[:2] != ["marram", "ready"]:
                 raise Error(f"marram did not start: {last_error_line(directory)}")
             words = dict(word.partition("=")[::2] for word in ready[2:])
-            ports_of = {name: int(words[name].rpartition(":")[2]) for name in sorted(self._listens)}
+            ports_of = {name: split_address(words[name])[1] for name in sorted(self._listens)}
             endpoint = Endpoint(self.protocol, Target(HOST, ports_of[self.protocol]))
             yield Running(self.name, process.pid, endpoint, ports_of.get("frame", 0))
 

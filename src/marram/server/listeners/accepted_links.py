@@ -13,6 +13,7 @@ from __future__ import annotations
 from marram.cluster.replication.encoding import decode_hello
 from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
+from marram.foundation.env.host_port import split_address
 from marram.foundation.protocol.frames import FrameRequest, Op, encode_error
 from marram.server.assembly import Node
 from marram.server.listeners.links import EventLoopHooks, Link, MemberLink
@@ -29,7 +30,7 @@ def take_over(node: Node, transport: Paced, request: FrameRequest, peer: str) ->
     assert isinstance(hooks, EventLoopHooks), "only a server has sockets"
     if request.op is Op.REPLICATE:
         ReplicaLink(hooks, node).begin(transport, request.value, peer)
-    elif (other := accept_peer(node, peer.rpartition(":")[0])) is None:
+    elif (other := accept_peer(node, split_address(peer)[0])) is None:
         transport.write(encode_error("ERR this server is not a node of a cluster"))
         transport.close()
     else:

@@ -22,9 +22,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from marram.foundation.env.host_port import join_address
 from marram.foundation.env.tcp import set_options
 from marram.server.commit import Committer
-from marram.server.replication.address import join_address
 from marram.server.replication.hooks import Mismatch, PeerEnd, ReplyGate, UpstreamEnd
 from marram.server.sockets.names import Names
 from marram.server.sockets.paced import paced

@@ -16,7 +16,7 @@ waits.py                the commands that wait for replicas, or for a position
 record.py               the files in which role and vote survive a restart
 expected.py             whether a shard expects a member at this server's address
 secrets.py              a cache of the secrets derived from the password
-address.py              the syntax of addresses
+address.py              the addresses that a server announces
 shard_copy.py           serving the data of one shard outside its cluster
 figures.py              what INFO and ROLE report
 problems.py             what is wrong with replication, and what to do

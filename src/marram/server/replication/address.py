@@ -1,4 +1,4 @@
-"""The syntax of addresses: "host:port", "[::1]:7381", and "resp=host:port http=host:port ...".
+"""The addresses that a server announces: "resp=host:port http=host:port ...".
 
 Also here: the error with which a port for clients refers another server to the frame port.
 
@@ -10,40 +10,10 @@ from __future__ import annotations
 
 import re
 
-from marram.errors import InvalidArgument
-from marram.foundation.env.paths import without_password
+from marram.foundation.env.host_port import join_address, split_address
 
-WILDCARDS = ("", "0.0.0.0", "[::]")
+WILDCARDS = ("", "0.0.0.0", "::")
 """The hosts that mean every address of a machine. No other machine reaches it by them."""
-
-
-def split_address(text: str) -> tuple[str, int]:
-    """Split "host:port" into host and port. Raises InvalidArgument if it is malformed.
-
-    >>> split_address("[::1]:7381")
-    ('::1', 7381)
-    """
-    host, _, port = text.rpartition(":")
-    is_literal = host.startswith("[") and host.endswith("]")
-    host = host[1:-1] if is_literal else host
-    if (
-        not host
-        or any(char.isspace() or not char.isprintable() for char in host)
-        or (":" in host) != is_literal
-        or not (port.isascii() and port.isdecimal() and len(port) <= 5)
-        or not 0 < int(port) < 65536
-    ):
-        raise InvalidArgument(f"{without_password(text)[:80]!r} is not HOST:PORT")
-    return host, int(port)
-
-
-def join_address(host: str, port: int) -> str:
-    """The inverse of split_address().
-
-    >>> join_address("::1", 7381)
-    '[::1]:7381'
-    """
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def read_addresses(text: str, host: str = "") -> dict[str, str]:
@@ -54,9 +24,9 @@ def read_addresses(text: str, host: str = "") -> dict[str, str]:
     """
     found = dict(word.partition("=")[::2] for word in text.split() if "=" in word)
     for name, at in found.items():
-        own, _, port = at.rpartition(":")
+        own, port = split_address(at)
         if host and own in WILDCARDS:
-            found[name] = f"{host}:{port}"
+            found[name] = join_address(host, port)
     return found
 
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import Any
 
 from marram.cluster.replication.lag import Lag
+from marram.foundation.env.host_port import split_address
 from marram.foundation.protocol.replies import Reply
 from marram.server.replication.replication import Replication
 
@@ -27,8 +28,8 @@ def role(replication: Replication) -> Reply:
     replicas = []
     for link in replication.replica_connections:
         if link.state == "online":
-            host, _, port_text = link.address.rpartition(":")
-            replicas.append([host.encode(), port_text.encode(), b"%d" % link.feed.durable])
+            host, port = split_address(link.address)
+            replicas.append([host.encode(), b"%d" % port, b"%d" % link.feed.durable])
     return [b"master", store.committed, replicas]
 
 
@@ -58,9 +59,9 @@ def fields(replication: Replication) -> dict[str, Any]:
     replicas = values["replicas"]
     found["connected_slaves"] = sum(each["state"] == "online" for each in replicas)
     for number, each in enumerate(replicas):
-        host, _, port = each["address"].rpartition(":")
+        host, port = split_address(each["address"])
         found[f"slave{number}"] = (
-            f"ip={host.strip('[]')},port={port},state={each['state']},offset={each['durable']},"
+            f"ip={host},port={port},state={each['state']},offset={each['durable']},"
             f"lag={round(each['lag_seconds'])},received={each['received']},"
             f"lag_positions={each['lag_positions']},lag_bytes={each['lag_bytes']},"
             f"lag_seconds={each['lag_seconds']:.3f}"

@@ -18,12 +18,13 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from marram.cluster.replication.member_messages import Located
+from marram.foundation.env.host_port import split_address
 from marram.server.replication.address import WILDCARDS, read_addresses
 from marram.server.shard.member import MemberState
 from marram.server.shard.mesh import Failure, Mesh
 from marram.server.shard.peers import Peer
 
-_LOOPBACK: Final = ("127.", "localhost", "[::1]", "[::ffff:127.")
+_LOOPBACK: Final = ("127.", "localhost", "::ffff:127.")
 
 
 class AddressBook:
@@ -115,8 +116,8 @@ class AddressBook:
 
     def _note_host(self, located: Located) -> None:
         """Remember a node's host. A loopback address never replaces a host that is known."""
-        host = located.address.rpartition(":")[0]
-        if host.startswith(_LOOPBACK):
+        host = split_address(located.address)[0]
+        if host == "::1" or host.startswith(_LOOPBACK):
             self._hosts.setdefault(located.node_id, host)
         elif host not in WILDCARDS:
             self._hosts[located.node_id] = host

@@ -13,6 +13,7 @@ from typing import Any
 
 from marram.cluster.replication.lag import Lag
 from marram.foundation.coding.slots import Slots
+from marram.foundation.env.host_port import split_address
 from marram.server.replication.address import read_addresses
 from marram.server.shard.descriptions import GroupMember, ShardMembers, Standing
 from marram.server.shard.membership import Membership
@@ -38,7 +39,7 @@ class Figures:
         found = []
         for member in sorted(roster.members.all_nodes, key=lambda each: (each != leader, each)):
             at = membership.address_of(member)
-            host, _, port = at.get("resp", ":0").rpartition(":")
+            host, port = split_address(at.get("resp", ""))
             is_own = member == membership.node_id
             lag = is_following = None
             position = store.positions.durable if is_own else 0
@@ -53,8 +54,8 @@ class Figures:
             found.append(
                 GroupMember(
                     member.hex(),
-                    host.strip("[]"),
-                    int(port),
+                    host,
+                    port,
                     " ".join(f"{name}={address}" for name, address in at.items()),
                     "leader" if member == leader else role,
                     is_own,
@@ -75,12 +76,10 @@ class Figures:
         for shard_id, info in known.present.items():
             members = []
             for number, (node, text) in enumerate(info.members):
-                host, _, port = read_addresses(text).get("resp", ":0").rpartition(":")
+                host, port = split_address(read_addresses(text).get("resp", ""))
                 role = "voter" if number else "leader"
                 address, is_up = text.removesuffix(DOWN), not text.endswith(DOWN)
-                members.append(
-                    GroupMember(node, host.strip("[]"), int(port), address, role, False, is_up)
-                )
+                members.append(GroupMember(node, host, port, address, role, False, is_up))
             found.append(ShardMembers(shard_id, membership.shard.slots_of(shard_id), members))
         return found
 

@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from marram.foundation.coding.slots import slot_of
+from marram.foundation.env.host_port import split_address
 from marram.server.node.key_slots import OWN_CLIENT, keys_of, slots_of_command
 from marram.server.node.rows import Row
 from marram.server.node.session import Session
@@ -132,8 +133,8 @@ def redirect(slot: int, address: str) -> str:
     >>> redirect(7, "[::1]:7379")
     'MOVED 7 ::1:7379'
     """
-    host, _, port = address.rpartition(":")
-    return f"MOVED {slot} {host.strip('[]')}:{port}"
+    host, port = split_address(address)
+    return f"MOVED {slot} {host}:{port}"
 
 
 def _cross_slot_option(row: Row, args: list[bytes]) -> str:

@@ -24,6 +24,7 @@ from __future__ import annotations
 import logging
 from typing import Final
 
+from marram.foundation.env.host_port import split_address
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.clients import NOT_RUN
 from marram.server.node.features.logins import CATCHING_UP
@@ -112,5 +113,5 @@ class Sentinel:
 
 
 def _as_words(address: str) -> str:
-    host, _, port = address.rpartition(":")
-    return f"{host.strip('[]')} {port}"
+    host, port = split_address(address)
+    return f"{host} {port}"

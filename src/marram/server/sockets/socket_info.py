@@ -17,6 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from marram.foundation.env.host_port import join_address
 from marram.server.sockets.transport import SocketInfo
 
 # macOS has no POLLRDHUP, but reports a half-close as POLLHUP.
@@ -91,5 +92,4 @@ def address_of(transport: SocketInfo, which: str) -> str:
     name = transport.get_extra_info(which)
     if not isinstance(name, tuple):
         return "?:0"
-    host, port = name[:2]
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return join_address(*name[:2])

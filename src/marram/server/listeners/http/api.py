@@ -18,6 +18,7 @@ from typing import Any, Final, TypeVar
 from starlette import requests
 from starlette.types import Receive, Scope
 
+from marram.foundation.env.host_port import join_address
 from marram.foundation.knobs import knob
 from marram.server.assembly import Node
 from marram.server.commit import Committer
@@ -66,7 +67,7 @@ class Request(requests.Request):
     def ends(self) -> tuple[str, str]:
         """The client's address and the local one, as "host:port"."""
         peer, local = self.scope["client"] or ("?", 0), self.scope["server"] or ("?", 0)
-        return f"{peer[0]}:{peer[1]}", f"{local[0]}:{local[1]}"
+        return join_address(*peer), join_address(*local)
 
     def preconditions(self) -> list[bool]:
         """Return a list with True for `If-Match: *`, and False for `If-None-Match: *`.

@@ -23,6 +23,7 @@ from urllib.parse import urlencode
 
 from starlette.responses import Response
 
+from marram.foundation.env.host_port import split_address
 from marram.server.listeners.http import queues
 from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.command import BODY, RESPONSES, until_disconnect
@@ -175,10 +176,9 @@ async def _relay(
     """
     name, why = f"shard {shard.group.hex()[:8]}", "none of its nodes serves HTTP; see --http-port"
     for address in _addresses(shard):
-        host, _, port = address.rpartition(":")
         try:
             async with asyncio.timeout(_CONNECT_S):
-                reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=tls)
+                reader, writer = await asyncio.open_connection(*split_address(address), ssl=tls)
         except OSError as error:
             why = f"{address}: {str(error) or 'timed out'}"
             continue
