@@ -85,10 +85,10 @@ BUGS = {
         "Options(create=False))",
     ),
     "the shell writes in a node's directory": _bug(
-        "stopped_node", _SHELL, "if self._is_member:\n", "if False:\n"
+        "stopped_node", _SHELL, "if self._is_replicated:\n", "if False:\n"
     ),
     "the shell promotes a stopped node": _bug(
-        "stopped_node", _SHELL, "if self._is_member and args", "if False and args"
+        "stopped_node", _SHELL, "if self._is_replicated and args", "if False and args"
     ),
     "the shell changes the leader in place of a node": _bug(
         "follower", _SHELL, "if self._is_for_named_node(args):", "if False:"

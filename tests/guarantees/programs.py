@@ -259,6 +259,9 @@ class _OfThread:
     def __getattr__(self, attribute: str) -> Any:
         return getattr(getattr(_streams, self._name, self._usual), attribute)
 
+    def __iter__(self) -> Any:
+        return self.__getattr__("__iter__")()
+
 
 class Terminal(Caller):
     def connect(self) -> None:

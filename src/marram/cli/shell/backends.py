@@ -34,7 +34,7 @@ from marram.errors import OutcomeUnknown
 from marram.foundation.coding.slots import ALL_SLOTS
 from marram.foundation.env import posix_env
 from marram.foundation.env.api import Env
-from marram.foundation.env.layout import MEMBER
+from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.env.paths import absolute
 from marram.foundation.options import Options
 from marram.foundation.protocol.replies import ErrorReply, Push, Reply
@@ -163,10 +163,12 @@ class Embedded:
         self.goodbye = "Shutting down..."
         self.on_push: Callable[[Push], None] = lambda push: None
         self._store = open_store(path, env, Options(create=create, engine=engine))
-        self._is_member = env.exists(f"{path}/{MEMBER}")
-        # Refuse writes: they would lengthen this node's log, which could then win an election.
-        if self._is_member:
-            self._store.writer.refuse(f"{path} belongs to a cluster node: serve it, and connect")
+        self._is_replicated = any(env.exists(f"{path}/{name}") for name in (MEMBER, ROLE))
+        # Refuse writes: a replica would roll them back, and a node's longer log could win an
+        # election.
+        if self._is_replicated:
+            why = f"{path} belongs to a cluster node or a replica: serve it, and connect"
+            self._store.writer.refuse(why)
         catch_up(self._store)
         self._loop = _EventLoop(env)
         self._node = Node(
@@ -180,7 +182,7 @@ class Embedded:
 
     def run(self, args: Sequence[bytes]) -> Reply:
         """Run one command, and wait until what its reply depends on is committed."""
-        if self._is_member and args[0].upper() in (b"REPLICAOF", b"SLAVEOF"):
+        if self._is_replicated and args[0].upper() in (b"REPLICAOF", b"SLAVEOF"):
             # Refuse these commands, because a promotion would make the store writable.
             return ErrorReply(f"READONLY {self._store.read_only}")
         self._finish_earlier()
