@@ -43,10 +43,13 @@ def test_concurrent_callers_agree_on_a_default_and_only_one_pops_it(db):
 
 
 def test_a_view_for_threads_is_true_and_equal_as_a_dict_is(db):
-    view = dict_of(db)
+    view = db.dict("{dict}")
     if not isinstance(db, Blocking):
         assert not view and view == {} and view == db.dict("other") and view != []
-        view["a"] = (1,)
+        with db.transaction() as t:
+            assert not view.on(t)
+            view.on(t)["a"] = (1,)
+            assert view.on(t)
         assert view and view == {"a": (1,)} and view != {"a": [1]} and view != db.dict("other")
 
 
@@ -59,7 +62,7 @@ def test_a_change_keeps_the_stored_fields_that_the_class_lacks(db):
 
 @pytest.mark.parametrize("day", [1, 3], ids=["before the key", "after the key"])
 def test_a_bound_without_a_zone_is_refused_only_if_the_keys_have_one(db, day):
-    view = db.typed(tuple[str, datetime], int, "times/")
+    view = db.typed(tuple[str, datetime], int, "{times}/")
     view = Blocking(db._loop, view) if isinstance(db, Blocking) else view
     start, naive = ("a", datetime(2026, 1, day)), datetime(2026, 1, 2)
     calls = [

@@ -105,6 +105,7 @@ class StampedAttrs:
 @dataclass
 class Ticket:
     state: str = field(init=False, default="new")
+    best: float = field(init=False, default=float("inf"))
     notes: list[str] = field(init=False, default_factory=list)
     created: date = field(init=False, default_factory=Clock.today)
 
@@ -294,7 +295,7 @@ def test_the_objects_of_healthy_programs_are_stored(tmp_path):
     with marram.open(tmp_path, durability="none") as db:
         for value in healthy():
             assert is_stored(db, through_dict, type(value), value), value
-        for value in (Stamped(), assigned(Ticket(), state="paid")):
+        for value in (Stamped(), assigned(Ticket(), state="paid", best=1.5)):
             for holder in holders(list[type(value)]):
                 assert is_stored(db, through_dict, holder, holder(x=[value])), holder
 
@@ -316,6 +317,18 @@ def test_a_derived_field_is_not_stored_so_it_follows_its_formula():
     assert codec.decode(b'{"price":4,"total":6}').total == 8
     with pytest.raises(ValueError, match=r"Order\.total .* from 6 to 8.*compare=False"):
         codec.encode(assigned(Order(3), price=4))
+
+
+def test_a_field_that_a_handwritten_init_computes_is_derived_too():
+    @dataclass(init=False)
+    class Square:
+        side: int
+        area: int = field(init=False, default=0)
+
+        def __init__(self, side):
+            self.side, self.area = side, side**2
+
+    assert value_codec(Square).encode(Square(2)) == b'{"side":2}'
 
 
 def test_a_field_with_init_false_gets_its_default_if_it_was_not_stored():

@@ -129,7 +129,7 @@ def state_fields(kind: Any) -> tuple[str, ...]:
     """
     if not (unread := unread_fields(kind)) or not runs_own_code(kind):
         return unread
-    named, types = _names_used_by(kind, initializer_of(kind)), field_types(kind)
+    named, types = _names_used_by(kind), field_types(kind)
 
     def is_state(field: dataclasses.Field[object]) -> bool:
         classes = classes_named([types.get(field.name)])
@@ -142,12 +142,12 @@ def state_fields(kind: Any) -> tuple[str, ...]:
     return tuple(n for n in unread if n not in fields_with_setter(kind) and is_state(fields[n]))
 
 
-def _names_used_by(kind: type, method: object) -> set[object]:
-    """Return the names and constants in a method, and in the methods of its class that it names."""
+def _names_used_by(kind: Any) -> set[object]:
+    """Return the names and constants in a class's own constructor, and in the methods it names."""
     names: set[object] = set()
-    pending = [method]
+    pending = [initializer_of(kind), kind.__init__]
     for each in pending:
-        if isinstance(each, FunctionType):
+        if isinstance(each, FunctionType) and not each.__code__.co_qualname.startswith(_GENERATED):
             new = {*each.__code__.co_names, *each.__code__.co_consts, each.__name__} - names
             names |= new
             pending += [vars(base).get(str(name)) for base in kind.__mro__ for name in new]
@@ -157,7 +157,9 @@ def _names_used_by(kind: type, method: object) -> set[object]:
 def initializer_of(kind: type) -> object:
     """Return a class's __post_init__() or similar method, if the program has defined one."""
     methods = (getattr(kind, name) for name in _INITIALIZERS if hasattr(kind, name))
-    return next((m for m in methods if not str(m.__module__).startswith("pydantic.")), None)
+    return next(
+        (m for m in methods if not getattr(m, "__module__", "").startswith("pydantic.")), None
+    )
 
 
 def runs_own_code(kind: type) -> bool:

@@ -39,6 +39,7 @@ Threading: pure functions; a Shape does not change once it is built.
 from __future__ import annotations
 
 import dataclasses
+import json
 import types
 import typing
 from collections.abc import Callable, Mapping, MutableMapping, Sequence, Sized
@@ -400,7 +401,8 @@ def _record(kind: Any, known: _Known) -> Shape:
             # Leave out a field that is unset or cannot be written. __init__() may create it, and
             # otherwise the caller's comparison refuses the value.
             with suppress(AttributeError, TypeError, ValueError):
-                written[name] = through_json(shape.write(getattr(value, name)))
+                json.dumps(item := shape.write(getattr(value, name)), allow_nan=False)
+                written[name] = item
         if not known.is_read_back and other_attributes(value, fields):
             # No code runs at a read, so the new object has only the attributes of its class.
             check_unread(value, kind)

@@ -161,6 +161,13 @@ class TypedPart(TypedBase[K, V]):
     def __iter__(self) -> Iterator[K]:
         return self.scan(keys_only=True)
 
+    def __bool__(self) -> bool:
+        """Return whether the view has a key. A view of a batch cannot read, and is always true."""
+        if isinstance(self._db, Batch):
+            return True
+        bounds = self._range(None, None, None)
+        return any(list(chunks_of(self, self._db._key_chunks, bounds, limit=1)))
+
 
 class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
     """A typed view of a handle, as an ordered mapping.
@@ -208,10 +215,6 @@ class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
 
     def __len__(self) -> int:
         return self.count()
-
-    def __bool__(self) -> bool:
-        bounds = self._range(None, None, None)
-        return any(list(chunks_of(self, self._db._key_chunks, bounds, limit=1)))
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Mapping):
