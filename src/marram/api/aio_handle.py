@@ -146,7 +146,7 @@ class AsyncHandle(AsyncRetrying):
     def queue(
         self,
         name: str,
-        value: Any = None,
+        value: Any = Any,
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
@@ -156,7 +156,7 @@ class AsyncHandle(AsyncRetrying):
     def queue(
         self,
         name: str,
-        value: Any = None,
+        value: Any = Any,
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
@@ -186,10 +186,8 @@ class AsyncHandle(AsyncRetrying):
         """
         from marram.api.codecs.values import value_codec
         from marram.api.queues.aio_queue import AsyncQueue
-        from marram.api.queues.job_format import JOBS
 
-        values = JOBS if value is None else value_codec(value)
-        return AsyncQueue(self, name, values, lease, attempts, time_limit, backoff)
+        return AsyncQueue(self, name, value_codec(value), lease, attempts, time_limit, backoff)
 
     async def queues(self) -> builtins.list[str]:
         """Return the sorted names of the queues that have jobs, results or schedules."""

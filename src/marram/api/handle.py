@@ -147,7 +147,7 @@ class Handle(Retrying):
     def queue(
         self,
         name: str,
-        value: Any = None,
+        value: Any = Any,
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
@@ -157,7 +157,7 @@ class Handle(Retrying):
     def queue(
         self,
         name: str,
-        value: Any = None,
+        value: Any = Any,
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
@@ -186,11 +186,9 @@ class Handle(Retrying):
         backoff: the seconds before a job's first retry. They double with each further one.
         """
         from marram.api.codecs.values import value_codec
-        from marram.api.queues.job_format import JOBS
         from marram.api.queues.queue import Queue
 
-        values = JOBS if value is None else value_codec(value)
-        return Queue(self, name, values, lease, attempts, time_limit, backoff)
+        return Queue(self, name, value_codec(value), lease, attempts, time_limit, backoff)
 
     def queues(self) -> builtins.list[str]:
         """Return the sorted names of the queues that have jobs, results or schedules."""

@@ -3,7 +3,6 @@
 import dataclasses
 import enum
 import json
-import pickle
 from collections import Counter, OrderedDict, defaultdict, deque, namedtuple
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -22,7 +21,6 @@ from pydantic import BaseModel
 
 import marram
 from marram.api.codecs.values import value_codec
-from marram.api.queues.job_format import JOBS
 from tests.each import for_each
 
 DAY = date(2026, 1, 2)
@@ -371,10 +369,10 @@ def test_json_and_msgpack_convert_as_their_libraries_do_or_refuse():
 def test_a_queue_without_a_format_stores_json_wherever_that_comes_back_equal(tmp_path):
     alike = [{"a": [1, None]}, {"size": Size.SMALL}, defaultdict(list, a=[1]), OrderedDict(a=1)]
     with marram.open(tmp_path, durability="none") as db:
-        jobs, as_json = pickle.loads(pickle.dumps(JOBS)), db.queue("jobs", "json")
+        as_json = db.queue("jobs", "json")
         db.queue("jobs").put_many(alike)
         as_json.put({7: (1, 2)})
-        for queue in (as_json, db.queue("jobs"), db.queue("jobs", jobs)):
+        for queue in (as_json, db.queue("jobs")):
             assert [each.value for each in queue.entries()] == [*alike, {"7": [1, 2]}]
 
 

@@ -1,7 +1,8 @@
 """Codecs: how typed views, queues and memoize() convert values to bytes and back.
 
     "bytes" "str"           unchanged; text in UTF-8
-    "auto", Any             JSON if the value comes back exactly, and otherwise "plain" (auto.py)
+    "auto"                  JSON if the value comes back exactly, and otherwise "plain" (auto.py)
+    Any                     JSON if the value comes back equal, and otherwise "auto"
     "json"                  any JSON value; decoded by json.loads(), so a tuple comes back as a list
     "msgpack"               the same plus bytes, and more compact; needs the package msgspec
     "plain", PlainCodec     Python's data, exactly: tuples, sets, dates, arrays and more (plain.py)
@@ -23,6 +24,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
@@ -49,6 +51,7 @@ from marram.api.codecs.declared import (
     unread_fields,
     with_newest,
 )
+from marram.api.codecs.differences import are_equal
 from marram.api.codecs.nesting import check_depth, check_stack_to_read
 from marram.api.codecs.restoring import Library, restoring, unstored_by_pydantic
 from marram.api.codecs.unknown import keeping_unknown
@@ -255,7 +258,7 @@ def _functions_of(kind: Any, classes: list[type]) -> _Functions:
     if kind in (bytes, str):
         return CODECS[kind.__name__]()
     if kind is Any:
-        return _auto()
+        return _any()
     if is_array(kind):
         return _numpy(kind)
     if _has_attribute(kind, "__pydantic_core_schema__"):
@@ -285,6 +288,21 @@ def _auto() -> _Functions:
     from marram.api.codecs import auto
 
     return _Functions(auto.encode, auto.decode, auto.decode_many)
+
+
+def _any() -> _Functions:
+    """Unlike "auto", this stores a defaultdict or a member of a StrEnum, as ordinary JSON."""
+    exact = _auto()
+
+    def encode(value: Any) -> bytes:
+        if (data := dumps(value)) is not None:
+            return data
+        with suppress(TypeError, ValueError):
+            if are_equal(value, loads(data := to_json(value))):
+                return data
+        return exact.encode(value)
+
+    return exact._replace(encode=encode)
 
 
 def _bytes() -> _Functions:

@@ -1,7 +1,6 @@
 """queue(): jobs that run at least once, on any handle.
 
     aio_queue.py   AsyncQueue: adds jobs, and looks after them
-    job_format.py  the format of a queue that was given none
     claims.py      takes the next job
     deliveries.py  keeps a job that was taken, and ends it
     aio_jobs.py    AsyncJob, which the program gets for it

@@ -39,7 +39,6 @@ from marram.api.queues.claims import Claims
 from marram.api.queues.deliveries import Terms, delay_ms
 from marram.api.queues.entries import Counts, Entry, read_entries
 from marram.api.queues.ids import checked_attempts, checked_id, new_id, stamp
-from marram.api.queues.job_format import JOBS
 from marram.api.recipes.coroutines import (
     AnyHandle,
     Writer,
@@ -322,7 +321,7 @@ class AsyncQueue(Generic[V]):
         from marram.api.queues.registry import Registry
 
         is_json = isinstance(self._values, KindCodec) and self._values.kind in ("json", Any)
-        if self._has_handler or not (is_json or self._values is JOBS):
+        if self._has_handler or not is_json:
             what = "a handler" if self._has_handler else "a type for its jobs"
             raise InvalidArgument(
                 f"the queue {self.name!r} has {what}: tasks need a queue of their own"
