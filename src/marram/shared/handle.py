@@ -51,8 +51,9 @@ class SharedDB(SharedKeyMethods, Forwarding):
     __slots__ = ("__weakref__", "_number", "_remotes", "_sharing")
 
     # SharedKeyMethods is the first base class, so that its get() and put() are used. It has only
-    # stubs for these three members, so take them from Forwarding.
+    # stubs for these four members, so take them from Forwarding.
     _resource = Forwarding._resource
+    _place = Forwarding._place
     _forward = Forwarding._forward
     _on_either = Forwarding._on_either
 

@@ -271,6 +271,10 @@ class SharedKeyMethods:
     def _resource(self) -> Resource:
         raise AssertionError("SharedDB implements this")
 
+    @property
+    def _place(self) -> tuple[str, int]:
+        raise AssertionError("SharedDB implements this")
+
     def _check_moved(self, error: Closed, used: Store | None) -> None:
         raise AssertionError("SharedDB implements this")
 

@@ -96,6 +96,10 @@ class KeyMethods:
         env: Env = self._store.env
         return env
 
+    @property
+    def _place(self) -> tuple[str, int]:
+        return self._store.directory, self._keyspace
+
     @overload
     def get(self, key: bytes, *, at_least: Position | None = None) -> bytes | None: ...
     @overload

@@ -38,6 +38,9 @@ from marram.foundation.env.forks import fork_count
 
 _RECIPES: Final = ("marram.api.locks.", "marram.api.memo.", "marram.api.recipes.leases")
 _GENERATOR: Final = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
+# A generator can yield in a block only if it has entered the block itself, or through wrappers. So
+# only this many frames are searched, because each costs the block's beginning 0.15 us.
+_WRAPPER_FRAMES: Final = 20
 
 OPEN: Final[set[ref[Block]]] = set()
 """This process's blocks that have not ended. Only its transaction or batch keeps a block alive."""
@@ -122,10 +125,11 @@ def _running_generator() -> FrameType | None:
 
     The generator of a @contextmanager yields to the body of a block instead, so it does not count.
     """
-    frame: FrameType | None = sys._getframe(2)
-    while frame is not None:
-        caller = frame.f_back
-        if frame.f_code.co_flags & _GENERATOR and not (caller and _is_in(caller, "contextlib")):
+    frame = sys._getframe(2)
+    for _ in range(_WRAPPER_FRAMES):
+        if (caller := frame.f_back) is None:
+            break
+        if frame.f_code.co_flags & _GENERATOR and not _is_in(caller, "contextlib"):
             return frame
         frame = caller
     return None
