@@ -63,8 +63,7 @@ class MarramStore(Store):
 
     @property
     def _keys(self) -> AsyncLocation:
-        # Keep these settings out of `_location` itself: read-only copies share that object, and
-        # marram 0.5.0 may receive it in a pickle.
+        # Keep these settings out of `_location` itself, because read-only copies share that object.
         return self._location._variant(_holds="arrays", _only_reads=self.read_only)
 
     async def _open(self) -> None:

@@ -69,7 +69,7 @@ CREATE DATABASE ... TEMPLATE changes the first. pg_upgrade and a return to a cop
 files change the second. All of them keep _ORIGIN. A mere restart thus begins an epoch too, which
 does no harm: the positions that have survived stay valid.
 
-This text is not part of _ORIGIN, because releases up to 0.9 would begin an epoch at every turn.
+This text is not part of _ORIGIN, because stored epochs are compared with _ORIGIN alone.
 """
 
 # -- the layout ------------------------------------------------------------------------------------
