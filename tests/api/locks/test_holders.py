@@ -203,6 +203,15 @@ def test_a_block_that_another_thread_ends_is_waited_for(tmp_path):
             closing.result()
 
 
+def test_a_kept_error_of_an_earlier_block_does_not_hide_the_present_one(tmp_path):
+    with marram.open(tmp_path, durability="none") as db:
+        with pytest.raises(marram.LockLost) as kept, db.lock("x") as lock:
+            db.delete(lock.key)
+        with db.lock("x"), pytest.raises(marram.InvalidArgument, match="would wait for itself"):
+            db.lock("x").acquire()
+        assert kept.tb
+
+
 def test_a_block_counts_for_every_handle_of_its_store_and_for_no_other(tmp_path):
     with (
         marram.open(tmp_path / "a", shared=True) as db,

@@ -75,7 +75,7 @@ from marram.foundation.native.stack import check_stack
 class _Entry:
     """One acquisition: a place in the lock's queue.
 
-    is_block: a `with` block has asked for the lock, and will release it.
+    is_block: a `with` block has asked for the lock, and has yet to release it.
     forks: fork_count() of the process that has asked.
     key: the entry's key; b"" until the store has assigned it.
     fresh_s: returns the seconds for which a step's reply still proves that the entry is alive.
@@ -234,6 +234,7 @@ class AsyncLock:
             entry.lease.end()
         if entry is None or not self._remove(entry):
             raise LockLost(f"lock {self.name!r} is not held by this object")
+        entry.is_block = False
         self._is_handed_over |= running(is_async=self._db._is_async) is not entry.caller.runner
         await repeated_if_cancelled(partial(self._release, entry), self._db._is_async)
 
@@ -242,7 +243,10 @@ class AsyncLock:
         entry = await self._acquire(self._timeout, caller, is_block=True)
         if entry is None:
             raise Locked(f"lock {self.name!r} has another holder; try again later, or wait longer")
-        _blocks.setdefault((entry.forks, id(caller.runner), self.name), entry)
+        place = entry.forks, id(caller.runner), self.name
+        # A traceback may keep the entry of an ended block alive.
+        if (outer := _blocks.get(place)) is None or not outer.is_block:
+            _blocks[place] = entry
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -339,6 +343,7 @@ class AsyncLock:
         # The lock of another object's block may have expired, or be that of another store.
         if (
             block
+            and block.is_block
             and caller.is_inside(block.caller)
             and (block is held or await self._is_stored(block))
         ):
