@@ -4,7 +4,7 @@ The item of a held lock names the processes that have used it since it was last 
 is never evicted. clear() and evict() keep it while one of those processes is running. They delete
 the lock of a process that has died, because programs call clear() at their start to get rid of it.
 
-A process shows that it is running by a locked file, marram.holders/NAME. Its pid would not do: a
+A process shows that it is running by a locked file in the folder _FOLDER. Its pid would not do: a
 container that restarts gets the same pid again. The file is written only once it is locked, so a
 file with text but without a lock is stale.
 
