@@ -3,11 +3,9 @@
 import pytest
 
 from marram.api.handles.warning import warn_once
-from marram.api.memo.identity import _seen
 
 
 @pytest.fixture(autouse=True)
 def warnings_of_a_new_process():
-    """Tests memoize the same functions under different decorators, each in its own store."""
-    _seen.cache_clear()
+    """Let each test get the warnings that a process gets only once."""
     warn_once.cache_clear()

@@ -13,7 +13,6 @@ from marram.api.locks.keys import FLOOR, KEPT_NAMES, LOCKS, counter_of, sweep
 from marram.api.recipes.coroutines import finished
 from marram.foundation.env import posix_env
 from tests.api.client.faces import APART, FACES, FOREIGN, opened
-from tests.api.memo.stored import without_records
 from tests.wear.measures import on_both_engines, rounds
 
 HOUR_MS = 3_600_000
@@ -133,4 +132,4 @@ def test_queues_and_memoized_calls_leave_no_key_behind(tmp_path: Path, engine: s
                 inverse(0)
             inverse(number + 1)
             inverse.forget(number + 1)
-        assert (without_records(db), len(db)) == ([], 1)
+        assert len(db) == 0

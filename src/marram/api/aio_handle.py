@@ -210,7 +210,7 @@ class AsyncHandle(AsyncRetrying):
         version: int | str = 0,
         value: Any = None,
         hold: Duration = 30.0,
-        track_code: bool = False,
+        track_code: bool = True,
         allow_pickle: bool = False,
     ) -> Memoize:
         """Return a decorator that caches a function's results in the store.
@@ -226,21 +226,22 @@ class AsyncHandle(AsyncRetrying):
         If several callers need the same result, one computes it and the others wait. The arguments
         count by their content, and so does what is bound into the function, such as its closure.
         The return annotation sets the format of the results; without one it is "auto". The
-        manual's page "Types" has the types of both. A RuntimeWarning names a bound value that
-        cannot count, and a function whose results other code has stored.
+        manual's page "Types" has the types of both. A bound value that cannot count, such as a
+        client, raises InvalidType unless `ignore` names it.
         The decorated function gets a forget() with the same arguments, and forget_all().
 
         ttl: how long a result is kept, in seconds.
         key: is called with the function's arguments. Its result replaces them in the cache key.
-        ignore: the names of arguments and bound values that don't affect the result.
+        ignore: the names of arguments, bound values and globals that don't affect the result.
         name: identifies the function, in place of its module and name.
         version: changing it invalidates all results.
         value: a codec to use in place of the return annotation.
         hold: the seconds after which another caller takes over from one that died while computing.
-        track_code: an edit of the function invalidates its results, as a new version does. It does
-        not see other functions or globals. Recommended for scripts and notebooks.
+        track_code: a result is served only to the code that has computed it, which includes the
+        program's own functions, classes and constants that this function uses. With False, results
+        outlast every edit, until `version` changes.
         allow_pickle: pickle the results, and hash the pickles of the arguments, that would be
-        refused or converted. A program that can write to the store can then run code in this one.
+        refused. A program that can write to the store can then run code in this one.
         """
         from marram.api.memo.memoize import Memoize
 

@@ -13,7 +13,6 @@ import marram
 from marram.api.memo import claims as memo_claims
 from marram.api.recipes.coroutines import done
 from tests.api.client.faces import APART, FACES, Blocking, opened
-from tests.api.memo.stored import without_records
 
 
 @pytest.fixture(scope="module", params=[*FACES, "EtcdDB", "PostgresDB", APART])
@@ -57,7 +56,7 @@ def test_each_order_of_a_dict_has_its_result_and_forget_deletes_them_all(db):
     db.put(of_release_0_4, b"[]")
     assert columns({"a": 1, "b": 2}) == [["a", "b"], []]
     assert [columns.forget({"b": 2, "a": 1}) for _ in range(2)] == [True, False]
-    assert without_records(db.keys()) == sorted([columns.key(a=1, b=2), columns.key(b=2, a=1)])
+    assert sorted(db.keys()) == sorted([columns.key(a=1, b=2), columns.key(b=2, a=1)])
 
 
 def test_forget_all_deletes_all_versions_and_closures_of_one_function(db, monkeypatch):
@@ -74,7 +73,7 @@ def test_forget_all_deletes_all_versions_and_closures_of_one_function(db, monkey
     for other in others:
         other(1)
     assert [times(5).forget_all() for _ in range(2)] == [9, 0]
-    assert without_records(db.keys()) == sorted(other.key(1) for other in others)
+    assert sorted(db.keys()) == sorted(other.key(1) for other in others)
 
 
 def test_forget_all_deletes_more_than_one_commit_of_etcd_takes(db):
@@ -120,15 +119,10 @@ def test_a_result_that_would_lose_data_is_refused_and_leaves_no_claim(db):
     assert db.count() == 0
 
 
-def test_other_code_under_a_name_gets_one_warning_until_all_is_forgotten(db):
-    assert memoized(db, lambda number: 1)(0) == memoized(db, lambda number: 1)(0) == 1
-    edited = memoized(db, lambda number: 2)
-    with pytest.warns(RuntimeWarning, match="edited.*version=.*name=.*track_code=") as warned:
-        assert [edited(0), edited(0), memoized(db, lambda number: 2)(0)] == [1, 1, 1]
-    assert len(warned) == 1
-    assert (edited.forget_all(), db.count(), edited(0)) == (1, 0, 2)
-    with pytest.warns(RuntimeWarning, match="edited"):
-        memoized(db, lambda number: 1)(0)
+def test_other_code_under_a_name_has_its_own_results_and_forgets_those_of_all(db):
+    first, edited = memoized(db, lambda number: 1), memoized(db, lambda number: 2)
+    assert [first(0), edited(0), first(0), memoized(db, lambda number: 2)(0)] == [1, 2, 1, 2]
+    assert (edited.forget_all(), db.count()) == (2, 0)
 
 
 def test_a_caller_that_waits_for_long_logs_that_once(db, monkeypatch, caplog):
@@ -143,7 +137,7 @@ def test_a_caller_that_waits_for_long_logs_that_once(db, monkeypatch, caplog):
     function = memoized(db, abs)
     db.put(function.key(-1) + b"/claim", b"another process", ttl=1000)
     assert (function(-1), logged) == (1, [0, 1, 1])
-    assert re.search(r"waited 2 s .* marram-memo/f/0/.* for (9\d\d|100\d) s more if", caplog.text)
+    assert re.search(r"waited 2 s .* marram-memo/f/0\+.* for (9\d\d|100\d) s more if", caplog.text)
 
 
 # -- a plain decorator around `async def` ----------------------------------------------------------

@@ -21,7 +21,6 @@ import marram
 from marram.api.memo.claims import _claim
 from marram.api.recipes.coroutines import done
 from tests.api.client.faces import APART, FACES, FOREIGN, Blocking, opened
-from tests.api.memo.stored import without_records
 from tests.beside import beside
 from tests.polling import until
 from tests.server.serving import DEADLINE_S
@@ -738,7 +737,7 @@ def test_functions_that_are_made_alike_differ_by_what_is_around_them(tmp_path):
             return product
 
         assert [times(factor)(7) for factor in (2, 3, 2)] == [14, 21, 14]
-        assert len(without_records(db)) == 2
+        assert len(db) == 2
 
 
 def test_what_cannot_be_remembered_is_refused_when_it_is_decorated(tmp_path):
@@ -889,5 +888,5 @@ def test_results_of_earlier_releases_keep_their_keys(tmp_path):
         return scale
 
     with marram.open(tmp_path) as db:
-        key = db.memoize(name="f")(function).key(-12)
+        key = db.memoize(name="f", track_code=False)(function).key(-12)
     assert key == b"marram-memo/f/0/{a8e27d125a46486bed824766017a3a2a}"

@@ -1,7 +1,8 @@
-"""A function's key has the values that its first call computes with, and no other's ignore=."""
+"""A function's key has the values that each call computes with, and no other's ignore=."""
 
 from __future__ import annotations
 
+import asyncio
 import datetime
 import decimal
 import json
@@ -115,16 +116,104 @@ def test_the_attributes_of_an_ignored_function_do_not_count(db):
     assert make(2).key() == make(3).key()
 
 
-def test_what_is_assigned_after_the_first_call_does_not_count(db):
-    rate = 2
+@pytest.mark.parametrize("track_code", [True, False])
+def test_a_variable_that_is_assigned_again_gives_no_old_result(db, track_code):
+    rate, calls = 2, []
+
+    def helper():
+        return rate
+
+    @db.memoize(track_code=track_code)
+    def answer():
+        calls.append(1)
+        return repr(helper())
+
+    for rate in (2, 2.0, 3, 2, 3):
+        assert answer() == repr(rate)
+    assert len(calls) == 3
+
+
+@dataclass
+class Options:
+    rate: int
+
+
+def test_data_that_is_changed_in_place_gives_no_old_result(db):
+    options, table, large = Options(1), {"rates": [10]}, [0] * 1000
 
     @db.memoize()
     def answer():
+        return options.rate + table["rates"][0] + len(large)
+
+    found = [answer()]
+    options.rate = 2
+    found.append(answer())
+    table["rates"][0] = 20
+    found.append(answer())
+    large.append(0)
+    assert [*found, answer()] == [1011, 1012, 1022, 1023]
+
+
+def raise_count(counts):
+    counts["calls"] += 1
+
+
+def test_a_functions_own_state_invalidates_nothing(db):
+    counts, seen, client, done, rate = {"calls": 0}, {}, None, 0, 1
+
+    def connect():
+        nonlocal client
+        client = client or types.SimpleNamespace()
+
+    @db.memoize()
+    def answer(number):
+        connect()
+        raise_count(counts)
+        seen[number] = client
+        print(done)
+        return number * rate
+
+    for done in range(6):
+        assert answer(done % 2) == done % 2
+    assert counts == {"calls": 2}
+    rate = 2
+    assert [answer(1), answer(1), counts] == [2, 2, {"calls": 3}]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_result_is_not_stored_if_a_variable_was_assigned_meanwhile(db, is_async):
+    rate = 2
+
+    def assign():
+        nonlocal rate
+        rate = 3
+
+    def answer(meanwhile):
+        meanwhile()
         return rate
 
-    assert answer() == 2
-    rate = 3
-    assert answer() == 2
+    async def awaited(meanwhile):
+        return answer(meanwhile)
+
+    memoized = db.memoize(ignore=("meanwhile",))(awaited if is_async else answer)
+    run = asyncio.run if is_async else int
+    assert run(memoized(assign)) == 3
+    rate = 2
+    assert run(memoized(int)) == 2
+
+
+def test_another_store_counts_by_its_place_and_the_own_store_does_not(tmp_path):
+    def reader(cache, source):
+        return cache.memoize(name="reader")(lambda: source.get(b"name"))
+
+    with (
+        marram.open(tmp_path / "ada", durability="none") as ada,
+        marram.open(tmp_path / "bob", durability="none") as bob,
+    ):
+        ada[b"name"], bob[b"name"] = b"Ada", b"Bob"
+        for tenants in ((ada, bob), (ada.typed(bytes, bytes), bob.typed(bytes, bytes))):
+            assert [reader(ada, each)() for each in tenants] == [b"Ada", b"Bob"]
+        assert reader(ada, ada).key() == reader(bob, bob).key()
 
 
 def test_a_counter_that_another_function_has_raised_does_not_count(db):
@@ -163,7 +252,7 @@ def test_a_memoized_helper_does_not_ignore_the_variables_of_the_others_in_a_list
 )
 def test_a_dataclass_counts_by_the_content_of_its_base(db, monkeypatch, base, one, other):
     kind = dataclass(init=False)(type("Extended", (base,), {}))
-    monkeypatch.setitem(globals(), "Extended", kind)  # a local class would get a warning
+    monkeypatch.setitem(globals(), "Extended", kind)
     key = db.memoize(name="f")(lambda value: 0).key
     assert key(kind(*one)) == key(kind(*one)) != key(kind(*other))
 
@@ -181,5 +270,5 @@ def test_a_folder_is_no_library_because_its_name_ends_in_packages(db):
         return client.model
 
     wrapper.__code__ = wrapper.__code__.replace(co_filename="/srv/our-packages/shop.py")
-    with pytest.warns(RuntimeWarning, match="client"):
+    with pytest.raises(marram.InvalidType, match="client"):
         db.memoize(name="shop")(wrapper)

@@ -143,10 +143,10 @@ def test_a_full_cache_does_not_evict_a_claim(tmp_path, engine, eviction):
 
 def test_a_blocking_call_on_the_loop_of_the_claims_task_computes_for_itself(db):
     async def main():
-        answer, began = stuck_once(db, name="answer", ignore=("began",))
+        answer, began = stuck_once(db, name="answer", ignore=("began",), track_code=False)
         first = asyncio.create_task(answer())
         await began.wait()
-        blocking = db.memoize(name="answer")(lambda: 42)
+        blocking = db.memoize(name="answer", track_code=False)(lambda: 42)
         assert blocking.key() == answer.key()
         assert blocking() == 42
         first.cancel()

@@ -1,4 +1,4 @@
-"""A result comes back as it was, or the program is warned; and what allow_pickle=True adds."""
+"""A result comes back as it was, or is refused; and what allow_pickle=True adds."""
 
 import asyncio
 import datetime
@@ -23,14 +23,12 @@ import pytest
 import marram
 from marram.api.codecs import plain
 from marram.api.codecs.values import value_codec
-from marram.api.handles.warning import warn_once
 
 DAY = datetime.date(2026, 1, 2)
 CONVERTED = [
     (Any, defaultdict(list, {2: ["ab"]}), {"2": ["ab"]}),
     (Any, urlparse("file:///a"), ["file", "", "/a", "", "", ""]),
-    (dict, {"a": {1: 2}}, {"a": {"1": 2}}),
-    (Sequence[int], (1,), [1]),
+    (dict, defaultdict(list, a={1: 2}), {"a": {"1": 2}}),
 ]
 
 
@@ -50,12 +48,19 @@ def returning(db, kind, result, **options):
     return db.memoize(name=f"{kind} {result!r}", ignore=("results",), **options)(function)
 
 
-def test_a_result_that_is_converted_warns_unless_its_format_was_chosen(db):
-    warn_once.cache_clear()
+def test_a_result_that_would_be_converted_is_refused_unless_its_format_was_chosen(db):
     for kind, result, converted in CONVERTED:
-        with pytest.warns(RuntimeWarning, match="changes a result.*allow_pickle=True"):
-            assert returning(db, kind, result)() == converted
+        with pytest.raises(marram.InvalidType, match=r"value=.*allow_pickle=True"):
+            returning(db, kind, result)()
+        assert len(db) == 0
         assert returning(db, kind, result, value="json", version=1)() == converted
+        db.clear()
+
+
+def test_a_container_that_json_would_change_comes_back_as_it_was(db):
+    for kind, result in ((dict, {"a": {1: 2}}), (Sequence[int], (1,)), (Sequence[int] | None, ())):
+        function = returning(db, kind, result)
+        assert function() == function() == result
 
 
 def test_an_open_annotation_takes_all_plain_data_and_an_exact_one_does_not(db):

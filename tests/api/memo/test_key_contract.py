@@ -1,4 +1,4 @@
-"""The contract of docs/cache-keys.md, sentence by sentence, on drawn values."""
+"""Which calls share a key, as docs/cache-keys.md says, on drawn values."""
 
 import dataclasses
 import logging
@@ -93,19 +93,20 @@ def test_a_function_counts_by_its_name_and_bound_values_and_a_class_by_its_name_
         assert seen.setdefault(key(schema), (name, kind)) == (name, kind)
 
 
-def test_a_bound_value_counts_as_it_was_when_the_function_was_decorated(db):
+def test_a_bound_value_counts_as_it_is_at_the_call(db):
     for draw in draws(200):
         value = typed_value(draw)[1]
         key = keys_of(db, options := [value])
+        assert key() == keys_of(db, [value])()
         options.append("later")
-        assert key() == keys_of(db, [value])() != keys_of(db, options)()
+        assert key() == keys_of(db, options)() != keys_of(db, [value])()
 
 
 class Client:
     pass
 
 
-def test_any_other_object_is_refused_or_named_except_bound_handles_loggers_and_locks(db):
+def test_any_other_object_is_refused_except_bound_handles_loggers_and_locks(db):
     wrappers = [Box, bound_to, lambda part: [1, part], lambda part: {"a": part}]
     for draw in draws(200):
         value, quiet = Client(), draw.choice([db, logging.getLogger(), threading.Lock()])
@@ -113,7 +114,7 @@ def test_any_other_object_is_refused_or_named_except_bound_handles_loggers_and_l
             value, quiet = wrap(value), wrap(quiet)
         with pytest.raises(marram.InvalidType, match="Client"):
             keys_of(db, quiet)(value)
-        with pytest.warns(RuntimeWarning, match="Client has no key"):
+        with pytest.raises(marram.InvalidType, match="Client has no key"):
             keys_of(db, value)
 
 
@@ -136,5 +137,5 @@ def test_an_installed_package_is_the_program_if_it_calls_memoize(db, monkeypatch
     shop.__file__ = "site-packages/installed_shop.py"
     exec(compile(INSTALLED, shop.__file__, "exec"), vars(shop))  # noqa: S102
     db.memoize(name="of a library")(shop.connected(bound_to(1)))
-    with pytest.warns(RuntimeWarning, match="Client has no key"):
+    with pytest.raises(marram.InvalidType, match="Client has no key"):
         shop.memoized(db, bound_to(1))

@@ -22,7 +22,6 @@ import sys
 import threading
 import types
 import typing
-import warnings
 from contextlib import ContextDecorator, contextmanager
 from dataclasses import InitVar, dataclass
 from functools import cached_property, lru_cache, partial, singledispatch, update_wrapper, wraps
@@ -36,7 +35,6 @@ import pydantic
 import pytest
 
 import marram
-from tests.api.memo.stored import without_records
 from tests.depth import SEED, deep
 
 
@@ -219,7 +217,7 @@ def test_each_function_of_a_factory_has_its_own_results(db):
         return ask
 
     assert [make(model)("tea") for model in "aba"] == ["a", "b", "a"]
-    assert len(without_records(db)) == 2
+    assert len(db) == 2
 
 
 def test_each_coroutine_function_of_a_factory_has_its_own_results(tmp_path):
@@ -234,7 +232,7 @@ def test_each_coroutine_function_of_a_factory_has_its_own_results(tmp_path):
                 return ask
 
             assert [await make([model])("tea") for model in "aba"] == ["a", "b", "a"]
-            assert len(without_records([key async for key, _ in db.scan()])) == 2
+            assert len([key async for key, _ in db.scan()]) == 2
 
     asyncio.run(main())
 
@@ -259,27 +257,29 @@ def test_a_decorators_settings_count_wherever_it_keeps_them(db):
         db.clear()
         functions = [decorator(identity, factor) for factor in (2, 3, 2)]
         assert [db.memoize(name=decorator.__name__)(each)(1) for each in functions] == [2, 3, 2]
-        assert len(without_records(db)) == 2
+        assert len(db) == 2
         assert len({db.memoize()(closed_over(each)).key() for each in functions}) == 2
-    ignoring = db.memoize(ignore=("factor", "lock"))(Scaled(identity, 2))
-    with pytest.warns(RuntimeWarning, match="by its decorators"):
-        assert ignoring.key(1) == db.memoize()(identity).key(1)
+    ignoring = db.memoize(ignore=("factor", "lock"))
+    assert ignoring(Scaled(identity, 2)).key(1) == ignoring(Scaled(identity, 3)).key(1)
+    memoized = db.memoize()(decorated := Scaled(identity, 2))
+    assert memoized(1) == 2
+    decorated.factor = 3
+    assert memoized(1) == 3
 
 
-def test_one_function_under_different_decorators_gets_one_warning(db):
-    def ask(prompt):
-        return prompt
+def test_one_function_has_other_results_under_each_decorator(db):
+    def doubling(function):
+        return wraps(function)(lambda value: 2 * function(value))
 
-    for function in (ask, ask, lru_cache(ask), db.memoize()(ask), holding(1)(ask)):
-        db.memoize()(function)
-    db.memoize(name="another")(passing(ask))
-    db.memoize(version=2)(passing(ask))
-    with pytest.warns(RuntimeWarning, match=r"ask .*\(none; passing\).* name=") as warned:
-        db.memoize()(passing(ask)), db.memoize()(passing(ask)), db.memoize()(ask)
-    assert [each.filename for each in warned] == [__file__]
+    def negating(function):
+        return wraps(function)(lambda value: -function(value))
+
+    functions = [identity, doubling(identity), negating(identity), doubling(doubling(identity))]
+    assert [db.memoize()(each)(3) for each in functions * 2] == [3, 6, -3, 12] * 2
+    assert len(db) == 4
 
 
-def test_two_functions_of_one_name_in_one_file_get_one_warning(db):
+def test_two_functions_of_one_name_in_one_file_have_their_own_results(db):
     def converter(is_upper, **options):
         if is_upper:
 
@@ -292,11 +292,8 @@ def test_two_functions_of_one_name_in_one_file_get_one_warning(db):
 
         return db.memoize(**options)(convert)
 
-    converter(True), converter(True), converter(False, version=2)
-    converter(True, name="shared on purpose"), converter(False, name="shared on purpose")
-    with pytest.warns(RuntimeWarning, match=r"convert .* lines \d+ and \d+ .* name=") as warned:
-        converter(False), converter(True), converter(False)
-    assert [each.filename for each in warned] == [__file__]
+    assert [converter(is_upper)("Tea") for is_upper in (True, False)] == ["TEA", "tea"]
+    assert converter(True, track_code=False).key("") == converter(False, track_code=False).key("")
 
 
 def test_an_ignore_without_its_comma_is_explained(db):
@@ -328,33 +325,34 @@ def adder_of(number):
     return Adder
 
 
-def test_a_bound_class_from_a_factory_gets_one_warning(db):
-    for function, name in (
-        (closed_over(tax_of(7)), "value"),
-        (closed_over(type("Marker", (), {})), "value"),
-        (closed_over({"tax": tax_of(7)()}), "value.tax"),
-        (holding(tax_of(7))(identity), "value"),
-        (tax_of(7).on, "cls"),
-        (adder_of(7)(), "self"),
+@pytest.mark.parametrize("track_code", [True, False])
+def test_a_class_from_a_factory_counts_by_its_methods_and_attributes(db, track_code):
+    memoize = db.memoize(name="f", track_code=track_code)
+    for key_of in (
+        lambda n: memoize(closed_over(tax_of(n))).key(),
+        lambda n: memoize(closed_over(type("Marker", (), {"number": n}))).key(),
+        lambda n: memoize(closed_over({"tax": tax_of(n)()})).key(),
+        lambda n: memoize(holding(tax_of(n))(identity)).key(1),
+        lambda n: memoize(tax_of(n).on).key("tea"),
+        lambda n: memoize(adder_of(n)()).key("tea"),
+        lambda n: memoize(identity).key(tax_of(n)()),
+        lambda n: memoize(identity).key(type("Derived", (tax_of(n),), {})()),
+        lambda n: memoize(identity).key([adder_of(n)()]),
+        lambda n: memoize(identity).key(enum.Enum("Level", {"LOW": n}).LOW),
     ):
-        with pytest.warns(RuntimeWarning, match=rf"factory.*ignore=\('{name}',\)") as warned:
-            db.memoize(name="f")(function).key("tea")
-        assert [each.filename for each in warned] == [__file__]
-    db.memoize(ignore=("value",), version=7)(closed_over(tax_of(7))).key()
-    db.memoize()(closed_over((type(None), pydantic.RootModel[int], Box))).key()
+        assert key_of(7) == key_of(7) != key_of(19)
+    memoize(closed_over((type(None), pydantic.RootModel[int], Box))).key()
 
 
-def test_an_argument_warns_if_its_class_is_from_a_factory_and_has_more_than_fields(db):
-    @dataclass
-    class Derived(Client):
-        pass
+def test_a_class_from_a_factory_is_refused_if_it_holds_a_value_without_a_key(db):
+    with pytest.raises(marram.InvalidType, match=re.escape("ignore=('value.rate',)")):
+        db.memoize()(closed_over(tax_of(Client())))
+    with pytest.raises(marram.InvalidType, match=re.escape("ignore=('value.__call__.number',)")):
+        db.memoize()(identity)(adder_of(Client())())
+    db.memoize(ignore=("value.rate",))(closed_over(tax_of(Client()))).key()
 
-    for value in (tax_of(7)(), [adder_of(7)()], enum.Enum("Level", {"LOW": 1}).LOW, Derived()):
-        ask = db.memoize()(identity)
-        with pytest.warns(RuntimeWarning, match="argument value.*factory.*key=") as warned:
-            ask.key(value), ask.key(value)
-        assert [each.filename for each in warned] == [__file__]
 
+def test_an_argument_may_be_of_a_local_class_that_has_only_fields(db):
     @dataclass(frozen=True, slots=True)
     class Point:
         x: int = 0
@@ -365,7 +363,8 @@ def test_an_argument_warns_if_its_class_is_from_a_factory_and_has_more_than_fiel
     class Question(pydantic.BaseModel):
         x: int = 0
 
-    db.memoize()(identity).key([Point(), Row(), Question(), msgspec.defstruct("S", ["x"])(0)])
+    values = [Point(), Row(), Question(), msgspec.defstruct("S", ["x"])(0)]
+    assert len({*map(db.memoize()(identity).key, values)}) == len(values)
 
 
 def test_a_classmethod_has_results_for_each_subclass(db):
@@ -411,7 +410,7 @@ def test_local_helpers_of_one_name_count_by_their_code(db):
         return ask
 
     assert [make(is_loud)("Tea") for is_loud in (True, False, True)] == ["TEA", "tea", "TEA"]
-    assert len(without_records(db)) == 2
+    assert len(db) == 2
 
 
 def test_a_counter_of_calls_does_not_defeat_the_cache(db):
@@ -478,7 +477,7 @@ def test_functions_that_call_each_other_have_the_same_keys_whichever_is_called_f
     assert make(0)[0](4) is True
 
 
-def test_a_bound_value_without_a_key_gets_one_warning_that_says_what_to_ignore(db):
+def test_a_bound_value_without_a_key_is_refused_with_what_to_ignore(db):
     loop = []
     loop.append(loop)
     for function, name in (
@@ -493,31 +492,26 @@ def test_a_bound_value_without_a_key_gets_one_warning_that_says_what_to_ignore(d
         (Box(Client()), "self.content"),
         (partial(with_first, Client()), "value"),
     ):
-        with pytest.warns(RuntimeWarning, match=re.escape(f"ignore=('{name}',)")) as warned:
-            memoized = db.memoize(name="f")(function)
-        memoized.key("tea")
-        assert [each.filename for each in warned] == [__file__]
+        with pytest.raises(marram.InvalidType, match=re.escape(f"ignore=('{name}',)")):
+            db.memoize(name="f")(function)
         db.memoize(name="f", ignore=(name,))(function).key("tea")
 
 
-def test_a_variable_without_a_key_that_is_assigned_later_warns_at_the_first_call(db):
+def test_a_variable_without_a_key_that_is_assigned_later_is_refused_at_each_call(db):
     ask = assigned_later(db.memoize(), Client())
-    with pytest.warns(RuntimeWarning, match="later") as warned:
-        ask.key()
-    ask.key()
-    assert [each.filename for each in warned] == [__file__]
+    for _ in range(2):
+        with pytest.raises(marram.InvalidType, match="later"):
+            ask()
+    assert len(db) == 0
 
 
-def test_all_that_has_a_key_counts_beside_a_value_that_has_none(db):
-    values = [(Client(), "a"), (Client(), "b"), (OtherClient(), "a")]
-    with pytest.warns(RuntimeWarning):
-        assert len({db.memoize()(closed_over(each)).key() for each in values}) == 3
+def test_all_that_has_a_key_counts_beside_an_ignored_value(db):
     memoize = db.memoize(ignore=("value.client",))
     options = [{"client": Client(), "model": model} for model in "ab"]
     assert len({memoize(closed_over(each)).key() for each in options}) == 2
 
 
-def test_a_memoized_helper_is_not_warned_of_again(db):
+def test_a_memoized_helper_keeps_its_ignored_values_out_of_its_callers_keys(db):
     helpers = [db.memoize(ignore=("value",))(closed_over(each)) for each in (Client(), 1, 2)]
     assert len({db.memoize()(closed_over(each)).key() for each in helpers}) == 1
 
@@ -620,9 +614,9 @@ def test_all_that_a_value_holds_counts_as_an_argument_and_bound(db, holder):
         assert first == third != second
 
 
-def test_a_bound_value_that_its_name_does_not_identify_gets_a_warning(db):
+def test_a_bound_value_that_its_name_does_not_identify_is_refused(db):
     for value in (np.frompyfunc(identity, 1, 1), zone_without_a_name(), np.dtype(("f4", 2))):
-        with pytest.warns(RuntimeWarning, match="has no key"):
+        with pytest.raises(marram.InvalidType, match="has no key"):
             db.memoize()(closed_over(value))
 
 
@@ -796,8 +790,7 @@ def test_an_enum_whose_values_refer_to_it_has_a_key(db):
         FIRST = (lambda: Step.SECOND,)
         SECOND = (lambda: Step.FIRST, 2)
 
-    with pytest.warns(RuntimeWarning, match="factory"):
-        assert len({*map(db.memoize()(identity).key, (Step, *Step))}) == 3
+    assert len({*map(db.memoize()(identity).key, (Step, *Step))}) == 3
 
 
 def test_forget_of_a_method_refuses_arguments_that_lack_the_object(db):
@@ -820,14 +813,14 @@ def test_an_array_has_the_same_key_in_any_layout(db):
     assert ask.key(array[:, ::2]) == ask.key(array[:, ::2].copy())
 
 
-def test_an_attribute_of_a_dataclass_that_has_no_key_gets_one_warning(db):
-    ask = db.memoize()(identity)
-    with pytest.warns(RuntimeWarning, match=re.escape("ignore=('value.kept',)")):
-        key = ask.key(Built(Client()))
-    used = Built(Client())
+def test_an_attribute_of_a_dataclass_that_has_no_key_is_refused(db):
+    with pytest.raises(marram.InvalidType, match=re.escape("ignore=('value.kept',)")):
+        db.memoize()(identity)(Built(Client()))
+    ask, used = db.memoize(ignore=("value.kept",))(identity), Built(Client())
     assert used.derived
-    assert ask.key(used) == key
-    db.memoize(ignore=("value.kept",))(identity).key(used)
+    assert ask.key(used) == ask.key(Built(Client("b")))
+    pickling = db.memoize(allow_pickle=True)(identity)
+    assert len({pickling.key(Built(Client(model))) for model in "aba"}) == 2
 
 
 def test_key_replaces_the_arguments_but_nothing_else(db):
@@ -837,7 +830,7 @@ def test_key_replaces_the_arguments_but_nothing_else(db):
             return self.model
 
     assert [Shop(model).price(Client()) for model in "aba"] == ["a", "b", "a"]
-    assert len(without_records(db)) == 2
+    assert len(db) == 2
     memoize = db.memoize(name="f", key=len)
     functions = [closed_over(1), closed_over(2), lambda prompt, n=1: n, lambda prompt, n=2: n]
     assert len({memoize(each).key("ab") for each in functions}) == 4
@@ -861,7 +854,7 @@ def test_the_key_of_a_memoized_helper_counts_by_what_is_bound_into_it(db):
         return memoize(closed_over(Client(model)))
 
     assert len({db.memoize()(closed_over(helper(model))).key() for model in "aba"}) == 2
-    with pytest.warns(RuntimeWarning, match=re.escape("ignore=('value.key.model',)")):
+    with pytest.raises(marram.InvalidType, match=re.escape("ignore=('value.key.model',)")):
         db.memoize()(closed_over(helper(Client())))
 
 
@@ -899,14 +892,14 @@ def injected(value):
         (partial(lambda prompt, client: 0, client=A_CLIENT), identity, "client"),
     ],
 )
-def test_no_value_of_the_program_is_left_out_without_a_warning(db, function, key, name):
+def test_no_value_of_the_program_is_left_out_unless_it_is_ignored(db, function, key, name):
     memoize = partial(db.memoize, name=str(id(function)), key=key)
-    with pytest.warns(RuntimeWarning, match=re.escape(f"ignore=('{name}',)")):
-        warned_of = memoize()(function)
-    assert memoize(ignore=(name,))(function).key("tea") == warned_of.key("tea")
+    with pytest.raises(marram.InvalidType, match=re.escape(f"ignore=('{name}',)")):
+        memoize()(function)
+    memoize(ignore=(name,))(function).key("tea")
 
 
-def test_the_objects_in_a_librarys_decorator_get_no_warning(db):
+def test_the_objects_in_a_librarys_decorator_are_not_refused(db):
     for decorator in (singledispatch, contextmanager(lambda: (yield))(), pydantic.validate_call):
         db.memoize(name=str(id(decorator)))(decorator(lambda prompt: 0)).key("tea")
 
@@ -990,7 +983,7 @@ def test_a_default_counts_behind_a_decorator_that_moves_arguments(db, decorator,
     for make in (with_default, with_keyword):
         memoize = db.memoize(name=make.__name__)
         assert [memoize(make(model))(*args) for model in "aba"] == [*"aba"]
-    with pytest.warns(RuntimeWarning, match=re.escape("ignore=('model',)")):
+    with pytest.raises(marram.InvalidType, match=re.escape("ignore=('model',)")):
         memoize(with_default(Client())).key(*args)
 
 
@@ -1000,7 +993,7 @@ def test_arguments_that_a_decorator_changes_are_keyed_as_given(db):
 
     memoized = db.memoize()(connected(ask))
     assert [memoized("a"), memoized("b"), memoized(prompt="c"), memoized("a")] == [*"abca"]
-    assert len(without_records(db)) == 3
+    assert len(db) == 3
     with pytest.raises(marram.InvalidType, match="the decorator connected changes"):
         db.memoize(ignore=("connection",))(connected(ask))("a")
     with pytest.raises(TypeError, match="missing"):
@@ -1069,7 +1062,7 @@ def test_calls_that_a_decorator_can_tell_apart_have_their_own_results(db, decora
 
 def test_a_decorator_changes_only_the_keys_that_it_can_make_ambiguous(db):
     def keys(function, name):
-        key = db.memoize(name=name)(function).key
+        key = db.memoize(name=name, track_code=False)(function).key
         found = [key("c", "q", 5), key("c", query="q", limit=5), key("c", "q", 5, 0)]
         return [each.partition(b"{")[2] for each in found]
 
@@ -1084,11 +1077,10 @@ def test_a_decorator_changes_only_the_keys_that_it_can_make_ambiguous(db):
     assert db.memoize(name="removing")(removing(search)).key("c").endswith(b"}")
 
 
-def test_an_ignored_argument_that_a_decorator_may_add_gets_one_warning(db):
+def test_an_ignored_argument_that_a_decorator_may_add_is_refused(db):
     memoized = db.memoize(name="injected", ignore=("connection",))(injecting(search))
-    with pytest.warns(RuntimeWarning, match="decorator injecting .* connection") as warned:
-        memoized("a"), memoized("b")
-    assert [each.filename for each in warned] == [__file__]
+    with pytest.raises(marram.InvalidType, match=r"decorator injecting .* connection"):
+        memoized("a")
     retried = db.memoize(name="retried", ignore=("connection", "run"))(run_by(Client())(search))
     assert retried.key(connection=1) == retried.key(connection=2)
     assert retried.key(1, "q", 5, 5) == retried.key(2, "q", 5, 5)
@@ -1163,7 +1155,7 @@ PASSINGS = [
 ]
 
 
-def test_calls_that_differ_have_different_keys_and_only_a_value_without_one_warns(db):
+def test_calls_that_differ_have_different_keys_and_only_a_value_without_one_is_refused(db):
     def memoize(function=None, **options):
         decorator = db.memoize(name="f", **options)
         return decorator if function is None else decorator(function)
@@ -1172,8 +1164,8 @@ def test_calls_that_differ_have_different_keys_and_only_a_value_without_one_warn
         value = Client() if index is None else different_values()[index]
         for container in containers:
             value = container(value)
-        if way in BINDINGS:  # a version for each, or one function would have different decorators
-            return BINDINGS[way](partial(memoize, version=way), value).key()
+        if way in BINDINGS:
+            return BINDINGS[way](memoize, value).key()
         return way(memoize, value)
 
     for seed in range(SEED * 10**6, SEED * 10**6 + deep(500)):
@@ -1181,13 +1173,9 @@ def test_calls_that_differ_have_different_keys_and_only_a_value_without_one_warn
         one = draw.randrange(len(different_values()) - 1)
         other = draw.choice([one + 1, draw.randrange(one + 1, len(different_values()))])
         how = draw.choices(CONTAINERS, k=draw.randrange(4)), draw.choice([*BINDINGS, *PASSINGS])
-        with warnings.catch_warnings(record=True) as warned:
-            warnings.simplefilter("always")
-            assert key_of(one, *how) == key_of(one, *how) != key_of(other, *how), seed
-            assert not warned, seed
-            if how[1] in BINDINGS and how[1] != "a memoized helper":
-                key_of(None, *how)
-                assert len(warned) == 1, seed
+        assert key_of(one, *how) == key_of(one, *how) != key_of(other, *how), seed
+        with pytest.raises(marram.InvalidType, match="has no key"):
+            key_of(None, *how)
 
 
 # -- other processes and releases ------------------------------------------------------------------
@@ -1340,10 +1328,10 @@ def test_an_argument_counts_by_the_code_of_its_decorators(db):
     assert [apply(doubled), apply(negated)] == [6, -3]
 
 
-def test_a_librarys_decorator_warns_only_of_the_programs_objects(db):
+def test_a_librarys_decorator_is_refused_only_for_the_programs_objects(db):
     db.memoize(name="quiet")(in_a_generator(random.Random())(holding(sys.stderr)(identity)))
     for number, setting in enumerate((Client(), closed_over(random.Random()))):
-        with pytest.warns(RuntimeWarning, match="has no key"):
+        with pytest.raises(marram.InvalidType, match="has no key"):
             db.memoize(name=f"loud{number}")(in_a_generator(setting)(identity))
 
 
@@ -1366,7 +1354,8 @@ def test_a_models_field_counts_even_if_it_is_not_loaded(db):
 
 
 def keys_that_left_nothing_out(db):
-    memoize, log, lock, scale = db.memoize(name="f"), logging.getLogger(), threading.Lock(), 3
+    untracked = partial(db.memoize, name="f", track_code=False)
+    memoize, log, lock, scale = untracked(), logging.getLogger(), threading.Lock(), 3
     shared_lock = db.lock("a")
 
     @memoize
@@ -1380,7 +1369,7 @@ def keys_that_left_nothing_out(db):
         return decorated(number - 1)
 
     class Child(Client):
-        @db.memoize(name="f", ignore=("self",))
+        @untracked(ignore=("self",))
         def ask(self, prompt):
             return super().ask(prompt)
 
@@ -1400,13 +1389,13 @@ def keys_that_left_nothing_out(db):
         memoize(closed_over((1, ["a"], Box(2)))).key(),
         memoize(lambda number: (db, log, lock, shared_lock)).key(1),
         memoize(lambda value=lock: value).key(1),
-        memoize(holding(Client())(identity)).key(1),
+        untracked(ignore=("run",))(run_by(Client())(identity)).key(1),
         memoize(holding(3)(identity)).key(1),
         memoize(lru_cache(identity)).key(1),
         memoize(math.sqrt).key(1),
         memoize(identity).key(Built(lock)),
-        db.memoize(name="f", value="json")(partial(with_first, prompt="a")).key(1),
-        db.memoize(name="f", ignore=("value",))(shadowed).key(1, 2),
+        untracked(value="json")(partial(with_first, prompt="a")).key(1),
+        untracked(ignore=("value",))(shadowed).key(1, 2),
         recursive.key(1),
         decorated.key(1),
         redefined.key(1),
@@ -1415,7 +1404,7 @@ def keys_that_left_nothing_out(db):
 
 
 # They depend on the name of this module.
-DIGESTS_OF_0_4 = """
+RELEASED_DIGESTS = """
 722c447a864e447d9b7d662a89fdb445 4fb6a83cd8484d8d15412e07dda81b97
 655f7ada8b42ff35870aaccb0d2cee53 9eafd10c9c58ca735043b840fb4d4f68
 734bfd5ac6f0ddfe59590c93aeabeafc 734bfd5ac6f0ddfe59590c93aeabeafc
@@ -1427,10 +1416,6 @@ d73075cfbd2e5c3a98b1a42581d567c5 734bfd5ac6f0ddfe59590c93aeabeafc
 """
 
 
-def test_keys_of_0_4_that_left_nothing_out_are_kept(db):
-    expected = [f"marram-memo/f/0/{{{each}}}".encode() for each in DIGESTS_OF_0_4.split()]
-    with (
-        pytest.warns(RuntimeWarning, match="by its decorators"),  # of identity()
-        pytest.warns(RuntimeWarning, match="Client has no key"),
-    ):
-        assert keys_that_left_nothing_out(db) == expected
+def test_without_track_code_the_keys_of_earlier_releases_are_kept(db):
+    expected = [f"marram-memo/f/0/{{{each}}}".encode() for each in RELEASED_DIGESTS.split()]
+    assert keys_that_left_nothing_out(db) == expected

@@ -243,7 +243,7 @@ def test_a_released_store_has_what_libraries_and_servers_kept(engine: str) -> No
             assert job.value == "first"
             calls = []
 
-            @db.memoize(name="square")  # type: ignore[untyped-decorator]
+            @db.memoize(name="square", track_code=False)  # type: ignore[untyped-decorator]
             def square(x: int) -> int:
                 calls.append(x)
                 return x * x

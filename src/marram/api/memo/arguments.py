@@ -16,20 +16,18 @@ Threading: each object by one thread at a time.
 
 from __future__ import annotations
 
-import dis
-from collections.abc import Set
-from functools import lru_cache
-from types import CellType, CodeType, FunctionType
+from collections.abc import Callable, Set
+from types import CellType, FunctionType
 from typing import Any, Final
 
-from marram.api.codecs.plain_classes import full_name, name_of
-from marram.api.handles.warning import warn
+from marram.api.codecs.plain_classes import full_name
 from marram.api.memo.bound import Bound, BoundForms, Keyless
 from marram.api.memo.classes import attributes_of
 from marram.api.memo.code import code_hash
 from marram.api.memo.forms import NOTHING, Form, json_of, package_of
 from marram.api.memo.layers import is_from_library
 from marram.api.memo.pickles import digest_of_pickle
+from marram.api.memo.uses import uses_of
 from marram.errors import InvalidType
 from marram.foundation.env.alarms import is_alarm
 from marram.foundation.native.stack import check_stack
@@ -41,13 +39,10 @@ CHOSEN: Final = "key="
 class ArgumentForms(BoundForms):
     """Makes the forms of one call's arguments, and refuses a value that has none."""
 
-    def __init__(
-        self, function: str, ignored: Set[str], warned: set[str], allow_pickle: bool
-    ) -> None:
-        """function: the memoized function's name. warned: the paths already warned about."""
+    def __init__(self, function: str, ignored: Set[str], allow_pickle: bool) -> None:
+        """function: the memoized function's name."""
         super().__init__(ignored)
         self._memoized = function
-        self._warned = warned
         self._allow_pickle = allow_pickle
         # This numbers each visited class, by its id(), because classes can refer to each other in a
         # cycle.
@@ -97,28 +92,29 @@ class ArgumentForms(BoundForms):
             if type(layer) is FunctionType and is_own:
                 names.append(code_hash(layer.__code__))
                 if layer.__code__.co_name == "<lambda>":
-                    read = filter(layer.__globals__.__contains__, _globals_read(layer.__code__))
+                    read = filter(layer.__globals__.__contains__, _globals_read(layer))
                     bound += [Bound(name, CellType(layer.__globals__[name])) for name in read]
         return names, bound
 
-    def _from_factory(self, kind: type, path: str) -> None:
-        if path not in self._warned:
-            self._warned.add(path)
-            warn(
-                f"memoize() cannot tell the results of {self._memoized} apart by the class of the "
-                f"argument {path}, because all classes from one factory have the name "
-                f"{name_of(kind)}. Define it at the top level of a module, or let key= return what "
-                "identifies it"
-            )
+    def _from_factory(self, kind: type, path: str) -> list[Form]:
+        return self._as_bound(kind, path, lambda forms: forms._from_factory(kind, path))
 
     def _attribute(self, value: Any, path: str) -> Form:
-        # An attribute without a form is often a client or a lock, which release 0.4 accepted. So
-        # treat attributes like bound values, which get a warning and are not refused.
+        bound = Bound(path, CellType(value))
+        return self._as_bound(value, path, lambda forms: [forms._read(bound, path)])[0]
+
+    def _as_bound(
+        self, value: object, path: str, read: Callable[[BoundForms], list[Form]]
+    ) -> list[Form]:
+        """Return the forms of a part that, like a closure, may hold a lock, logger or handle."""
         forms = BoundForms(self._ignored)
-        ((*_, form),) = forms.of_own([Bound(path, CellType(value))])
+        forms.code, forms.places = self.code, self.places
+        found = read(forms)
+        if forms._doubts and self._allow_pickle:
+            return [self._unknown(value, path)]
+        forms.check(self._memoized, self._ignored)
         self.orders += forms.orders
-        forms.warn(self._memoized, self._warned)
-        return form
+        return found
 
     def _by_pickle(self, value: object, path: str, fault: str) -> Form:
         """Return the hash of a value's pickle as its form, if allow_pickle permits that.
@@ -130,7 +126,7 @@ class ArgumentForms(BoundForms):
             more = ". allow_pickle=True does not help, because all sentinels have the same pickle"
         elif self._allow_pickle:
             try:
-                return ["pickle", digest_of_pickle(value)]
+                return ["pickle", digest_of_pickle(value, self._meet_layer)]
             except Exception as error:  # a __reduce__() may raise anything
                 if is_alarm(error):
                     raise
@@ -146,9 +142,6 @@ class ArgumentForms(BoundForms):
         )
 
 
-@lru_cache(maxsize=256)
-def _globals_read(code: CodeType) -> tuple[str, ...]:
-    steps = dis.get_instructions(code)
-    names = {step.argval for step in steps if step.opname == "LOAD_GLOBAL"}
-    inner = (_globals_read(each) for each in code.co_consts if isinstance(each, CodeType))
-    return tuple(sorted(names.union(*inner)))
+def _globals_read(function: FunctionType) -> list[str]:
+    uses = uses_of(function.__code__)
+    return sorted({use.name for use in (*uses.reads, *uses.logged) if use.is_global})

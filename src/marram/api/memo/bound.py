@@ -5,23 +5,24 @@ the arguments of a partial, the `self` or `cls` of a method, a callable object, 
 defaults or attributes. Such a value has one of the forms in forms.py, or one of these:
 
     a function                  its name, defaults and bound values; if local, also its code
-    a class, list[Page] ...     its name and fields (classes.py); with a warning if it is from a
-                                factory, and has more than fields
+    a class, list[Page] ...     its name and fields (classes.py); if it is from a factory, also its
+                                methods and attributes
     a module                    its name
     a view, collection, queue   its prefix, key or name
     a context decorator         its attributes, or the arguments of its generator
     a pattern, a deque ...      what the tables below say
     a handle, logger or lock    does not count; nor does a list or set that is only added to
-    any other object            at most its class counts, with a warning (Keyless)
+    any other object            is refused
 
-Rule no-silent-omission: a value that the program has bound counts, or is named in a warning. The
-exception is a library's own object in a library's decorator, such as a retry policy, which the
-program never sees. An object or a function of the program's is no exception there.
+Rule no-silent-omission: a value that the program has bound counts, or is refused, or is named in
+ignore=. The exception is a library's own object in a library's decorator, such as a retry policy,
+which the program never sees. An object or a function of the program's is no exception there.
 
-Such an object is not refused, because most programs have only one client or connection. Nor is it
-taken apart: its sockets and timestamps would give each process keys of its own.
+An object without a form is not taken apart: its sockets and timestamps would give each process keys
+of its own.
 
-Not here: when the values are read (identity.py), and which can be arguments (arguments.py).
+Not here: when the values are read (identity.py), which can be arguments (arguments.py), and the
+code behind a function or a class (reach.py).
 Threading: each object by one thread at a time.
 """
 
@@ -34,16 +35,24 @@ import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import AsyncContextDecorator, ContextDecorator, suppress
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from itertools import chain, pairwise, repeat
-from types import CellType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
+from types import (
+    CellType,
+    CodeType,
+    FunctionType,
+    MappingProxyType,
+    MemberDescriptorType,
+    MethodType,
+    ModuleType,
+)
 from typing import Any, Final, NamedTuple, get_args, get_origin
 
 from marram.api.codecs.aliases import is_alias, unaliased
 from marram.api.codecs.declared import has_fields
 from marram.api.codecs.plain_classes import full_name, name_of
 from marram.api.codecs.signatures import signature_of
-from marram.api.handles.warning import warn
+from marram.api.memo.checks import Checks
 from marram.api.memo.classes import annotation_form, attributes_of, fields_form
 from marram.api.memo.forms import (
     NOTHING,
@@ -53,6 +62,7 @@ from marram.api.memo.forms import (
     has_only_fields,
     is_from_factory,
     json_of,
+    members_of,
     package_of,
     state_of,
 )
@@ -62,9 +72,14 @@ from marram.api.memo.layers import (
     is_from_library,
     is_wrapper,
     layers_of,
+    wrapt_function_of,
 )
+from marram.api.memo.program import Program
+from marram.api.memo.state import CONTAINERS, Place, cells_of, changed_by, defaults_of
+from marram.api.memo.uses import uses_of
 from marram.errors import InvalidType
 from marram.foundation.env.alarms import is_alarm
+from marram.foundation.native.stack import check_stack
 
 # These tables name a class by its package and its own name, so that none has to be imported.
 _LOCKS: Final = ("Barrier", "Condition", "Event", "Lock", "RLock", "Semaphore")
@@ -93,6 +108,7 @@ _BY_ATTRIBUTES: Final = {
     ("pandas", "Timedelta"): ("asm8",),
     ("pandas", "Timestamp"): ("asm8", "tzinfo"),
     ("re", "Pattern"): ("pattern", "flags"),
+    ("string", "Template"): ("template", "delimiter"),
     ("zoneinfo", "ZoneInfo"): ("key",),
 }
 _BY_ITEMS: Final[dict[type, type]] = {
@@ -105,20 +121,20 @@ _BY_ITEMS: Final[dict[type, type]] = {
 }
 _SETTINGS: Final[dict[type, str]] = {defaultdict: "default_factory", deque: "maxlen"}
 _CONTEXTS: Final = (AsyncContextDecorator, ContextDecorator)
-# If more parts of one value need a warning than this, the warning names the whole value.
+# If more parts of one value lack a form than this, the error names the whole value.
 _PATHS_MAX: Final = 3
 
 
 class Keyless(enum.IntEnum):
     """What becomes of a bound value, or a part of it, that has no form."""
 
-    # The value's class becomes part of the cache key, with a warning.
+    # The value is refused. Where it is let through, as sys.stdout is, its class counts.
     BY_CLASS = 0
-    # The value is left out, with a warning. Adding its class would change the keys of release 0.5.
+    # The value is refused. Where it is let through, nothing counts.
     LEFT_OUT = 1
-    # The value is left out. There is a warning only if the program has defined its class.
+    # The value is refused if the program has defined its class, and otherwise left out.
     IN_LIBRARY = 2
-    # The value is left out without a warning.
+    # The value is left out.
     QUIET = 3
 
 
@@ -128,6 +144,7 @@ class Bound(NamedTuple):
     is_self: whether the value is a method's `self`, or a callable object.
     code: for a closure variable, the code of the function that has the closure.
     holder: for an attribute of a function, the name of the variable that refers to the function.
+    owner: for an attribute of a decorator's object, that object.
     """
 
     name: str
@@ -136,6 +153,7 @@ class Bound(NamedTuple):
     is_self: bool = False
     code: CodeType | None = None
     holder: str = ""
+    owner: object = None
 
     @property
     def is_assigned(self) -> bool:
@@ -147,14 +165,27 @@ class Memo(NamedTuple):
     """The attribute `_memo` of a memoized function, which identifies it in another's closure.
 
     prefix: the prefix of the function's keys, which has its name and version.
-    ignored: the paths that are not part of its keys.
     key: its key= function, which may identify the ignored values instead.
+    ignore: all paths in its ignore=.
+    ignored: those of them that name no parameter.
+    ignored_globals: those that name no bound value either.
     """
 
-    function: object
+    function: Callable[..., object]
     prefix: bytes
-    ignored: Set[str]
     key: Callable[..., object] | None
+    ignore: Set[str]
+    ignored: Set[str]
+    ignored_globals: Set[str]
+    program: Program
+
+
+def memo_of(layer: object) -> Memo | None:
+    """Return the Memo of a layer that memoize() has made; None for any other."""
+    attributes = vars(layer) if type(layer) is FunctionType else {}
+    memo = attributes.get("_memo")
+    # functools.wraps() copies _memo to outer decorators, so check that it is this layer's.
+    return memo if isinstance(memo, Memo) and memo.function is attributes["__wrapped__"] else None
 
 
 def bound_into(layers: Iterable[Any], defaults: Mapping[str, Any]) -> list[Bound]:
@@ -182,7 +213,7 @@ def bound_into_key(key: object) -> list[Bound]:
 
 
 def bound_default(name: str, value: object, keyless: Keyless) -> Bound:
-    """Return a parameter's default. An object() stands for "not given", and needs no warning."""
+    """Return a parameter's default. An object() stands for "not given", and is left out."""
     return Bound(name, CellType(value), Keyless.QUIET if type(value) is object else keyless)
 
 
@@ -239,10 +270,9 @@ def _bound_into_object(layer: Any) -> Iterator[Bound]:
         copied = getattr(getattr(layer, "__wrapped__", None), "__dict__", {})
         for name, value in attributes:
             if not (name.startswith("__") or (name in copied and copied[name] is value)):
-                yield Bound(name, CellType(value), _keyless_in_decorator(layer))
-    elif inspect.getattr_static(layer, "_self_wrapper", None) is not None:
-        # This is a decorator made with the package wrapt.
-        functions = layers_of(layer._self_wrapper)
+                yield Bound(name, CellType(value), _keyless_in_decorator(layer), owner=layer)
+    else:
+        functions = layers_of(wrapt_function_of(layer))
     for function in functions:
         for each in chain(_bound_into(function, {}), _defaults_of(function, {})):
             is_own_class = each.is_assigned and each.cell.cell_contents is kind
@@ -266,12 +296,6 @@ def _uses_of(code: CodeType, name: str) -> set[str]:
     if "getattr" in code.co_names and name in code.co_consts:
         uses.add("LOAD")
     return uses.union(*(_uses_of(each, name) for each in code.co_consts if type(each) is CodeType))
-
-
-def _assigns(code: CodeType, name: str) -> bool:
-    """Return whether some code assigns a variable of its closure, such as a counter of calls."""
-    steps = dis.get_instructions(code)
-    return any(step.opname == "STORE_DEREF" and step.argval == name for step in steps)
 
 
 def _is_only_added_to(code: CodeType, name: str, cell: CellType) -> bool:
@@ -313,32 +337,32 @@ def _is_routine(value: Any) -> bool:
     )
 
 
-class _Late(NamedTuple):
-    """A variable that was not assigned yet. Its form is to be put at the end of `variable`."""
-
-    bound: Bound
-    path: str
-    ignored: Set[str]
-    variable: list[Form]
-
-
 class BoundForms(Forms):
     """Makes the forms of one function's bound values.
 
-    late: the variables that were not assigned yet; they have the form NOTHING until read_late().
+    code: the functions, classes and modules that were met, under keys that identify their code.
+    places: the store and the keyspace of each handle, view and queue that was met.
     """
 
-    def __init__(self, ignored: Set[str], own_layers: Sequence[Any] = ()) -> None:
-        """own_layers: the memoized function's layers, which are skipped as bound values."""
+    def __init__(
+        self, ignored: Set[str], own_layers: Sequence[Any] = (), checks: Checks | None = None
+    ) -> None:
+        """own_layers: the memoized function's layers, which are skipped as bound values.
+
+        checks: gets a check for each value that is read.
+        """
         super().__init__(ignored)
-        self.late: list[_Late] = []
+        self.code: dict[object, object] = {}
+        self.places: list[tuple[str, int]] = []
         self._own_layers = own_layers
+        self._checks = checks
         self._own_cells: list[CellType] = []
-        self._found: list[tuple[Bound, object]] = []  # each variable that was read, and its value
-        # These functions have been visited. Their closures can form cycles.
+        self._found: list[tuple[Bound, str]] = []  # each closure variable so far, and its path
+        # These functions and classes have been visited. Their closures can form cycles.
         self._functions: list[Any] = []
+        self._layers: list[Any] = [*own_layers]
         self._keyless = Keyless.BY_CLASS
-        # This maps each path whose form does not identify its value to the reason, for warn().
+        # This maps each path whose form does not identify its value to the reason.
         self._doubts: dict[str, str] = {}
 
     def of_own(self, bound: list[Bound]) -> list[list[Form]]:
@@ -346,51 +370,78 @@ class BoundForms(Forms):
         self._own_cells = [each.cell for each in bound]
         return [self._variable(each, each.name) for each in bound]
 
-    def is_outdated(self) -> bool:
-        """Return whether code outside the function has reassigned a variable since it was read."""
-        return any(
-            each.cell.cell_contents is not value and not _assigns(each.code, each.name)
-            for each, value in self._found
-            if each.code is not None and each.is_assigned
+    def spare_state(self, checks: Checks) -> set[str]:
+        """Remove the checks of what the functions change themselves, or only print or log.
+
+        Returns the paths of the variables that they change.
+        """
+        state: set[Place] = set()
+        unread: set[Place] = {(id(each.cell), None) for each, _ in self._found}
+        for layer in self._layers:
+            if type(layer) is FunctionType:
+                state.update(changed_by(layer))
+                cells, reads = cells_of(layer), uses_of(layer.__code__).reads
+                unread -= {(id(cells[use.name]), None) for use in reads if not use.is_global}
+        checks.remove(state | unread)
+        owners = {owner for owner, _ in state}
+        return {
+            path
+            for each, path in self._found
+            if id(each.cell) in owners or id(each.cell.cell_contents) in owners
+        }
+
+    def check(self, function_name: str, ignored: Set[str]) -> None:
+        """Raise InvalidType if a part has no form, unless it is at or below a path in `ignored`."""
+        doubts = [
+            path
+            for path in self._doubts
+            if not any(f"{path}.".startswith(f"{each}.") for each in ignored)
+        ]
+        if not doubts:
+            return
+        variables: dict[str, list[str]] = defaultdict(list)
+        for path in doubts:
+            variables[path.partition(".")[0]].append(path)
+        names = tuple(
+            each
+            for name, paths in variables.items()
+            for each in (paths if len(paths) <= _PATHS_MAX else [name])
+        )
+        raise InvalidType(
+            f"memoize() cannot tell the results of {function_name} apart by {doubts[0]}, because "
+            f"{self._doubts[doubts[0]]}. If it does not affect the results, pass ignore={names!r}. "
+            "If it does, also put what identifies it into version= or key="
         )
 
-    def read_late(self) -> bool:
-        """Fill in the forms of the variables that are assigned by now; return whether any is."""
-        waiting, self.late = self.late, []
-        is_changed = False
-        for each in waiting:
-            if each.bound.is_assigned:
-                self._ignored = each.ignored
-                each.variable[-1] = self._read(each.bound, each.path)
-                is_changed = True
-            else:
-                self.late.append(each)
-        return is_changed
-
-    def warn(self, function_name: str, silenced: set[str]) -> None:
-        """Warn once for each variable with unidentified parts; add their paths to `silenced`."""
-        found = {path: cause for path, cause in self._doubts.items() if path not in silenced}
-        silenced.update(found)
-        variables: dict[str, list[str]] = defaultdict(list)
-        for path in found:
-            variables[path.partition(".")[0]].append(path)
-        for name, paths in variables.items():
-            names = tuple(paths) if len(paths) <= _PATHS_MAX else (name,)
-            warn(
-                f"memoize() cannot tell the results of {function_name} apart by {paths[0]}, "
-                f"because {found[paths[0]]}. If it does not affect the results, pass "
-                f"ignore={names!r}. If it does, also put what identifies it into version= or key="
-            )
-
     def _variable(self, bound: Bound, path: str) -> list[Form]:
-        variable: list[Form] = ["", bound.name, NOTHING]
-        if bound.is_assigned:
-            variable[-1] = self._read(bound, path)
-            if path not in self._ignored:
-                self._found.append((bound, bound.cell.cell_contents))
-        else:
-            self.late.append(_Late(bound, path, self._ignored, variable))
-        return variable
+        is_checked = path not in self._ignored and bound.keyless is not Keyless.IN_LIBRARY
+        if self._checks is not None and is_checked:
+            self._add_check(self._checks, bound, path)
+        return ["", bound.name, self._read(bound, path) if bound.is_assigned else NOTHING]
+
+    def _add_check(self, checks: Checks, bound: Bound, path: str) -> None:
+        if bound.owner is not None:
+            checks.field(bound.owner, bound.name, bound.cell.cell_contents)
+        elif bound.code is not None:
+            value = checks.cell(bound.cell)
+            self._found += [(bound, path)] if bound.is_assigned else []
+            if type(value) is FunctionType:
+                for name in uses_of(bound.code).attributes:
+                    checks.variable(vars(value), name, value)
+
+    def _meet(self, value: Any) -> None:
+        kind = type(value)
+        # HOT: most arguments are built-in data.
+        if kind.__module__ != "builtins" or kind in (type, ModuleType):
+            found = value if issubclass(kind, type | ModuleType) else kind
+            self.code[id(found)] = found
+        if self._checks is None or self._keyless is Keyless.IN_LIBRARY:
+            return
+        if issubclass(kind, CONTAINERS):
+            self._checks.content(value)
+        elif not issubclass(kind, type | enum.Enum | tuple) and has_fields(kind):
+            for name in (*getattr(kind, "__struct_fields__", ()), *dict(state_of(value))):
+                self._checks.field(value, name, getattr(value, name))
 
     def _read(self, bound: Bound, path: str) -> Form:
         value, outer = bound.cell.cell_contents, self._keyless
@@ -406,6 +457,8 @@ class BoundForms(Forms):
             # The value contains itself, or is a proxy that is not bound yet.
             if is_alarm(error):
                 raise
+            # Raise RecursionError if the caller's own recursion has used up the stack.
+            check_stack()
             form = self._unknown(value, path)
         finally:
             self._keyless = outer
@@ -414,9 +467,9 @@ class BoundForms(Forms):
     def _other(self, value: Any, path: str) -> Form:
         kind = type(value)
         if issubclass(kind, type):
-            if is_from_factory(value) and not (has_fields(value) and has_only_fields(value)):
-                self._from_factory(value, path)
-            return ["class", name_of(value), *self._fields_of(value)]
+            has_more = is_from_factory(value) and not has_only_fields(value)
+            members = self._from_factory(value, path) if has_more else []
+            return ["class", name_of(value), *self._fields_of(value), *members]
         is_annotation = package_of(kind) in ("types", "typing", "typing_extensions")
         if is_annotation and is_alias(value):
             meant = unaliased(value, keeps_extras=True)
@@ -425,6 +478,8 @@ class BoundForms(Forms):
             name = self.of(origin, path) if isinstance(origin, type) else annotation_form(origin)
             tag = "*alias" if getattr(value, "__unpacked__", False) is True else "alias"
             return [tag, name, *(self.of(part, path) for part in get_args(value))]
+        if package_of(kind) == "marram":
+            self.places += _place_of(value)
         if kind in _BY_ITEMS:
             form = [name_of(kind), self.of(_BY_ITEMS[kind](value), path)]
             setting = getattr(value, _SETTINGS[kind]) if kind in _SETTINGS else None
@@ -458,11 +513,21 @@ class BoundForms(Forms):
             return [value]
         forms = _SettingForms(self._ignored)
         forms._functions = self._functions
+        forms.code = self.code
         form = forms._read(Bound(path, CellType(value)), path)
         return [] if forms._doubts else [form, *forms.orders]
 
-    def _from_factory(self, kind: type, path: str) -> None:
-        self._doubts[path] = f"all classes from one factory have the name {name_of(kind)}"
+    def _from_factory(self, kind: type, path: str) -> list[Form]:
+        if _index(kind, self._functions) is not None:
+            return []
+        self._functions.append(kind)
+        forms: list[Form] = []
+        for base in kind.__mro__[:-1]:
+            forms.append(name_of(base))
+            for name, value in members_of(kind, base) if is_from_factory(base) else ():
+                for part in _parts_of_member(name, value):
+                    forms.append([name, self.of(part, f"{path}.{name}")])
+        return forms
 
     def _unknown(self, value: Any, path: str) -> Form:
         is_hidden = self._keyless is Keyless.IN_LIBRARY and is_foreign(value)
@@ -483,7 +548,7 @@ class BoundForms(Forms):
         keyless = self._keyless
         if keyless is Keyless.IN_LIBRARY and not is_foreign(layers[-1]):
             # The program has given its own function, such as a callback, to a library's decorator.
-            # Its unidentified values need a warning.
+            # Its values without a form are refused.
             keyless = Keyless.LEFT_OUT
         variables = [
             self._variable(each._replace(keyless=max(each.keyless, keyless)), f"{path}.{each.name}")
@@ -503,25 +568,34 @@ class BoundForms(Forms):
         """Return the names of another function's layers, and what is bound into them."""
         names: list[Form] = []
         bound: list[Bound] = []
-        # A memoized function has already warned of its bound values, so they stay quiet here.
+        # A memoized function refuses its own bound values if it must.
         is_memoized = False
         for layer in layers:
             if _index(layer, self._own_layers) is not None:
                 continue
-            memo = getattr(layer, "_memo", None) if type(layer) is FunctionType else None
-            # functools.wraps() copies _memo to outer decorators, so check that it is this layer's.
-            if isinstance(memo, Memo) and memo.function is layer.__wrapped__:
+            if (memo := memo_of(layer)) is not None:
                 is_memoized = True
                 names.append(memo.prefix.decode())
                 bound += bound_into_key(memo.key)
                 self._ignored = self._ignored | {f"{path}.{name}" for name in memo.ignored}
                 continue
             names.append(self._name(layer, path))
+            self._meet_layer(layer)
             for each in chain(_bound_into(layer, {}), _defaults_of(layer, {})):
                 is_layer = each.is_assigned and _index(each.cell.cell_contents, layers) is not None
                 if each.is_self or not is_layer:
                     bound.append(each._replace(keyless=Keyless.QUIET) if is_memoized else each)
         return names, bound
+
+    def _meet_layer(self, layer: Any) -> None:
+        self._layers.append(layer)
+        for each in layers_of(wrapt_function_of(layer)):
+            self._meet_layer(each)
+        if type(layer) is not FunctionType:
+            self._meet(layer)
+            return
+        # The functions of one factory have the same code, and so the same key.
+        self.code[id(layer.__code__), id(layer.__globals__)] = layer
 
     def _name(self, layer: Any, path: str) -> Form:
         if type(layer) is FunctionType:
@@ -561,12 +635,34 @@ def _defaults_of(layer: Any, counted: Mapping[str, Any]) -> Iterator[Bound]:
     A default can bind a value, as in `lambda x, n=n: ...`.
     """
     if type(layer) is FunctionType:
-        code, given = layer.__code__, layer.__defaults__ or ()
-        names = reversed(code.co_varnames[: code.co_argcount])
-        defaults = dict(zip(names, reversed(given), strict=False)) | (layer.__kwdefaults__ or {})
-        for name, value in defaults.items():
+        for name, value in defaults_of(layer).items():
             if name not in counted or counted[name] is not value:
                 yield bound_default(name, value, _keyless_in(layer))
+
+
+def _parts_of_member(name: str, member: Any) -> Sequence[object]:
+    """Return the values that identify a method or an attribute of a class."""
+    kind = type(member)
+    if issubclass(kind, classmethod | staticmethod):
+        parts = [member.__func__]
+    elif issubclass(kind, property):
+        parts = [member.fget, member.fset, member.fdel]
+    elif kind is cached_property:
+        parts = [member.func]
+    else:
+        parts = [member]
+    # An enum keeps its records under names such as _member_map_. Its members count as its fields.
+    is_record = name.startswith("_") and name.endswith("_") and not name.startswith("__")
+    is_generated = kind is MemberDescriptorType or package_of(kind) == "enum"
+    return () if is_record or is_generated else parts
+
+
+def _place_of(value: object) -> list[tuple[str, int]]:
+    """Return the store and the keyspace of a handle, a view or a queue; nothing for others."""
+    for each in (value, getattr(value, "_db", None)):
+        if isinstance(place := getattr(each, "_place", None), tuple):
+            return [place]
+    return []
 
 
 def _index(wanted: object, among: Sequence[object]) -> int | None:

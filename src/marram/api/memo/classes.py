@@ -30,19 +30,22 @@ from marram.api.codecs.plain_classes import name_of
 from marram.api.memo.forms import Form, state_of
 
 
-def annotation_form(annotation: object) -> Form:
-    """Return the form of an annotation, which is the same for Optional[int] and `int | None`."""
+def annotation_form(annotation: object, named: Callable[[Any], Form] = name_of) -> Form:
+    """Return the form of an annotation, which is the same for Optional[int] and `int | None`.
+
+    named: returns the form of a class or a function.
+    """
     origin = typing.get_origin(annotation)
     if origin is not None:
-        name = "|" if origin in (typing.Union, UnionType) else annotation_form(origin)
-        return [name, *map(annotation_form, typing.get_args(annotation))]
+        name = "|" if origin in (typing.Union, UnionType) else annotation_form(origin, named)
+        return [name, *(annotation_form(each, named) for each in typing.get_args(annotation))]
     if isinstance(annotation, str | int | None):
         return annotation
     if isinstance(annotation, type | FunctionType):
-        return name_of(annotation)
+        return named(annotation)
     if isinstance(annotation, enum.Enum):
         # An enum's member appears as an argument of Literal.
-        return [name_of(type(annotation)), annotation.name]
+        return [named(type(annotation)), annotation.name]
     if not callable(annotation):
         # This is metadata of Annotated, such as a constraint or a description.
         description = getattr(annotation, "description", None)
@@ -64,7 +67,7 @@ def fields_form(outer: type, form_of: Callable[[object], Form]) -> list[Form]:
                 [name, annotation_form(unaliased(hint, keeps_extras=True))]
                 for name, hint in field_types(kind, include_extras=True).items()
             ],
-            [[name, *map(form_of, values)] for name, values in _settings(kind).items()],
+            [[name, *map(form_of, values)] for name, values in settings_of(kind).items()],
         ]
         for kind in filter(has_fields, classes_named([outer]))
     ]
@@ -77,7 +80,7 @@ def attributes_of(kind: type) -> dict[str, Any]:
     return {name: found[name] for name in public if not hasattr(type(found[name]), "__get__")}
 
 
-def _settings(kind: Any) -> dict[str, list[object]]:
+def settings_of(kind: Any) -> dict[str, list[object]]:
     """Return each field's settings, such as its default. For an enum, return its values."""
     if issubclass(kind, enum.Enum):
         return {name: [member.value] for name, member in kind.__members__.items()}

@@ -1,10 +1,10 @@
 """The hash of a function's code, of its key=, and of the format of its results.
 
 It is taken from the code object that runs, so it needs no source file. Line numbers, the file's
-name, comments and docstrings do not count; nor do other functions, globals or decorators. Python's
-bytecode changes even between its patch releases, so a hash is valid only for one value of PYTHON.
+name, comments and docstrings do not count. Nor does Python's version, unless it compiles the source
+to other instructions.
 
-Not here: what is done with the hash (record.py, keys.py, arguments.py).
+Not here: the other functions and the globals that the code uses (reach.py).
 Threading: pure functions.
 """
 
@@ -12,27 +12,25 @@ from __future__ import annotations
 
 import dis
 import re
-import sys
 from bisect import bisect_left
 from collections.abc import Iterator
 from functools import lru_cache
 from inspect import getargs
 from itertools import pairwise
+from operator import attrgetter
 from types import CodeType, FunctionType
 from typing import Any, Final
 
+from marram.api.codecs.declared import classes_named
 from marram.api.codecs.plain import PlainCodec
 from marram.api.codecs.values import Codec, KindCodec
 from marram.api.memo.classes import annotation_form
 from marram.api.memo.forms import Form, digest_of, json_of
 from marram.api.memo.layers import layers_of
+from marram.api.memo.uses import PADDING
 
-PYTHON: Final = "{}-{}.{}.{}{}".format(
-    sys.implementation.name, *sys.version_info[:3], "-O" * sys.flags.optimize
-)
-"""The interpreter, such as "cpython-3.12.1". It includes -O, which removes assertions."""
-
-_PADDING: Final = ("NOP", "EXTENDED_ARG")  # a NOP marks a line that has no other instruction
+# A script's classes and functions are the same if the script is imported as a module.
+_without_module: Final = attrgetter("__qualname__")
 _ABOUT_A_CLASS: Final = ("__doc__", "__firstlineno__")
 _FUSED: Final = re.compile(r"(?:LOAD|STORE)_FAST")
 
@@ -40,7 +38,14 @@ _FUSED: Final = re.compile(r"(?:LOAD|STORE)_FAST")
 def hash_of(function: object, values: Codec[Any], key: object = None) -> str:
     """Return the hash, in hex, of a function's code, its key= function and its result's format."""
     codes = [_code_form(each) for each in (function, key) if each is not None]
-    return digest_of(json_of([PYTHON, *codes, _format_form(values)]))
+    return digest_of(json_of([*codes, _format_form(values)]))
+
+
+def code_of_format(values: Codec[Any]) -> list[object]:
+    """Return the classes and functions that encode and decode the results."""
+    if isinstance(values, KindCodec):
+        return [*classes_named([values.kind])]
+    return [] if isinstance(values, PlainCodec) else [values.encode, values.decode]
 
 
 def _code_form(function: object) -> Form:
@@ -51,18 +56,19 @@ def _code_form(function: object) -> Form:
 
 def _format_form(values: Codec[Any]) -> Form:
     if isinstance(values, KindCodec):
-        return annotation_form(values.kind.__name__ if values.kind in (str, bytes) else values.kind)
+        kind = values.kind.__name__ if values.kind in (str, bytes) else values.kind
+        return annotation_form(kind, _without_module)
     # Leave out a PlainCodec's classes, so that adding a class keeps the stored results.
     if isinstance(values, PlainCodec):
         return "plain"
-    return [annotation_form(values.encode), annotation_form(values.decode)]
+    return [annotation_form(each, _without_module) for each in (values.encode, values.decode)]
 
 
-@lru_cache(maxsize=1024)
+@lru_cache(maxsize=4096)
 def code_hash(code: CodeType) -> str:
     """Return the hash of the code alone, in hex."""
     bytecode = dis.Bytecode(code)
-    steps = [step for step in bytecode if step.opname not in _PADDING]
+    steps = [step for step in bytecode if step.opname not in PADDING]
     skipped = {
         step.offset
         for before, after in pairwise(steps)

@@ -1,11 +1,12 @@
 """The codec of a memoized function's results, where value= does not choose one.
 
-Rule no-silent-conversion: such a result comes back as it was, or the program gets a warning.
+Rule no-silent-conversion: such a result comes back as it was, or it is refused.
 
-* Without a return annotation the format is "auto". What that refuses is converted to JSON if that
-  takes it, as releases up to 0.5 did.
+* Without a return annotation the format is "auto".
 * An annotation that leaves a part open, such as `dict` or `list[Any]`, takes all plain data. What
   its JSON refuses is stored as "auto" stores it.
+* So is a container that fits its annotation, but that JSON would change, such as a tuple for
+  `Sequence[int]`.
 
 Not here: results with allow_pickle=True (pickles.py).
 Threading: any thread.
@@ -23,12 +24,10 @@ from marram.api.codecs.aliases import unaliased
 from marram.api.codecs.auto import MARK
 from marram.api.codecs.differences import SCALARS, Part, are_equal, differences
 from marram.api.codecs.values import Codec, KindCodec, encoded, value_codec
-from marram.api.handles.warning import warn_once
 from marram.api.memo.layers import return_type
 from marram.errors import InvalidType
 
 _OR_PICKLE: Final = "Or pass allow_pickle=True to memoize()"
-_JSON: Final = value_codec("json")
 _PLAIN: Final = value_codec("plain")
 _OPEN: Final = (Any, object, dict, list, tuple, set, frozenset, Mapping, MutableMapping, Sequence)
 
@@ -42,35 +41,36 @@ def annotated_codec(function: Callable[..., object]) -> Codec[Any]:
         raise InvalidType(f"{error}. {_OR_PICKLE}") from error
 
 
-def for_results(values: Codec[Any], name: str, *, is_chosen: bool) -> Codec[Any]:
+def for_results(values: Codec[Any], *, is_chosen: bool) -> Codec[Any]:
     """Wrap a codec so that it follows the rules in this module's header.
 
-    name: the function's name, for warnings. is_chosen: whether value= has given the codec.
+    is_chosen: whether value= has given the codec.
     """
     if not isinstance(values, KindCodec) or (is_chosen and values.kind != "auto"):
         return values
-    decode = partial(_decode, values) if _is_open(values.kind) else values.decode
-    return Codec(partial(_encode, values, name), decode)
+    decode = partial(_decode, values) if _is_container(values.kind) else values.decode
+    return Codec(partial(_encode, values), decode)
 
 
-def _encode(values: KindCodec[Any], name: str, result: object) -> bytes:
+def _encode(values: KindCodec[Any], result: object) -> bytes:
     try:
         data = encoded(values, result, "result")
     except InvalidType as error:
         with suppress(InvalidType):
             if _is_open(values.kind) and _has_outer_class(result, values.kind):
                 return MARK + encoded(_PLAIN, result, "result")
-            if values.kind == "auto":
-                data = encoded(_JSON, result, "result")
-                _warn(name, "it is not plain data, and is converted to JSON")
-                return data
         raise InvalidType(f"{error}. {_OR_PICKLE}") from error
     if values.kind != "auto" and type(result) not in SCALARS:
         found = values.decode(data)
         changes = () if are_equal(result, found) else differences(Part(result, found))
         if part := next((each for each in changes if not each.is_unread), None):
-            _warn(
-                name, f"a {type(part.given).__name__} in it becomes a {type(part.found).__name__}"
+            with suppress(InvalidType):
+                if _is_container(values.kind) and _has_outer_class(result, values.kind):
+                    return MARK + encoded(_PLAIN, result, "result")
+            raise InvalidType(
+                f"the result cannot be stored, because a {type(part.given).__name__} in it would "
+                f"come back as a {type(part.found).__name__}. Annotate its exact type, or name a "
+                f"format in value= to accept the change. {_OR_PICKLE}"
             )
     return data
 
@@ -79,16 +79,14 @@ def _decode(values: Codec[Any], data: bytes) -> object:
     return _PLAIN.decode(data[1:]) if data.startswith(MARK) else values.decode(data)
 
 
-def _warn(name: str, cause: str) -> None:
-    warn_once(
-        f"memoize() changes a result of {name}: {cause}. To keep it, annotate its exact type, or "
-        "pass allow_pickle=True. To accept that, name the format in value=, with a new version="
-    )
+def _is_container(kind: object) -> bool:
+    """Return whether an annotation is a container or a union, whose format is always JSON."""
+    return (get_origin(kind) or kind) in (*_OPEN, Union, UnionType)
 
 
 def _is_open(kind: object) -> bool:
     """Return whether an annotation is a container or a union with a part of any type."""
-    if (get_origin(kind) or kind) not in (*_OPEN, Union, UnionType):
+    if not _is_container(kind):
         return False
     return not get_args(kind) or any(map(_is_open, get_args(kind)))
 
@@ -97,5 +95,5 @@ def _has_outer_class(result: object, kind: Any) -> bool:
     """Return whether a result has the annotation's outer class, as dict for dict[str, Any]."""
     outer = get_origin(kind) or kind
     if outer in (Union, UnionType):
-        return any(_has_outer_class(result, each) for each in get_args(kind) if _is_open(each))
+        return any(_has_outer_class(result, each) for each in get_args(kind) if _is_container(each))
     return outer is Any or (isinstance(result, outer) and not isinstance(result, str))

@@ -20,8 +20,8 @@ bound.py has the forms of functions, classes and some more types. Other values h
 repr() nor a model's JSON would do for them: both abbreviate, so different arrays, and different
 secrets, have the same text.
 
-A class counts by its name, which the classes from one factory share. An object of such a class has
-a form all the same, but it is reported if the class has more than fields.
+A class counts by its name, which the classes from one factory share. So if such a class has more
+than fields, its methods and attributes count, too.
 
 Not here: what becomes of a value without a form (bound.py, arguments.py).
 Threading: each object by one thread at a time.
@@ -49,7 +49,7 @@ Form: TypeAlias = "bool | int | str | list[Form] | None"
 NOTHING: Final[Form] = ["nothing"]
 """The form of a value that does not count. A field or variable that has it is left out."""
 
-_BY_REPR: Final = frozenset(
+BY_REPR: Final = frozenset(
     ("datetime", "decimal", "fractions", "freezegun", "pathlib", "uuid", "ipaddress")
 )
 """The modules whose public classes have a complete repr(), except for third-party time zones."""
@@ -64,6 +64,7 @@ _GENERATED: Final = frozenset(
     ("_abc_impl", "_asdict", "_field_defaults", "_fields", "_make", "_replace", "model_config")
 )
 """The attributes that libraries generate for a class that declares only fields."""
+_ANNOTATE: Final = "__annotate_func__"  # made by Python 3.14 for a class with annotations
 _HEAP_TYPE: Final = 1 << 9  # Py_TPFLAGS_HEAPTYPE: the class was made at run time
 
 _dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
@@ -99,16 +100,23 @@ def is_from_factory(kind: type) -> bool:
 
 def has_only_fields(kind: type) -> bool:
     """Return whether a class has no methods or attributes beside its fields, nor inherits any."""
+    return not any(members_of(kind, base) for base in kind.__mro__)
+
+
+def members_of(kind: type, base: type) -> list[tuple[str, object]]:
+    """Return the methods and attributes that a class has from one base, which may be itself."""
+    if package_of(base) in _LIBRARIES:
+        return []
     known = _GENERATED.union(getattr(kind, "__struct_fields__", ()), getattr(kind, "_fields", ()))
     if dataclasses.is_dataclass(kind):
         known |= {field.name for field in dataclasses.fields(kind)}
-    for base in kind.__mro__:
-        for name, value in () if package_of(base) in _LIBRARIES else vars(base).items():
-            code_name = value.__code__.co_qualname if type(value) is FunctionType else ""
-            is_own_method = code_name.startswith(f"{base.__qualname__}.")
-            if is_own_method or not (name in known or name.startswith("__")):
-                return False
-    return True
+    found: list[tuple[str, object]] = []
+    for name, value in vars(base).items():
+        code_name = value.__code__.co_qualname if type(value) is FunctionType else ""
+        is_own_method = code_name.startswith(f"{base.__qualname__}.") and name != _ANNOTATE
+        if is_own_method or not (name in known or name.startswith("__")):
+            found.append((name, value))
+    return found
 
 
 class Forms(ABC):
@@ -133,19 +141,24 @@ class Forms(ABC):
         if value is None or kind in (bool, int, str):
             return value  # type: ignore[no-any-return]
         content = self._content(value, kind, path)
+        self._meet(value)
         if content is None:
             return self._other(value, path)
         if is_from_factory(kind) and not has_only_fields(kind):
-            self._from_factory(kind, path)
+            content += self._from_factory(kind, path)
         return [name_of(kind), *content]
+
+    @abstractmethod
+    def _meet(self, value: Any) -> None:
+        """Note a value that counts, and that is not None, a bool, an int or a str."""
 
     @abstractmethod
     def _other(self, value: Any, path: str) -> Form:
         """Return the form of a value whose type is not in the table above."""
 
     @abstractmethod
-    def _from_factory(self, kind: type, path: str) -> None:
-        """Report a class that its name does not identify."""
+    def _from_factory(self, kind: type, path: str) -> list[Form]:
+        """Return what tells a class from the others that its factory makes under that name."""
 
     @abstractmethod
     def _if_it_has_a_key(self, value: object, path: str) -> list[Form]:
@@ -175,7 +188,7 @@ class Forms(ABC):
         if dataclasses.is_dataclass(kind):
             return [self._dataclass(value, path)]
         package = package_of(kind)
-        if package in _BY_REPR:
+        if package in BY_REPR:
             return self._by_repr(value, path)
         if package == "numpy":
             return _array(value, kind)
@@ -227,7 +240,7 @@ class Forms(ABC):
                 found.append(["", self.of(content, path)])
             elif base is BaseException and value.args:
                 found.append(["", self._attribute(value.args, f"{path}.args")])
-            elif package_of(base) in _BY_REPR and "__repr__" in vars(base):
+            elif package_of(base) in BY_REPR and "__repr__" in vars(base):
                 found.append(["", vars(base)["__repr__"](value)])
         return found + self._other_attributes(value, names, path)
 

@@ -1,200 +1,218 @@
-"""Identity: a memoized function's name, its version, and the values that are bound into it.
+"""Identity: what all keys of a memoized function have in common.
 
-Two functions from one factory have the same name and code, and differ only in what they have bound
-(bound.py). These values are read when the function is decorated: if they were read at each
-call, a counter of calls would defeat the cache. A variable that is assigned after the `def` is read
-at the first call that finds it. Globals and code do not count; record.py notices other code.
+That is the values that are bound into the function (bound.py), and with track_code its reach
+(reach.py). Both are hashed once, into a *reading*. Each call runs the reading's checks (checks.py),
+and makes a new reading if a value has changed.
 
-Rule first-call-counts: if a variable or a function's attribute was assigned before the first call,
-all values are read again. That is so in a loop, whose variables have the last turn's values at the
-`def`. A variable that the function assigns itself, such as a counter, does not cause this.
+The bound values are first read when the function is decorated, so a value without a form is refused
+then. The reach is first read at the first call, because helpers may be defined further down.
 
-Release 0.4 counted only some variables of the outermost closure. These have kept their form and
-their place, so a function that binds nothing else has kept its keys.
-
-So the code of a decorator cannot count either. If one process memoizes a function under different
-decorators, and nothing else tells them apart, it gets a warning. So does one that memoizes two
-functions of the same name from one file.
+A bound variable that the function changes itself, such as a counter, counts by its value at the
+reading. Its changes cause no new reading, or each computation would invalidate all results.
 
 Not here: the arguments of a call (keys.py).
-Threading: any thread.
+Threading: any thread. Threads may make a reading at the same time, and each of those is valid.
 """
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Callable, Set
-from functools import lru_cache, partial
+import sys
+from collections.abc import Callable, Mapping, Sequence, Set
+from dataclasses import dataclass
 from hashlib import blake2b
-from inspect import Signature, getargs
-from types import FunctionType
-from typing import Any, NamedTuple
+from inspect import Parameter
+from types import FunctionType, ModuleType
+from typing import Final, NamedTuple
 
-from marram.api.codecs.plain_classes import name_of
-from marram.api.handles.warning import warn_once
+from marram.api.codecs.signatures import signature_of
 from marram.api.memo.bound import (
     Bound,
     BoundForms,
     Keyless,
+    Memo,
     bound_default,
     bound_into,
     bound_into_key,
 )
+from marram.api.memo.checks import Checks
 from marram.api.memo.forms import NOTHING, Form, json_of
-from marram.api.memo.layers import decorator_name, decorators_of, layers_of
+from marram.api.memo.layers import layers_of
+from marram.api.memo.program import Program
+from marram.api.memo.reach import reach_of
+from marram.api.memo.state import Place
+from marram.api.memo.uses import uses_of
 from marram.errors import InvalidArgument
 
+# A function keeps this many readings, one for each set of classes and functions in its arguments.
+_READINGS_MAX: Final = 64
 
-class _Reading(NamedTuple):
-    """The forms of the bound values, with the BoundForms that fills in late variables."""
 
-    forms: BoundForms
-    variables: list[list[Form]]
+class Terms(NamedTuple):
+    """What decides a function's keys, beside the function. Most are arguments of memoize().
+
+    code_hash: the hash of its own code (code.py); None with track_code=False.
+    code_of_format: the classes and functions that encode its results.
+    place: the store and the keyspace that have its results.
+    """
+
+    name: str | None
+    version: int | str
+    ignore: Set[str]
+    key: Callable[..., object] | None
+    allow_pickle: bool
+    code_hash: str | None
+    code_of_format: Sequence[object]
+    program: Program
+    place: tuple[str, int]
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """The hash of the start of a JSON array. A call copies it, and adds its arguments.
+
+    before_arguments: the same with a comma, if an item precedes the arguments.
+    """
+
+    begun: blake2b
+    before_arguments: blake2b
+    checks: Checks
+
+
+class _BoundValues(NamedTuple):
+    """The bound values as items of a JSON array, and the code among them."""
+
+    items: list[bytes]
+    code: list[object]
+    checks: Checks
 
 
 class Identity:
-    """What all keys of a function have in common.
+    """Makes the readings of one function.
 
-    ignored: the paths of the bound values that don't count.
+    usual: the last reading for calls without code in their arguments. It may be outdated.
     """
 
     def __init__(
-        self,
-        name: str,
-        function: Any,
-        signature: Signature,
-        ignore: Set[str],
-        *,
-        key: object,
-        tracks_code: bool,
+        self, name: str, function: Callable[..., object], prefix: bytes, terms: Terms
     ) -> None:
-        """key: the function that replaces the arguments, or None.
+        """Raises InvalidType for a bound value without a form.
 
-        Raises InvalidArgument if `ignore` has an unknown name, or one that key= replaces.
+        Raises InvalidArgument if ignore= has an unknown name, or one that key= replaces.
         """
-        parameters, layers = signature.parameters, layers_of(function)
-        defaults = {n: p.default for n, p in parameters.items() if p.default is not p.empty}
-        bound = bound_into(layers, defaults)
-        names = defaults.keys() | {each.name for each in bound}
-        known = parameters.keys() | names
-        if unknown := sorted(path for path in ignore if path.partition(".")[0] not in known):
+        self._name = name
+        self._terms = terms
+        ignore, parameters = terms.ignore, signature_of(function).parameters
+        defaults = _defaults(parameters)
+        bound = defaults.keys() | {each.name for each in bound_into(layers_of(function), defaults)}
+        others = {path for path in ignore if path.partition(".")[0] not in bound}
+        arguments = {path for path in others if path.partition(".")[0] in parameters}
+        globals_ = others - arguments
+        if unknown := sorted(each for each in globals_ if not _is_global(each, function, terms)):
             raise InvalidArgument(
-                f"{name} has no argument or bound value {', '.join(unknown)} to ignore. "
+                f"{name} has no argument, bound value or global {', '.join(unknown)} to ignore. "
                 "Give a tuple of names; with one name it needs a comma, as in ignore=('log',)"
             )
-        replaced = sorted(path for path in ignore if path.partition(".")[0] not in names)
-        if key is not None and replaced:
+        if terms.key is not None and arguments:
             raise InvalidArgument(
-                f"key= replaces all arguments of {name}: take {', '.join(replaced)} out of ignore="
+                f"key= replaces all arguments of {name}: take {', '.join(sorted(arguments))} out "
+                "of ignore="
             )
-        # With key=, a call's arguments are not hashed, so hash the defaults here, into the part
-        # that all the function's keys share. A partial's keywords count as defaults.
-        counted: list[Bound] = []
-        if key is not None or tracks_code:
-            # Without key=, each call checks the defaults that it uses, so don't warn here.
-            keyless = Keyless.QUIET if key is None else Keyless.LEFT_OUT
-            counted = [bound_default(n, defaults[n], keyless) for n in defaults if n not in ignore]
         # Ignoring a parameter must not also hide a decorator's variable of the same name.
-        self.ignored = ignore - parameters.keys()
-        self._name = name
-        self._silenced = set(ignore)
-        self._lock = threading.RLock()
-        self._unfinished: _Reading | None = None  # guarded by _lock
-        self._at_first_call: Callable[[], None] | None = None
+        ignored = ignore - parameters.keys()
+        self.memo = Memo(function, prefix, terms.key, ignore, ignored, globals_, terms.program)
+        self._state: dict[Place, object] = {}
+        self.usual: Reading | None = None
+        self._readings: dict[object, Reading] = {}
+        self._bound: _BoundValues | None = self._read_bound(is_first=True)
 
-        def read(bound: list[Bound]) -> BoundForms:
-            forms = BoundForms(self.ignored, layers)
-            own = bound if key is None else _beside_key(bound, key)
-            own = [each for each in own if each.holder not in self.ignored]
-            self._update(_Reading(forms, forms.of_own(own + counted)))
-            return forms
+    def reading(self, code: Mapping[object, object] | None) -> Reading:
+        """Return a reading that is up to date. Raises InvalidType.
 
-        def read_if_outdated(forms: BoundForms) -> None:
-            present = bound_into(layers, defaults)
-            if _attributes(present) != _attributes(bound) or forms.is_outdated():
-                with self._lock:
-                    # Another thread may have read the values while this one waited for the lock.
-                    if self._at_first_call is not None:
-                        read(present)
-                        self._at_first_call = None
+        code: the functions, classes and modules in a call's arguments (BoundForms.code).
+        """
+        which = tuple(code) if code and self._terms.code_hash else None
+        reading = self._readings.get(which)
+        if reading is None or reading.checks.have_failed():
+            roots = [*code.values()] if code else []
+            reading = self._read(roots)
+            # Reading the reach may import a module, which may assign what was read before.
+            if reading.checks.have_failed():
+                reading = self._read(roots)
+            if len(self._readings) >= _READINGS_MAX:
+                self._readings.clear()
+            self._readings[which] = reading
+            self.usual = self._readings.get(None)
+        return reading
 
-        self._at_first_call = partial(read_if_outdated, read(bound))
+    def other_stores(self, places: list[tuple[str, int]]) -> list[bytes]:
+        """Return an item for the stores of some handles, unless all are the results' own store.
 
-    def digest(self, arguments: list[bytes]) -> bytes:
-        """Return the hash, in hex, of a JSON array of the bound values and these further items."""
-        if self._late or self._at_first_call:
-            self._read_late()
-        begun, comma = self._begun
-        state = begun.copy()
-        state.update(b"%b%b]" % (comma if arguments else b"", b",".join(arguments)))
-        return state.hexdigest().encode()
-
-    def check_decorators(self, function: Any, prefix: bytes) -> None:
-        """Warn if the function has had the same keys under other decorators."""
-        decorators = decorators_of(function)
-        names = ", ".join(str(decorator_name(each)) for each in decorators) or "none"
-        seen = _seen(prefix, self._begun[0].digest(), _code_of(layers_of(function)[-1]))
-        seen.setdefault(tuple(map(_code_of, decorators)), names)
-        if len(seen) > 1:
-            warn_once(
-                f"memoize() cannot tell the results of {self._name} apart by its decorators "
-                f"({'; '.join([*seen.values()])}). If they use one store, give each its own name="
-            )
-
-    def check_definition(self, function: Any, prefix: bytes) -> None:
-        """Warn if another `def` in the function's file has had the same keys."""
-        inner = layers_of(function)[-1]
-        if type(inner) is not FunctionType:
-            return
-        code = inner.__code__
-        seen = _seen(prefix, self._begun[0].digest(), (code.co_filename, repr(getargs(code))))
-        seen.setdefault(code.co_firstlineno, str(code.co_firstlineno))
-        if len(seen) > 1:
-            warn_once(
-                f"memoize() cannot tell the two functions {self._name} apart, in the lines "
-                f"{' and '.join([*seen.values()][:2])} of {code.co_filename}. If they use one "
-                "store, give each its own name= or version="
-            )
+        Two tenants' functions may differ only in the store that they read.
+        """
+        others: list[Form] = [None if each == self._terms.place else [*each] for each in places]
+        return [json_of(others)] if self._terms.code_hash and any(others) else []
 
     def __getstate__(self) -> dict[str, object]:
-        # joblib and Dask pickle a script's functions by value. A lock and a hash have no pickle.
-        self._read_late()
-        return {**vars(self), "_lock": None, "_begun": None}
+        # joblib and Dask pickle a script's functions by value. The copy reads its own values.
+        return {**vars(self), "_state": {}, "usual": None, "_readings": {}, "_bound": None}
 
-    def __setstate__(self, state: dict[str, object]) -> None:
-        vars(self).update(state, _lock=threading.RLock())
-        self._begin()
+    def _read(self, roots: list[object]) -> Reading:
+        bound = self._bound
+        if bound is None or bound.checks.have_failed():
+            bound = self._bound = self._read_bound(is_first=False)
+        items, code, checks = bound
+        if self._terms.code_hash:
+            roots = [*code, *self._terms.code_of_format, *roots]
+            reach, checks = reach_of(self.memo, roots, lambda: Checks(self._state, bound.checks))
+            items = [*items, json_of(["", "", reach])]
+        begun = blake2b(b"[" + b",".join(items), digest_size=16)
+        before_arguments = begun.copy()
+        before_arguments.update(b"," if items else b"")
+        return Reading(begun, before_arguments, checks)
 
-    def _read_late(self) -> None:
-        if (at_first_call := self._at_first_call) is not None:
-            at_first_call()
-            self._at_first_call = None
-        if any(each.is_assigned for each in self._late):
-            with self._lock:
-                if self._unfinished is not None and self._unfinished.forms.read_late():
-                    self._update(self._unfinished)
-
-    def _update(self, reading: _Reading) -> None:
-        forms, variables = reading
-        items: list[Form] = [each for each in variables if each[-1] != NOTHING]
+    def _read_bound(self, *, is_first: bool) -> _BoundValues:
+        terms, memo, checks = self._terms, self.memo, Checks(self._state)
+        layers = layers_of(memo.function)
+        defaults = _defaults(signature_of(memo.function).parameters)
+        bound = bound_into(layers, defaults)
+        bound = bound if terms.key is None else _beside_key(bound, terms.key)
+        bound = [each for each in bound if each.holder not in memo.ignored]
+        # With key=, a call's arguments are not hashed, so hash the defaults here. A partial's
+        # keywords count as defaults.
+        if terms.key is not None or terms.code_hash:
+            # Without key=, each call refuses the defaults that it uses, if it must.
+            keyless = Keyless.QUIET if terms.key is None else Keyless.LEFT_OUT
+            counted = (name for name in defaults if name not in terms.ignore)
+            bound += [bound_default(name, defaults[name], keyless) for name in counted]
+        forms = BoundForms(memo.ignored, layers, checks)
+        items: list[Form] = [each for each in forms.of_own(bound) if each[-1] != NOTHING]
+        state = forms.spare_state(checks)
+        # By now the function may have put a client into its state, which must not be refused.
+        forms.check(self._name, terms.ignore if is_first else terms.ignore | state)
         if forms.orders:
             items.append(["", forms.orders])
-        self._items = b",".join(map(json_of, items))
-        self._begin()
-        # `reading` takes much memory, so keep it only while some variables are still unassigned.
-        self._unfinished = reading if forms.late else None
-        # Assign _late last, because digest() reads it without the lock.
-        self._late = [each.bound for each in forms.late]
-        forms.warn(self._name, self._silenced)
-
-    def _begin(self) -> None:
-        """Hash the bound values, so that large ones cost a call nothing."""
-        self._begun = blake2b(b"[" + self._items, digest_size=16), b"," if self._items else b""
+        encoded = [*map(json_of, items), *self.other_stores(forms.places)]
+        return _BoundValues(encoded, [*forms.code.values()], checks)
 
 
-def _attributes(bound: list[Bound]) -> list[tuple[str, int]]:
-    """Return the names and the values' ids of the attributes among some bound values."""
-    return [(each.name, id(each.cell.cell_contents)) for each in bound if each.holder]
+def _defaults(parameters: Mapping[str, Parameter]) -> dict[str, object]:
+    return {
+        name: each.default for name, each in parameters.items() if each.default is not each.empty
+    }
+
+
+def _is_global(path: str, function: object, terms: Terms) -> bool:
+    """Return whether a path may begin with a global that the function's reach includes."""
+    name = path.partition(".")[0]
+    for layer in layers_of(function):
+        if type(layer) is FunctionType and (name in layer.__globals__ or name in _names_in(layer)):
+            return True
+    modules = (each for each in sys.modules.copy().values() if type(each) is ModuleType)
+    return any(name in vars(each) and terms.program.has(each) for each in modules)
+
+
+def _names_in(function: FunctionType) -> set[str]:
+    return {use.name for use in uses_of(function.__code__).reads}
 
 
 def _beside_key(bound: list[Bound], key: object) -> list[Bound]:
@@ -205,18 +223,3 @@ def _beside_key(bound: list[Bound], key: object) -> list[Bound]:
         for each in bound
         if not (each.is_self and id(each.cell.cell_contents) in seen)
     ]
-
-
-@lru_cache(maxsize=1024)
-def _seen(prefix: bytes, digest: bytes, source: object) -> dict[object, str]:
-    """Return this process's mutable record of the definitions that share these keys.
-
-    If `source` is a function's code, the record has an entry for each stack of decorators. If it is
-    a file name with parameters, the record has an entry for each line that defines such a function.
-    The values describe the entries in a warning.
-    """
-    return {}
-
-
-def _code_of(layer: object) -> object:
-    return layer.__code__ if type(layer) is FunctionType else name_of(type(layer))

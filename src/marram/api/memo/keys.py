@@ -3,8 +3,8 @@
     marram-memo/NAME/VERSION/{DIGEST}           a result
     marram-memo/NAME/VERSION/{DIGEST}/oORDER    a result that also depends on an order
 
-With allow_pickle=True, +pickle follows VERSION. With track_code=True, so do a + and the hash of the
-function's code (code.py).
+With allow_pickle=True, +pickle follows VERSION. Unless track_code=False, so do a + and the hash of
+the function's own code (code.py).
 DIGEST is the hash of the function's identity and the arguments' forms, in which dicts are sorted.
 ORDER is the hash of their real orders, which a function can see. The braces are a hash tag: they
 keep the results for all orders, and their claims (claims.py), on one shard.
@@ -13,8 +13,7 @@ keep the results for all orders, and their claims (claims.py), on one shard.
 * Behind a decorator that adds or changes arguments, the signature does not say which parameter gets
   which. So ORDER also has how a call gives them, if another call could have the same DIGEST. And
   it has the function's defaults, if the function may use one that DIGEST lacks.
-* What a release adds to a key never replaces a part of it. So a key of release 0.4 is still valid
-  wherever it left nothing out, and is never read where it did.
+* With track_code=False, a key is the same as in the last release, wherever that left nothing out.
 
 Not here: the bound values (identity.py), and the form of an argument (arguments.py).
 Threading: any thread.
@@ -22,7 +21,8 @@ Threading: any thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Set
+from binascii import hexlify
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cached_property
 from inspect import Parameter
@@ -32,11 +32,11 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from marram.api.codecs.signatures import signature_of
-from marram.api.handles.warning import warn_once
 from marram.api.memo.arguments import CHOSEN, ArgumentForms
-from marram.api.memo.bound import BoundForms, Keyless, Memo, bound_default
+from marram.api.memo.bound import BoundForms, Keyless, bound_default
+from marram.api.memo.checks import Checks
 from marram.api.memo.forms import Form, digest_of, json_of
-from marram.api.memo.identity import Identity
+from marram.api.memo.identity import Identity, Terms
 from marram.api.memo.layers import (
     Handling,
     decorator_name,
@@ -63,77 +63,86 @@ class Keys:
     prefix: the prefix of the keys of this version.
     """
 
-    def __init__(
-        self,
-        function: Callable[..., Any],
-        name: str | None,
-        version: int | str,
-        ignore: Set[str],
-        key: Callable[..., object] | None,
-        code_hash: str | None,
-        allow_pickle: bool = False,
-    ) -> None:
-        """code_hash: None unless it is tracked. The other arguments are those of memoize().
-
-        Raises InvalidType, InvalidArgument.
-        """
-        # Functions with an explicit name= may share their results on purpose.
-        is_named = bool(name)
-        self.name = name = name or function_name(function)
+    def __init__(self, function: Callable[..., Any], terms: Terms) -> None:
+        """Raises InvalidType, InvalidArgument."""
+        self.name = name = terms.name or function_name(function)
         self._function = function
-        self._choose = key
-        self._allow_pickle = allow_pickle
+        self._choose = key = terms.key
+        self._allow_pickle = terms.allow_pickle
         self._signature = signature_of(function)
         parameters = self._signature.parameters
         arguments = parameters if key is None else ()
-        self._ignored = {path for path in ignore if path.partition(".")[0] in arguments}
+        self._ignored = {path for path in terms.ignore if path.partition(".")[0] in arguments}
         self._names = tuple(parameters)
         self._check()
         handlings = map(handling_of, decorators_of(function) if key is None else ())
         self._handling = max(handlings, default=Handling.FORWARDS)
-        # `_positional` is the number of parameters if all can be given by position, or else None.
+        # `_positional` is the number of parameters if a call's arguments can be paired with them.
         are_positional = all(each.kind in _POSITIONAL for each in parameters.values())
-        self._positional = len(parameters) if are_positional else None
-        self._heads = {n: b"[%b," % json_of(n) for n in (*parameters, CHOSEN, *_AS_GIVEN)}
-        self._warned: set[str] = set()
-        self._identity = Identity(
-            name, function, self._signature, ignore, key=key, tracks_code=bool(code_hash)
-        )
+        self._positional = len(parameters) if are_positional and key is None else None
+        # HOT: these formats make an argument's item, from an int or from its form's JSON.
+        names = (*parameters, CHOSEN, *_AS_GIVEN)
+        self._of_int = {each: b"[%b,%%d]" % json_of(each) for each in names}
+        self._of_json = {each: b"[%b,%%b]" % json_of(each) for each in names}
         self.all_prefix = f"{MEMO}{quote(name, safe='.<>')}/".encode()
-        marks = ("+pickle" if allow_pickle else "") + (f"+{code_hash}" if code_hash else "")
-        self.prefix = self.all_prefix + f"{quote(str(version), safe='')}{marks}/".encode()
-        self._identity.check_decorators(function, self.prefix)
-        if not is_named:
-            self._identity.check_definition(function, self.prefix)
-        self.memo = Memo(function, self.prefix, self._identity.ignored, key)
+        marks = "+pickle" if terms.allow_pickle else ""
+        marks += f"+{terms.code_hash}" if terms.code_hash else ""
+        self.prefix = self.all_prefix + f"{quote(str(terms.version), safe='')}{marks}/".encode()
+        self._opening = self.prefix + b"{"
+        self._identity = Identity(name, function, self.prefix, terms)
+        self.memo = self._identity.memo
+        # key= hides a method's object, whose class may override the methods that this one calls.
+        is_method = self._names[:1] in (("self",), ("cls",))
+        self._hides_self = is_method and key is not None and terms.code_hash is not None
 
     def key(self, /, *args: Any, **kwargs: Any) -> bytes:
         """Return the key of the result for these arguments. Raises InvalidType."""
+        return self.find(args, kwargs)[0]
+
+    def find(self, args: Any, kwargs: Any) -> tuple[bytes, Checks]:
+        """Like key(), but also return the checks of the variables that the key depends on."""
         # `parts` collects the items of a JSON array: [name, canonical value] for each argument.
         parts, forms = [], None
-        for name, value in self._arguments(args, kwargs):
+        names = self._names
+        # HOT: pair names and arguments directly, because Signature.bind() would double the time.
+        if kwargs or len(args) != self._positional:
+            names, values = self._arguments(args, kwargs)
+        else:
+            values = args
+        # HOT: a counter takes less time than enumerate() or zip().
+        at = 0
+        for value in values:
+            name = names[at]
+            at += 1
             if name in self._ignored:
                 continue
-            kind = type(value)
             # HOT: format int and str directly, because the JSON encoder takes microseconds to
             # start.
-            if kind is int:
-                text = b"%d" % value
-            elif kind is str:
-                text = encode_basestring(value).encode(errors="surrogatepass")
+            if type(value) is int:
+                parts.append(self._of_int[name] % value)
+                continue
+            if type(value) is str:
+                text = encode_basestring(value).encode("utf-8", "surrogatepass")
             else:
-                forms = forms or ArgumentForms(
-                    self.name, self._ignored, self._warned, self._allow_pickle
-                )
+                forms = forms or ArgumentForms(self.name, self._ignored, self._allow_pickle)
                 text = forms.json_of(value, name)
-            parts.append(self._heads[name] + text + b"]")
-        key = b"%b{%b}" % (self.prefix, self._identity.digest(parts))
-        orders = [] if forms is None else forms.orders
-        if self._handling and self._is_ambiguous(args, kwargs):
-            orders.append([len(args), *sorted(kwargs)])
-        if self._handling and self._may_hide_a_default(args, kwargs):
-            orders += self._defaults
-        return b"%b/o%b" % (key, digest_of(json_of(orders)).encode()) if orders else key
+            parts.append(self._of_json[name] % text)
+        code = None
+        if forms is not None:
+            code = forms.code
+            parts += self._identity.other_stores(forms.places) if forms.places else ()
+        if self._hides_self and args:
+            kind = args[0] if isinstance(args[0], type) else type(args[0])
+            code = {**code, id(kind): kind} if code else {id(kind): kind}
+        reading = self._identity.usual
+        if code or reading is None or not reading.checks.pass_quickly():
+            reading = self._identity.reading(code)
+        digest = (reading.before_arguments if parts else reading.begun).copy()
+        digest.update(b",".join(parts) + b"]")
+        key = self._opening + hexlify(digest.digest()) + b"}"
+        if forms is not None or self._handling:
+            key += self._order([] if forms is None else forms.orders, args, kwargs)
+        return key, reading.checks
 
     def in_any_order(self, key: bytes) -> bytes | None:
         """Return the prefix of a call's keys for all values of ORDER; None if it has only one."""
@@ -156,6 +165,14 @@ class Keys:
                     f"as in {self._function.__qualname__}.forget({first}, {args[0]!r:.60})"
                 )
 
+    def _order(self, orders: list[Form], args: Any, kwargs: Any) -> bytes:
+        """Return the end of a call's key, /oORDER, if it has one. orders: those of its dicts."""
+        if self._handling and self._is_ambiguous(args, kwargs):
+            orders.append([len(args), *sorted(kwargs)])
+        if self._handling and self._may_hide_a_default(args, kwargs):
+            orders += self._defaults
+        return b"/o" + digest_of(json_of(orders)).encode() if orders else b""
+
     def _check(self) -> None:
         first = next(iter(self._names), "")
         if self._choose is None:
@@ -167,13 +184,10 @@ class Keys:
         elif not callable(self._choose):
             raise InvalidType(f"key must be a function of the arguments, not {self._choose!r}")
 
-    def _arguments(self, args: Any, kwargs: Any) -> Iterable[tuple[str, Any]]:
+    def _arguments(self, args: Any, kwargs: Any) -> tuple[tuple[str, ...], Iterable[Any]]:
         """Return the names and values that identify a call. Raises TypeError."""
         if self._choose is not None:
-            return [(CHOSEN, self._choose(*args, **kwargs))]
-        # HOT: pair names and arguments directly, because Signature.bind() would double the time.
-        if not kwargs and len(args) == self._positional:
-            return zip(self._names, args)  # noqa: B905 - their lengths are equal
+            return (CHOSEN,), (self._choose(*args, **kwargs),)
         try:
             bound = self._signature.bind(*args, **kwargs)
         except TypeError as error:
@@ -185,14 +199,14 @@ class Keys:
                     f"the arguments don't fit {self.name} ({error}), so ignore= cannot find its "
                     f"arguments: if the decorator {decorator} changes them, use key= instead"
                 ) from None
-            return zip(_AS_GIVEN, (args, kwargs), strict=True)
+            return _AS_GIVEN, (args, kwargs)
         bound.apply_defaults()
-        return bound.arguments.items()
+        return self._names, bound.arguments.values()
 
     def _is_ambiguous(self, args: Any, kwargs: Any) -> bool:
         """Return whether a decorator can tell this call from a simpler one with the same digest.
 
-        Warns if the decorator may have moved another argument to the place of an ignored one.
+        Raises InvalidType if it may have moved another argument to the place of an ignored one.
         """
         if not self._fits(args, kwargs):
             # The digest of such a call already has the arguments exactly as they were given.
@@ -202,7 +216,7 @@ class Keys:
         ignored = self._ignored.intersection(names[: len(args)]) - {"self", "cls"}
         if ignored and self._fits((None, *args), kwargs):
             decorator = decorator_name(max(decorators_of(self._function), key=handling_of))
-            warn_once(
+            raise InvalidType(
                 f"memoize() cannot tell whether the decorator {decorator} adds an argument to "
                 f"{self.name}. If it does, ignore= leaves out another one than {min(ignored)}. "
                 "Use key= instead, or give that argument by name"
@@ -234,7 +248,7 @@ class Keys:
             if each.default is not each.empty and name not in self._ignored
         ]
         variables = forms.of_own(defaults)
-        forms.warn(self.name, self._warned)
+        forms.check(self.name, self._ignored)
         return [*variables, *forms.orders]
 
     def _fits(self, args: Any, kwargs: Any) -> bool:
@@ -245,7 +259,7 @@ class Keys:
 
     def _is_default(self, value: Any, parameter: Parameter) -> bool:
         if type(value) is type(parameter.default):
-            json = ArgumentForms(self.name, self._ignored, self._warned, self._allow_pickle).json_of
+            json = ArgumentForms(self.name, self._ignored, self._allow_pickle).json_of
             with suppress(InvalidType):
                 return json(value, parameter.name) == json(parameter.default, parameter.name)
         return False

@@ -74,6 +74,12 @@ def call_method_of(layer: object) -> FunctionType | None:
     return call if type(call) is FunctionType and not issubclass(type(layer), type) else None
 
 
+def wrapt_function_of(layer: Any) -> Any:
+    """Return the function of a decorator that is made with the package wrapt; else None."""
+    is_wrapts = inspect.getattr_static(layer, "_self_wrapper", None) is not None
+    return layer._self_wrapper if is_wrapts else None
+
+
 def is_awaited(function: Any) -> bool:
     """Return whether a call surely returns a coroutine: no plain decorator is in between."""
     for layer in layers_of(function):
@@ -108,7 +114,7 @@ def note_caller(module: str) -> None:
 def is_foreign(value: object) -> bool:
     """Like is_from_library(), but False for a package that calls memoize().
 
-    Use this only for warnings. The result depends on the order of imports, so it must not affect a
+    Use this only for refusals. The result depends on the order of imports, so it must not affect a
     cache key.
     """
     module = (

@@ -4,8 +4,7 @@ The wrapper is a real function, so it works as a method and in frameworks. It is
 function is a coroutine function. A plain decorator around `async def` may return the coroutine or
 run it, and nothing tells which. So that wrapper is awaited exactly if an event loop is running.
 
-Not here: which key a call has (keys.py), computing a result once (claims.py), and noticing that the
-function was edited (record.py).
+Not here: which key a call has (keys.py), and computing a result once (claims.py).
 Threading: any thread, task or process.
 """
 
@@ -17,16 +16,17 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial, update_wrapper
 from inspect import iscoroutinefunction
-from typing import Any, Concatenate, NamedTuple, ParamSpec, Protocol, Self, TypeVar, overload
+from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, Self, TypeVar, overload
 
-from marram.api.codecs.values import value_codec
+from marram.api.codecs.values import REFUSALS, value_codec
 from marram.api.handles.operations import Operations
-from marram.api.memo.code import hash_of
+from marram.api.memo.code import code_of_format, hash_of
 from marram.api.memo.formats import annotated_codec, for_results
+from marram.api.memo.identity import Terms
 from marram.api.memo.keys import Keys
 from marram.api.memo.layers import is_awaited, layers_of, note_caller
 from marram.api.memo.pickles import exact_codec, or_pickle
-from marram.api.memo.record import Record
+from marram.api.memo.program import program_of
 from marram.api.memo.results import Results
 from marram.api.recipes.coroutines import AnyHandle, finished
 from marram.api.recipes.leases import checked_ttl
@@ -37,6 +37,8 @@ P = ParamSpec("P")
 Q = ParamSpec("Q")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
+
+_UNDECODABLE: Final = (RecursionError, *REFUSALS)
 
 
 class Memoized(Protocol[P, R_co]):
@@ -120,28 +122,29 @@ class Memoize:
     def __call__(self, function: Callable[P, R]) -> Memoized[P, R]: ...
     def __call__(self, function: Callable[..., Any]) -> Any:
         """Return a wrapper that caches the results. Raises InvalidType, InvalidArgument."""
-        note_caller(sys._getframe(1).f_globals.get("__name__", ""))
+        caller = sys._getframe(1).f_globals
+        note_caller(caller.get("__name__", ""))
         ttl_s = None if self.ttl is None else checked_ttl(self.ttl)
         hold_s = checked_ttl(self.hold, "hold")
         codec_of = exact_codec if self.allow_pickle else annotated_codec
         values = codec_of(function) if self.value is None else value_codec(self.value)
-        code_hash = hash_of(function, values, self.key)
-        tracked = code_hash if self.track_code else None
-        keys = Keys(
-            function,
-            self.name,
-            self.version,
-            frozenset(self.ignore),
-            self.key,
-            tracked,
-            self.allow_pickle,
+        terms = Terms(
+            name=self.name,
+            version=self.version,
+            ignore=frozenset(self.ignore),
+            key=self.key,
+            allow_pickle=self.allow_pickle,
+            code_hash=hash_of(function, values, self.key) if self.track_code else None,
+            code_of_format=code_of_format(values),
+            program=program_of(function, caller),
+            place=self.db._place,
         )
+        keys = Keys(function, terms)
         if self.allow_pickle:
             values = or_pickle(values)
         else:
-            values = for_results(values, keys.name, is_chosen=self.value is not None)
-        record = Record(function, keys.name, keys.prefix, code_hash)
-        results = partial(Results, self.db, function, record, values, ttl_s, hold_s)
+            values = for_results(values, is_chosen=self.value is not None)
+        results = partial(Results, self.db, function, values, ttl_s, hold_s)
         has_coroutine = any(map(iscoroutinefunction, layers_of(function)))
         if isinstance(self.db, Operations) and not is_awaited(function):
             calls = _for_threads(self.db, keys, results(for_tasks=False))
@@ -171,34 +174,34 @@ def _for_threads(db: Operations, keys: Keys, results: Results) -> _Calls:
     def wrapper(*args: Any, **kwargs: Any) -> Any:
         # HOT: this creates no coroutine unless another caller computes the same result. A recursive
         # function then uses three stack frames for each level.
-        key = keys.key(*args, **kwargs)
+        key, checks = keys.find(args, kwargs)
         stored = db.get(key)
         if stored is None:
-            result = results.compute(db, key, args, kwargs)
-        else:
-            result = results.read(key, stored, args, kwargs)
-        if not results.record.is_checked:
-            finished(results.check_record())
-        return result
+            return results.compute(db, key, checks, args, kwargs)
+        try:
+            return results.decode(stored)
+        except _UNDECODABLE:
+            pass
+        return results.replace(key, checks, stored, args, kwargs)
 
     def forget(*args: Any, **kwargs: Any) -> bool:
         return finished(_forget(results, keys, args, kwargs))
 
     def forget_all() -> int:
-        return finished(_forget_all(results, keys))
+        return finished(results.forget_below(keys.all_prefix))
 
     return _Calls(wrapper, forget, forget_all)
 
 
 def _for_tasks(keys: Keys, results: Results) -> _Calls:
     async def wrapper(*args: Any, **kwargs: Any) -> Any:
-        return await results.answer(keys.key(*args, **kwargs), args, kwargs)
+        return await results.answer(*keys.find(args, kwargs), args, kwargs)
 
     async def forget(*args: Any, **kwargs: Any) -> bool:
         return await _forget(results, keys, args, kwargs)
 
     async def forget_all() -> int:
-        return await _forget_all(results, keys)
+        return await results.forget_below(keys.all_prefix)
 
     return _Calls(wrapper, forget, forget_all)
 
@@ -223,11 +226,3 @@ async def _forget(results: Results, keys: Keys, args: Any, kwargs: Any) -> bool:
     key = keys.key(*args, **kwargs)
     prefix = keys.in_any_order(key)
     return await results.forget(key) if prefix is None else await results.forget_below(prefix) > 0
-
-
-async def _forget_all(results: Results, keys: Keys) -> int:
-    try:
-        return await results.forget_below(keys.all_prefix)
-    finally:
-        # Make the next call store the record of the function's code again (record.py).
-        results.record.is_checked = False

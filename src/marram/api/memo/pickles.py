@@ -15,6 +15,7 @@ import pickle  # noqa: TID251 - only with allow_pickle=True
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
+from types import FunctionType
 from typing import Any, Final
 
 from marram.api.codecs.plain import PlainCodec
@@ -45,9 +46,12 @@ def or_pickle(values: Codec[Any]) -> Codec[Any]:
     return Codec(partial(_encode, values), partial(_decode, values))
 
 
-def digest_of_pickle(value: object) -> str:
-    """Return the hash of an argument's pickle. Raises whatever pickling it does."""
-    _ArgumentPickler(file := io.BytesIO(), _PROTOCOL).dump(value)
+def digest_of_pickle(value: object, meet: Callable[[object], None]) -> str:
+    """Return the hash of an argument's pickle. Raises whatever pickling it does.
+
+    meet: is called with each class and function that the pickle has only by its name.
+    """
+    _ArgumentPickler(file := io.BytesIO(), meet).dump(value)
     return digest_of(file.getvalue())
 
 
@@ -74,7 +78,13 @@ def _decode(values: Codec[Any], data: bytes) -> object:
 class _ArgumentPickler(pickle.Pickler):
     """Refuses parts whose pickle could select a wrong result, rather than cause a cache miss."""
 
+    def __init__(self, file: io.BytesIO, meet: Callable[[object], None]) -> None:
+        super().__init__(file, _PROTOCOL)
+        self._meet = meet
+
     def reducer_override(self, part: object) -> Any:
+        if issubclass(type(part), type | FunctionType):
+            self._meet(part)
         is_iterator = isinstance(part, Iterator) and not isinstance(part, io.IOBase)
         for base in type(part).__mro__:
             if is_iterator or base.__name__ in _RANDOM.get(package_of(base), ()):

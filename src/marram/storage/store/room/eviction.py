@@ -370,8 +370,8 @@ def _sizes_of(engine: Engine) -> list[tuple[int, int]]:
 def _is_claim(key: bytes) -> bool:
     """Return whether a key is the lease that memoize() holds while it computes a result.
 
-    The result is stored only if the lease still exists, so the lease must not be evicted. The key
-    of a memoized function's own record may also end with /claim, but has no {tag}.
+    The result is stored only if the lease still exists, so the lease must not be evicted. The
+    records that earlier releases have stored for a function end with /claim too, but have no {tag}.
     """
     return key.endswith(b"/claim") and key.startswith(b"marram-memo/") and b"}" in key
 

@@ -1,10 +1,9 @@
-"""Results of other code are not returned silently, and results keep their types."""
+"""Results of other code are not returned, and results keep their types."""
 
 import inspect
 import json
 import pickle
 import re
-from collections import defaultdict
 from dataclasses import dataclass
 from datetime import date
 from functools import wraps
@@ -14,7 +13,7 @@ import pytest
 
 import marram
 from marram.api.codecs.values import value_codec
-from marram.api.memo import code, record
+from marram.api.memo import code
 from tests.each import for_each
 
 
@@ -99,49 +98,33 @@ def test_each_edit_and_each_format_has_another_hash():
     assert hash_of(LOAD, "plain") == hash_of(LOAD, marram.PlainCodec([Page]))
 
 
-def test_the_warning_names_the_other_file_and_the_first_record_stays(db):
-    first, other = "def load(day): return 'sales'", "def load(day): return 'weather'"
-    db.memoize()(defined(first))(1)
-    for file in ("/jobs/weather.py", None):
-        with pytest.warns(RuntimeWarning, match=r"__main__\.load, .* in /jobs/daily") as warned:
-            assert db.memoize()(defined(f"{other} + '{file}'", file))(1) == "sales"
-        assert [each.filename for each in warned] == [__file__]
-    assert db.memoize()(defined(first, "/moved/daily.py"))(1) == "sales"
-    for way_out in ({"version": 2}, {"name": "weather"}, {"track_code": True}):
-        assert db.memoize(**way_out)(defined(other))(1) == "weather"
+def test_two_scripts_share_results_only_if_code_and_globals_agree(db):
+    source = "def load(): return CITY\nCITY = {!r}"
+    loads = [db.memoize()(defined(source.format(city), f"/{city}/job.py")) for city in "ab"]
+    assert [load() for load in loads] == ["a", "b"]
+    assert db.memoize()(defined(source.format("a"), "/moved/other.py")).key() == loads[0].key()
 
 
-def test_two_scripts_with_the_same_code_get_a_warning_unless_they_give_a_name(db):
-    source = "def load(): return CITY\nCITY = __file__"
-    for options in ({}, {"name": "load"}):
-        db.memoize(**options)(defined(source, "/jobs/oslo.py"))()
-    db.memoize(name="load")(defined(source, "/jobs/rome.py"))()
-    with pytest.warns(RuntimeWarning, match=r"another script's results .* in /jobs/oslo"):
-        db.memoize()(defined(source, "/jobs/rome.py"))()
+def test_without_track_code_an_edit_keeps_the_results(db):
+    first, edited = (defined(f"def load(): return {number}") for number in (1, 2))
+    assert [db.memoize(track_code=False)(each)() for each in (first, edited)] == [1, 1]
 
 
 def test_an_edit_of_the_key_function_is_an_edit(db):
     load = defined("def load(customer, order): return order")
     by_customer, by_order = (lambda customer, order: customer), (lambda customer, order: order)
-    assert db.memoize(track_code=True, key=by_customer)(load)(7, 1) == 1
-    assert db.memoize(track_code=True, key=by_order)(load)(2, 7) == 7
+    assert db.memoize(key=by_customer)(load)(7, 1) == 1
+    assert db.memoize(key=by_order)(load)(2, 7) == 7
 
 
-def test_code_that_has_only_raised_is_corrected_without_a_warning(db):
-    with pytest.raises(ZeroDivisionError):
-        db.memoize()(defined("def load(): return 1 / 0"))()
-    assert db.memoize()(defined("def load(): return 1"))() == 1
-
-
-def test_an_annotation_that_is_added_later_gets_the_warning(db):
+def test_an_annotation_that_is_added_later_is_an_edit(db):
     db.memoize()(defined("def load(): return 'hello'"))()
-    with pytest.warns(RuntimeWarning, match="format of its results"):
-        db.memoize()(defined("def load() -> str: return 'hello'"))()
+    assert db.memoize()(defined("def load() -> str: return 'hello'"))() == "hello"
 
 
-def test_with_track_code_an_edit_is_a_miss_and_undoing_it_a_hit(db):
+def test_an_edit_is_a_miss_and_undoing_it_a_hit(db):
     def run(number):
-        load = db.memoize(track_code=True)(defined(f"def load(): return {number}"))
+        load = db.memoize()(defined(f"def load(): return {number}"))
         return load.key() in db, load()
 
     assert [run(1), run(2), run(1)] == [(False, 1), (False, 2), (True, 1)]
@@ -149,42 +132,20 @@ def test_with_track_code_an_edit_is_a_miss_and_undoing_it_a_hit(db):
     assert len(db) == 0
 
 
-def test_track_code_sees_an_edited_default_behind_a_decorator_that_adds_an_argument(db):
+def test_an_edited_default_counts_behind_a_decorator_that_adds_an_argument(db):
     def run(limit):
         load = defined(f"def load(client, day, limit={limit}): return limit")
         connected = wraps(load)(lambda *args: load("client", *args))
-        return db.memoize(track_code=True)(connected)("monday")
+        return db.memoize()(connected)("monday")
 
     assert [run(1), run(2)] == [1, 2]
 
 
-def test_a_new_python_warns_of_nothing_and_misses_with_track_code(db, monkeypatch):
-    def run(**options):
-        load = db.memoize(**options)(defined("def load(): return 1"))
-        return load.key() in db, load()
-
-    assert [run(), run(track_code=True)] == [(False, 1)] * 2
-    for module in (code, record):
-        monkeypatch.setattr(module, "PYTHON", "cpython-4.0.0")
-    assert [run(), run(track_code=True)] == [(True, 1), (False, 1)]
-
-
-def test_a_result_is_returned_where_the_record_cannot_be_written(tmp_path):
+def test_a_hit_writes_nothing(tmp_path):
     with marram.open(tmp_path) as db:
         db.put(db.memoize()(abs).key(-1), b"7")
-        with db.transaction(exclusive=True):
-            assert db.memoize()(abs)(-1) == 7
-        assert len(db) == 1
     with marram.open(tmp_path, read_only=True) as db:
         assert db.memoize()(abs)(-1) == 7
-
-
-def test_only_the_first_call_reads_the_record(db):
-    load = db.memoize()(abs)
-    load(1)
-    db.clear()
-    load(1)
-    assert [*db] == [load.key(1)]
 
 
 # -- results ---------------------------------------------------------------------------------------
@@ -207,12 +168,6 @@ def test_a_result_without_an_annotation_comes_back_exactly(db):
         load = returning(db, value)
         assert repr(load()) == repr(load()) == repr(value)
     assert db.memoize()(annotated)() == (1, 2)
-
-
-def test_a_result_that_only_json_takes_is_stored_as_json(db):
-    load = returning(db, defaultdict(list, a=(1, 2)))
-    with pytest.warns(RuntimeWarning, match="converted to JSON"):
-        assert (load(), db[load.key()]) == ({"a": [1, 2]}, b'{"a":[1,2]}')
 
 
 def test_a_result_that_fits_nothing_gets_a_line_that_works(db):

@@ -1,0 +1,621 @@
+"""The reach of a function: the program's code and constants that it can use, at any depth.
+
+With track_code, its hash is a part of the function's keys. The walk begins at the function, and at
+the functions and classes among its bound values and arguments. It follows the globals that their
+code reads (uses.py), and the imports in that code:
+
+    a function of the program   its code, defaults and closure, and all that its code reads
+    a class of the program      its bases, fields, attributes and methods
+    an object of such a class   its class, its fields, and the attributes that some code reads
+    a module of the program     the names that some code reads
+    data                        its content; only the part that is read, as in RATES["de"]
+    a library's code            its name, and the program's functions that it wraps
+    any other object            its class; nothing for a handle, a logger or a lock
+
+State (state.py) does not count, nor does a global that is only printed or logged.
+
+Rule same-reach-everywhere: the hash has no name of the program's modules or files, no line number,
+no address, and no order of a set. So all processes that run the same code share their results.
+
+Each function, class, module and object is a *node*, and is numbered when it is first found. A form
+refers to a node by that number, so cycles need no recursion. A later node may show that an earlier
+value is state, or that an attribute is read. The walk is then repeated with that knowledge.
+
+Not here: the bound values of the memoized function (bound.py), and later changes (checks.py).
+Threading: any thread. The walk takes no lock, because it may import the program's modules.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial, partialmethod
+from types import FunctionType, MappingProxyType, MethodType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from marram.api.codecs.declared import field_types, has_fields, is_model
+from marram.api.codecs.differences import SCALARS
+from marram.api.codecs.plain_classes import name_of
+from marram.api.memo.bound import BoundForms, Memo, memo_of
+from marram.api.memo.checks import Checks
+from marram.api.memo.classes import annotation_form, settings_of
+from marram.api.memo.code import code_hash
+from marram.api.memo.forms import BY_REPR, NOTHING, Form, digest_of, json_of, package_of, state_of
+from marram.api.memo.layers import layers_of, wrapt_function_of
+from marram.api.memo.program import Program
+from marram.api.memo.state import (
+    CONTAINERS,
+    MISSING,
+    Place,
+    cells_of,
+    changed_by,
+    changed_through_self,
+    content_of,
+    defaults_of,
+)
+from marram.api.memo.uses import Import, Step, Use, uses_of
+from marram.foundation.env.alarms import ignoring, is_alarm
+from marram.foundation.native.stack import check_stack
+
+_logger = logging.getLogger("marram.memo")
+
+_COLLECTIONS: Final = (*CONTAINERS, tuple, frozenset)
+_BUILT_IN_ROUTINES: Final = (type(abs), type(str.upper), type(str.__len__), type("".__len__))
+_SETTINGS: Final[dict[type, str]] = {defaultdict: "default_factory", deque: "maxlen"}
+_CONSTRUCTORS: Final = ("__init__", "__init_subclass__", "__new__", "__post_init__", "__setstate__")
+_NAMESPACES: Final = ("argparse.Namespace", "types.SimpleNamespace")
+_DJANGOS_SETTINGS: Final = "django.conf.LazySettings"
+_OF_PYDANTIC: Final = ("__pydantic_extra__", "__pydantic_private__")
+_CAPTURING: Final = "redirect_stdout"
+_WRAPPING: Final = {
+    classmethod: ("__func__",),
+    staticmethod: ("__func__",),
+    property: ("fget", "fset", "fdel"),
+    MethodType: ("__func__", "__self__"),
+    partial: ("func", "args", "keywords"),
+    partialmethod: ("func", "args", "keywords"),
+}
+# A form with more items than this is replaced by its hash, so that large data takes little memory.
+_LONG: Final = 100
+
+
+class _Body(NamedTuple):
+    """A function without its closure and defaults, which count as bound values or arguments."""
+
+    function: FunctionType
+
+
+@dataclass
+class _Known:
+    """What the walks have found out so far. It only grows.
+
+    attributes: the names of the attributes that some code reads.
+    read_by_text: the id() of each object or module of which any attribute may be read.
+    """
+
+    ignored: set[str]
+    state: set[Place] = field(default_factory=set)
+    attributes: set[str] = field(default_factory=set)
+    read_by_text: set[int] = field(default_factory=set)
+
+
+def reach_of(
+    memo: Memo, roots: Sequence[object], new_checks: Callable[[], Checks]
+) -> tuple[str, Checks]:
+    """Return the hash of a function's reach, in hex, and the checks of all that it has read.
+
+    roots: further functions, classes and modules that the function is given.
+    """
+    known = _Known({*memo.ignored_globals})
+    while True:
+        walk = _Walk(memo.program, known, checks := new_checks())
+        form = walk.of_all(memo, sorted(roots, key=_label))
+        if walk.is_final():
+            names = ", ".join(sorted(walk.globals)) or "none"
+            _logger.debug("the globals in the keys of %s: %s", memo.prefix.decode(), names)
+            return digest_of(json_of(form)), checks
+
+
+class _Walk(BoundForms):
+    """Makes the forms of all nodes once.
+
+    globals: the names of the globals that have counted.
+    """
+
+    def __init__(self, program: Program, known: _Known, checks: Checks) -> None:
+        super().__init__(frozenset())
+        self.globals: set[str] = set()
+        self._program = program
+        self._known = known
+        self._check = checks
+        self._nodes: list[tuple[Any, str]] = []
+        self._numbers: dict[tuple[int, bool], int] = {}
+        self._own_classes: dict[int, bool] = {}
+        self._open: set[int] = set()  # the containers whose forms are being made
+        # These record the decisions that later knowledge can overturn.
+        self._state_before, self._ignored_before = {*known.state}, {*known.ignored}
+        self._counted: set[Place] = set()
+        self._unread: set[Place] = set()
+        # For each method's name, this has what it changes in the objects and classes so far.
+        self._changed_by_methods: dict[str, set[Place]] = defaultdict(set)
+        self._changing_methods: dict[int, list[tuple[str, FunctionType]]] = {}
+        self._with_state = {owner for owner, _ in known.state}
+
+    def of_all(self, memo: Memo, roots: Iterable[object]) -> Form:
+        """Return the forms of the function, of further roots, and of all nodes behind them."""
+        self._take_ignored(memo)
+        layers = layers_of(memo.function)
+        forms: list[Form] = [[_label(each), *self._dispatched(each, "")] for each in layers[:-1]]
+        decorators = (each for layer in layers for each in layers_of(wrapt_function_of(layer)))
+        for each in (*layers, *decorators, *_owner_of(layers[-1]), *roots):
+            root = each if _is_code(each) else type(each)
+            if self._program.has(root):
+                forms.append(self._node(_Body(root) if type(root) is FunctionType else root, ""))
+        # The list grows while it is walked.
+        for node, path in self._nodes:
+            forms.append(self._describe(node, path))
+        return _short(forms)
+
+    def is_final(self) -> bool:
+        """Return whether all that is known by now would give the same forms."""
+        known = self._known
+        for name, places in self._changed_by_methods.items():
+            # A setter that only other code calls changes an input.
+            if name in known.attributes or name.startswith("__"):
+                known.state |= places
+        new = known.state - self._state_before
+        return (
+            known.ignored == self._ignored_before
+            and self._counted.isdisjoint(new | {(owner, None) for owner, _ in new})
+            and not any(self._is_read(owner, name) for owner, name in [*self._unread])
+        )
+
+    # -- values ------------------------------------------------------------------------------------
+
+    def of(self, value: Any, path: str) -> Form:
+        kind = type(value)
+        if value is None or kind is str or kind is bool:
+            return value  # type: ignore[no-any-return]
+        if kind is int:
+            # JSON would refuse an int with very many digits.
+            return ["int", hex(value)]
+        if kind is FunctionType or (_is_code(value) and self._program.has(value)):
+            return self._node(value, path)
+        if issubclass(kind, type):
+            return ["class", name_of(value)]
+        if self._is_own_class(kind) or name_of(kind) in _NAMESPACES:
+            return self._node(value, path)
+        try:
+            if issubclass(kind, _COLLECTIONS) and package_of(kind) in ("builtins", "collections"):
+                return self._collection(value, path)
+            return super().of(value, path)
+        except Exception as error:
+            # A proxy that is not bound may raise anything.
+            if is_alarm(error):
+                raise
+            check_stack()
+            return ["object", name_of(kind)]
+
+    def _collection(self, value: Any, path: str, base: type | None = None) -> Form:
+        """base: the built-in class whose content the value has, if its own class is another."""
+        kind = base or type(value)
+        if id(value) in self._open or not self._counts(value, None, path):
+            return NOTHING
+        has_state = id(value) in self._with_state
+        if issubclass(kind, CONTAINERS) and not has_state:
+            self._check.content(value)
+        self._open.add(id(value))
+        try:
+            # The copies are atomic, so another thread may change the container meanwhile.
+            if issubclass(kind, dict):
+                forms = self._pairs(value, dict(value), path, has_state=has_state)
+            else:
+                forms = self._elements(list(value), path, is_set=issubclass(kind, set | frozenset))
+        finally:
+            self._open.remove(id(value))
+        setting = getattr(value, _SETTINGS[kind]) if kind in _SETTINGS else None
+        return [kind.__name__, _short(forms), self.of(setting, path)]
+
+    def _pairs(
+        self, owner: Any, items: dict[Any, Any], path: str, *, has_state: bool
+    ) -> list[Form]:
+        is_whole = not has_state and not any(each.startswith(path) for each in self._known.ignored)
+        if is_whole and len(items) > _LONG:
+            parts = [*items], [*items.values()]
+            return [_short(self._elements(each, path, is_set=False)) for each in parts]
+        forms: list[Form] = []
+        for key, item in items.items():
+            if type(key) is not str:
+                forms.append([self.of(key, path), self.of(item, path)])
+            elif is_whole or self._counts(owner, key, f"{path}.{key}"):
+                if has_state:
+                    self._check.item(owner, key, item)
+                forms.append([key, self.of(item, f"{path}.{key}")])
+        return forms
+
+    def _elements(self, items: list[Any], path: str, *, is_set: bool) -> list[Form]:
+        # HOT: a large table of scalars needs no form for each item.
+        if SCALARS.issuperset(map(type, items)):
+            with ignoring(ValueError):  # repr() refuses an int with very many digits
+                return [digest_of(ascii(sorted(map(ascii, items)) if is_set else items).encode())]
+        if not is_set:
+            return [self.of(item, path) for item in items]
+        # Sort before the nodes are numbered, by forms that are made in a walk of their own.
+        return [self.of(item, path) for item in sorted(items, key=self._sort_key)]
+
+    def _sort_key(self, item: object) -> bytes:
+        walk = _Walk(self._program, _Known(set()), Checks({}))
+        walk._open = self._open
+        form = walk.of(item, "")
+        nodes = [
+            _label(node) if _is_code(node) else walk._describe(node, "")
+            for node, _ in [*walk._nodes]
+        ]
+        return json_of([form, nodes, [_label(node) for node, _ in walk._nodes]])
+
+    def _from_factory(self, kind: type, path: str) -> list[Form]:
+        return []
+
+    def _function(self, function: Any, path: str) -> Form:
+        return self._unknown(function, path)
+
+    def _unknown(self, value: Any, path: str) -> Form:
+        kind = type(value)
+        if value is sys.stdout or value is sys.stderr:
+            return NOTHING
+        form: list[Form] = ["object", name_of(kind)]
+        if base := next((each for each in _WRAPPING if issubclass(kind, each)), None):
+            return [*form, *(self.of(getattr(value, name), path) for name in _WRAPPING[base])]
+        if package_of(kind) == "pandas" and kind.__name__ in ("DataFrame", "Series"):
+            table = value.to_frame() if kind.__name__ == "Series" else value
+            rows = sys.modules["pandas"].util.hash_pandas_object(table, categorize=False)
+            return [*form, ascii([*table.dtypes.items()]), digest_of(rows.to_numpy().tobytes())]
+        if package_of(kind) == "operator":
+            return [*form, self.of(value.__reduce__()[1], path)]
+        if kind in _BUILT_IN_ROUTINES:
+            return [*form, _label(value), self.of(getattr(value, "__self__", None), path)]
+        if callable(value) or hasattr(kind, "__get__"):
+            form += [self.of(each, path) for each in _held_by(value) if self._leads_home(each)]
+        return form
+
+    def _leads_home(self, value: object) -> bool:
+        """Return whether a value is a function of the program, or wraps one."""
+        return callable(value) and any(map(self._program.has, layers_of(value)))
+
+    # -- nodes -------------------------------------------------------------------------------------
+
+    def _node(self, value: object, path: str) -> Form:
+        key = (id(value.function), True) if type(value) is _Body else (id(value), False)
+        if key not in self._numbers:
+            self._numbers[key] = len(self._nodes)
+            self._nodes.append((value, path))
+        return ["node", self._numbers[key]]
+
+    def _describe(self, node: Any, path: str) -> Form:
+        kind = type(node)
+        if kind is _Body:
+            return self._body(node.function)
+        if kind is FunctionType:
+            return self._whole_function(node, path)
+        if issubclass(kind, type):
+            return self._class(node)
+        if issubclass(kind, ModuleType):
+            return self._module(node)
+        return self._object(node, path)
+
+    def _body(self, function: FunctionType) -> Form:
+        code, space = self._check.code(function), function.__globals__
+        uses = uses_of(code)
+        self._known.state.update(changed_by(function))
+        self._known.attributes |= uses.attributes
+        if _CAPTURING in code.co_names:
+            self._known.attributes.add(_CAPTURING)
+        forms: list[Form] = [code_hash(code)]
+        for use in self._reads(function):
+            if use.is_global:
+                forms.append(self._part(space, ((use.name,), *use.steps), "", function))
+        return [*forms, *(self._import(each, function) for each in uses.imports)]
+
+    def _reads(self, function: FunctionType) -> Iterable[Use]:
+        uses = uses_of(function.__code__)
+        # If some code captures the output, what is printed may become a part of the result.
+        is_captured = uses.logged and self._is_read(0, _CAPTURING)
+        return uses.reads + uses.logged if is_captured else uses.reads
+
+    def _whole_function(self, function: FunctionType, path: str) -> Form:
+        if (memo := memo_of(function)) is not None:
+            self._take_ignored(memo)
+            version = memo.prefix.decode().split("/")[-2]
+            return ["memoized", version, self.of(memo.function, path)]
+        if not self._program.has(function):
+            return self._library_function(function, path)
+        forms: list[Form] = [function.__qualname__, self._node(_Body(function), path)]
+        cells = cells_of(function)
+        for use in self._reads(function):
+            if use.is_global or not self._counts(function, use.name, use.name):
+                continue
+            if self._counts(cell := cells[use.name], None, use.name):
+                forms.append(self._part(self._check.cell(cell), use.steps, use.name, function))
+        for name, value in defaults_of(function).items():
+            if self._counts(function, name, name):
+                forms.append([name, self.of(value, name)])
+        return forms + self._attributes(function, vars(function), function.__name__)
+
+    def _library_function(self, function: FunctionType, path: str) -> Form:
+        form: list[Form] = [name_of(function)]
+        values = [(cell, content_of(cell)) for cell in function.__closure__ or ()]
+        wrapped = vars(function).get("__wrapped__")
+        if self._leads_home(wrapped) or any(self._leads_home(value) for _, value in values):
+            # This is a decorator around a function of the program. Its scalars are its settings.
+            self._known.state.update(changed_by(function))
+            form = [function.__code__.co_qualname, self.of(wrapped, path)]
+            for cell, value in values:
+                is_setting = type(value) in SCALARS or self._leads_home(value)
+                if is_setting and self._counts(cell, None, path):
+                    form.append(self.of(value, path))
+        return form + self._dispatched(function, path)
+
+    def _dispatched(self, layer: object, path: str) -> list[Form]:
+        """Return the forms of the functions that functools.singledispatch() chooses from."""
+        registry = vars(layer).get("registry") if type(layer) is FunctionType else None
+        if type(registry) is not MappingProxyType:
+            return []
+        self._check.length(registry)
+        return [self.of(tuple(sorted(registry.items(), key=lambda pair: _label(pair[0]))), path)]
+
+    def _class(self, kind: type) -> Form:
+        name, space = kind.__qualname__, vars(kind)
+
+        def named(each: type) -> Form:
+            # In a notebook, a class's reference to itself may find its newer definition.
+            return name if name_of(each) == name_of(kind) else self.of(each, name)
+
+        self._note_methods(kind, kind)
+        forms: list[Form] = [name, self.of((type(kind), *kind.__bases__), name)]
+        for key, value in sorted(space.copy().items(), key=lambda item: str(item[0])):
+            # Python and its libraries keep their records under such names, as in __slotnames__.
+            is_record = str(key).startswith("_") and key.endswith("_") and not _is_method(value)
+            if _is_generated(value):
+                forms.append(key)
+            elif not is_record and self._counts(kind, key, f"{name}.{key}"):
+                form = self.of(value, f"{name}.{key}")
+                # Libraries add objects to a class later on, as Django does for each relation.
+                if form != ["object", name_of(type(value))]:
+                    self._check.variable(space, key, kind)
+                    forms.append([key, form])
+        if has_fields(kind):
+            for key, hint in field_types(kind, include_extras=True).items():
+                forms.append([key, annotation_form(hint, named)])
+            forms.append(self._unchecked(settings_of(kind), name))
+            # A model's docstring is a part of its JSON schema.
+            forms.append(kind.__doc__ if is_model(kind) else None)
+        return forms
+
+    def _module(self, module: ModuleType) -> Form:
+        space = vars(module)
+        return [
+            [name, self._part(space, ((name,),), "")]
+            for name in sorted(space.copy())
+            if not name.startswith("__") and self._is_read(id(module), name)
+        ]
+
+    def _object(self, value: Any, path: str) -> Form:
+        kind = type(value)
+        self._note_methods(kind, value)
+        forms: list[Form] = [self.of(kind, path)]
+        attributes: dict[str, object] = {}
+        # The class's own code may run here, and may raise anything.
+        with ignoring(Exception):
+            for base in kind.__mro__:
+                if base in _COLLECTIONS:
+                    forms.append(self._collection(value, path, base))
+                elif base in (bytes, complex, float, int, str):
+                    forms.append(self.of(vars(base)["__getnewargs__"](value), path))
+                elif base in _WRAPPING:
+                    forms += [self.of(getattr(value, name), path) for name in _WRAPPING[base]]
+                elif package_of(base) in BY_REPR and "__repr__" in vars(base):
+                    forms.append(vars(base)["__repr__"](value))
+            names = getattr(kind, "__struct_fields__", ())
+            attributes |= {name: getattr(value, name) for name in names}
+            attributes |= () if _is_thread_local(kind) else state_of(value)
+        if has_fields(kind) or name_of(kind) in _NAMESPACES:
+            self._known.read_by_text.add(id(value))
+        return forms + self._attributes(value, attributes, path)
+
+    def _attributes(self, owner: object, attributes: Mapping[str, object], path: str) -> list[Form]:
+        forms: list[Form] = []
+        for name, value in sorted(attributes.items()):
+            # Django and Werkzeug have a cached_property of their own.
+            is_cached = type(getattr(type(owner), name, None)).__name__ == "cached_property"
+            is_read = not (is_cached or name.startswith("__")) and self._is_read(id(owner), name)
+            if (is_read or name in _OF_PYDANTIC) and self._counts(owner, name, f"{path}.{name}"):
+                self._check.field(owner, name, value)
+                forms.append([name, self.of(value, f"{path}.{name}")])
+        return forms
+
+    # -- what code reads ---------------------------------------------------------------------------
+
+    def _part(
+        self, value: Any, steps: Sequence[Step], path: str, reader: FunctionType | None = None
+    ) -> Form:
+        """Return the form of the part of a value that these steps lead to.
+
+        An empty path says that the value is the dict of a module's globals.
+        """
+        for step in steps:
+            name = step if isinstance(step, str) else "".join(step)
+            is_global = not path or (issubclass(type(value), ModuleType) and name == step)
+            space = self._space(value, step) if path else value
+            if space is None:
+                break
+            owner, path = space if is_global else value, f"{path}.{name}".lstrip(".")
+            is_ignored = is_global and name in self._known.ignored
+            # A script has the name __mp_main__ in the children of multiprocessing.
+            if is_ignored or name == "__name__" or not self._counts(owner, name, path):
+                return NOTHING
+            if not is_global and type(step) is tuple and not self._counts(owner, None, path):
+                return NOTHING
+            if name_of(type(value)) == _DJANGOS_SETTINGS:
+                self._check.attribute(value, name, space[name])
+                value = space[name]
+            else:
+                value = self._check.variable(space, name, owner)
+            if is_global and value is not MISSING:
+                self.globals.add(name)
+        if value is MISSING:
+            return NOTHING
+        if reader is not None and uses_of(reader.__code__).reads_by_text:
+            self._known.read_by_text.add(id(value))
+        return self.of(value, path)
+
+    def _space(self, value: Any, step: Step) -> Mapping[str, object] | None:
+        """Return the mapping in which a step finds its part; None if the whole value must count."""
+        kind = type(value)
+        if not isinstance(step, str):
+            is_dict = issubclass(kind, dict) and kind.__getitem__ is dict.__getitem__
+            return value if step and is_dict and step[0] in value else None
+        if issubclass(kind, ModuleType):
+            return vars(value) if self._program.has(value) else None
+        if name_of(kind) == _DJANGOS_SETTINGS and step.isupper():
+            with ignoring(Exception):  # the settings are not configured, or lack this name
+                return {step: getattr(value, step)}
+        # An object with __getattr__() may store an attribute when it is first read.
+        is_lazy = hasattr(kind, "__getattr__") and not is_model(kind)
+        is_computed = type(kind.__getattribute__) is FunctionType or _is_thread_local(kind)
+        if is_lazy or is_computed or hasattr(type(getattr(kind, step, None)), "__get__"):
+            return None
+        space = {} if issubclass(kind, type) else getattr(value, "__dict__", {})
+        if step in space and self._is_own_class(kind):
+            self._note_methods(kind, value)
+        return space if step in space else None
+
+    def _import(self, statement: Import, function: FunctionType) -> Form:
+        module = self._program.imported(statement.module, function.__globals__)
+        if module is None:
+            return NOTHING
+        if not statement.names:
+            # `import shop.taxes` binds the package, and `import shop.taxes as taxes` the module.
+            package = sys.modules.get(statement.module.partition(".")[0])
+            return self.of((package, module), statement.module)
+        for name in statement.names:
+            if name not in vars(module):
+                self._program.imported(f"{module.__name__}.{name}", {})
+        return [self._part(vars(module), ((name,),), "", function) for name in statement.names]
+
+    # -- what counts -------------------------------------------------------------------------------
+
+    def _counts(self, owner: object, name: str | None, path: str) -> bool:
+        """Return whether a place is neither state nor ignored."""
+        if (id(owner), name) in self._known.state or path in self._known.ignored:
+            return False
+        self._counted.add((id(owner), name))
+        return True
+
+    def _is_read(self, owner: int, name: str | None) -> bool:
+        """Return whether some code may read an attribute of the object with the id() `owner`."""
+        if name in self._known.attributes or owner in self._known.read_by_text:
+            return True
+        self._unread.add((owner, name))
+        return False
+
+    def _is_own_class(self, kind: type) -> bool:
+        if id(kind) not in self._own_classes:
+            self._own_classes[id(kind)] = self._program.has(kind)
+        return self._own_classes[id(kind)]
+
+    def _note_methods(self, kind: type, owner: object) -> None:
+        """Record what the methods of a class change in one of its objects, or in the class."""
+        if id(kind) not in self._changing_methods:
+            self._changing_methods[id(kind)] = [
+                (name, layer)
+                for base in filter(self._is_own_class, kind.__mro__)
+                for name, value in vars(base).copy().items()
+                if name not in _CONSTRUCTORS and hasattr(type(value), "__get__")
+                for layer in layers_of(_function_in(value))
+                if type(layer) is FunctionType
+                and (uses_of(layer.__code__).changes or uses_of(layer.__code__).reads_by_text)
+            ]
+        for name, method in self._changing_methods[id(kind)]:
+            self._changed_by_methods[name].update(changed_through_self(method, owner))
+            if uses_of(method.__code__).reads_by_text:
+                self._known.read_by_text.add(id(owner))
+
+    def _take_ignored(self, memo: Memo) -> None:
+        """Leave out what a memoized function ignores, also from the keys of its callers."""
+        self._known.ignored |= memo.ignored_globals
+        for layer in layers_of(memo.function):
+            self._known.state.update((id(layer), name) for name in memo.ignore)
+
+    def _unchecked(self, made: object, path: str) -> Form:
+        """Return the form of a value that was made for this walk, and so needs no check."""
+        check, self._check = self._check, Checks({})
+        try:
+            return self.of(made, path)
+        finally:
+            self._check = check
+
+
+def _owner_of(function: Any) -> list[object]:
+    """Return the class in which a method is defined, so that `self.helper()` counts."""
+    if type(function) is not FunctionType:
+        return []
+    *outer, _ = function.__qualname__.split(".")
+    space: Mapping[str, object] = function.__globals__
+    for name in outer:
+        space = vars(owner) if isinstance(owner := space.get(name), type) else {}
+    # The name may refer to a newer class by now, as in a notebook.
+    methods = (layers_of(_function_in(each)) for each in space.values() if outer)
+    return [owner] if any(layer is function for each in methods for layer in each) else []
+
+
+def _function_in(member: object) -> object:
+    """Return the function of a property; any other member of a class as it is."""
+    kind: type = type(member)
+    if kind.__name__ == "cached_property":
+        return getattr(member, "func", None)
+    return member.fget if type(member) is property else member
+
+
+def _is_code(value: object) -> bool:
+    return issubclass(type(value), FunctionType | type | ModuleType)
+
+
+def _is_method(value: object) -> bool:
+    return issubclass(type(value), FunctionType | classmethod | staticmethod | property)
+
+
+def _is_generated(value: object) -> bool:
+    """Return whether Python or dataclasses has made a method from the fields of a class."""
+    name = _label(layers_of(value)[-1]) if type(value) is FunctionType else ""
+    return "__create_fn__." in name or name.endswith("__annotate__")
+
+
+def _is_thread_local(kind: type) -> bool:
+    # gevent and eventlet have a class of their own.
+    return any(base.__name__ in ("_local", "local") for base in kind.__mro__)
+
+
+def _held_by(value: Any) -> Iterator[object]:
+    """Yield the values in a library's callable object, among which a wrapped function may be."""
+    yield from layers_of(value)[1:2]
+    yield wrapt_function_of(value)
+    # A proxy may raise anything.
+    with ignoring(Exception):
+        # Celery's decorator returns a proxy of the task.
+        yield value.run if package_of(type(value)) == "celery" else None
+        yield from (each for _, each in state_of(value) if type(each) is FunctionType)
+
+
+def _label(value: Any) -> str:
+    """Return a name for a function, a class or an object that is the same in all processes."""
+    if type(value) is FunctionType:
+        return value.__code__.co_qualname
+    has_name = issubclass(type(value), type) or type(value) in _BUILT_IN_ROUTINES
+    return str(getattr(value if has_name else type(value), "__qualname__", ""))
+
+
+def _short(forms: list[Form]) -> Form:
+    return digest_of(json_of(forms)) if len(forms) > _LONG else forms

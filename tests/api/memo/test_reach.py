@@ -1,0 +1,497 @@
+"""A result is served only to the code and the constants that computed it, in any process."""
+
+import os
+import subprocess
+import sys
+import threading
+from importlib import invalidate_caches
+from textwrap import dedent
+from types import ModuleType
+
+import pytest
+
+import marram
+
+IMPORTS = """
+import argparse, collections, contextlib, dataclasses, datetime, enum, functools, io, logging
+import operator, re, string, threading, time, typing
+"""
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory):
+    with marram.open(tmp_path_factory.mktemp("store"), durability="none") as db:
+        yield db
+
+
+@pytest.fixture
+def db(store):
+    store.clear()
+    return store
+
+
+@pytest.fixture
+def run(db, monkeypatch):
+    """Return a function that runs a program, as a new process would, and returns its module."""
+
+    def run(source, name="program", file="/srv/program.py", **names):
+        monkeypatch.setitem(sys.modules, name, module := ModuleType(name))
+        vars(module).update(names, __file__=file, db=db)
+        cell(module, IMPORTS + dedent(source))
+        return module
+
+    return run
+
+
+def cell(module, source):
+    exec(compile(source, module.__file__, "exec", dont_inherit=True), vars(module))  # noqa: S102
+
+
+def returning(expression, rest=""):
+    """Return a program whose memoized function comes first, and returns this expression."""
+    return f"@db.memoize()\ndef answer():\n    return {expression}\n{dedent(rest)}"
+
+
+# In each of these programs, answer() returns the number that replaces the $.
+EDITS = {
+    "a constant": returning("RATE", "RATE = $"),
+    "a helper": returning("helper()", "def helper(): return $"),
+    "a helper's helper": returning("one()", "def one(): return two()\ndef two(): return N\nN = $"),
+    "a helper's default": returning("helper()", "def helper(n=$): return n"),
+    "a helper's closure": returning("helper()", "helper = (lambda n: lambda: n)($)"),
+    "a helper's attribute": returning("helper.rate", "def helper(): pass\nhelper.rate = $"),
+    "recursion": returning("a(1)", "def a(n): return b(n)\ndef b(n): return a(0) if n else $"),
+    "a comprehension": returning("[RATE for _ in 'a'][0]", "RATE = $"),
+    "a built-in name": returning("len('a')", "def len(text): return $"),
+    "a library's function": returning("pick(1, 2)", "pick = (min, max)[$ - 1]"),
+    "a dict": returning("max(RATES.values())", "RATES = {'de': $}"),
+    "an item": returning("RATES['de']", "RATES = {'de': $}"),
+    "get()": returning("RATES.get('de', 0)", "RATES = {'de': $}"),
+    "a large dict": returning("max(RATES.values())", "RATES = dict.fromkeys(range(500), $)"),
+    "a set": returning("max(RATES)", "RATES = {0, $}"),
+    "a list of itself": returning("LOOP[0]", "LOOP = [$]; LOOP.append(LOOP)"),
+    "an order": returning("STEPS[0]()", "STEPS = [lambda n=n: n for n in ($, 3 - $)]"),
+    "a table of helpers": returning("[*TABLE.values()][0]()", "TABLE = {'a': lambda: $}"),
+    "a bound method": returning("look('a')", "look = {'a': $}.get"),
+    "a date": returning("DAY.day", "DAY = datetime.date(2026, 1, $)"),
+    "a pattern": returning("int(DIGIT.search('12')[0])", "DIGIT = re.compile('$')"),
+    "a template": returning("int(TEXT.substitute())", "TEXT = string.Template('$')"),
+    "a getter": returning("pick([0, 1, 2])", "pick = operator.itemgetter($)"),
+    "an array": returning("int(A[0])", "import numpy; A = numpy.array([$])"),
+    "a table": returning("int(T['a'][0])", "import pandas; T = pandas.DataFrame({'a': [$]})"),
+    "options": returning("args.rate", "args = argparse.Namespace(rate=$)"),
+    "all options": returning("vars(args)['rate']", "args = argparse.Namespace(rate=$)"),
+    "a partial": returning("helper()", "helper = functools.partial(max, 0, $)"),
+    "lru_cache": returning("helper()", "@functools.cache\ndef helper(): return $"),
+    "a memoized helper": returning("helper()", "@db.memoize()\ndef helper(): return N\nN = $"),
+    "a task": returning("helper()", "@db.queue('q').task()\ndef helper(): return $"),
+    "a context manager": returning(
+        "helper().__enter__()", "@contextlib.contextmanager\ndef helper(): yield $"
+    ),
+    "a decorator without wraps": returning(
+        "helper()", "@(lambda f: lambda: f())\ndef helper(): return $"
+    ),
+    "a library's object": returning(
+        "int(helper(0))", "import numpy\n@numpy.vectorize\ndef helper(n): return $"
+    ),
+    "singledispatch": returning(
+        "helper(0)", "helper = functools.singledispatch(abs); helper.register(int, lambda n: $)"
+    ),
+    "a class's attribute": returning("Config.rate", "class Config: rate = $"),
+    "a method": returning("Tax().rate()", "class Tax:\n def rate(self): return $"),
+    "a property": returning("Tax().rate", "class Tax:\n @property\n def rate(self): return $"),
+    "a base": returning("Tax.rate()", "class A: rate = staticmethod(lambda: $)\nclass Tax(A): ..."),
+    "a field": returning("Tax().rate", "@dataclasses.dataclass\nclass Tax: rate: int = $"),
+    "a model": returning(
+        "Tax().rate", "import pydantic\nclass Tax(pydantic.BaseModel): rate: int = $"
+    ),
+    "an enum": returning("Rate.FULL.value", "class Rate(enum.Enum): FULL = $"),
+    "a named tuple": returning("TAX[0]", "TAX = collections.namedtuple('Tax', 'rate')($)"),
+    "a subclass of str": returning("int(RATE)", "class Text(str): ...\nRATE = Text('$')"),
+    "an object": returning(
+        "tax.on(1)",
+        """
+        class Tax:
+            def __init__(self): self.rate = 0
+            def set(self, rate): self.rate = rate
+            def on(self, net): return net * self.rate
+        tax = Tax(); tax.set($)
+        """,
+    ),
+    "getattr()": returning("getattr(tax, 'ra' + 'te')", "class T: ...\ntax = T(); tax.rate = $"),
+    "a dict that is also written": returning(
+        "helper()", "ARGS = {'n': $}\ndef helper(): ARGS['at'] = time.time(); return {**ARGS}['n']"
+    ),
+    "a copy that is written": returning(
+        "helper()", "def helper(a={0: $}): a = dict(a); a[1] = 0; return a[0]"
+    ),
+    "what is printed and captured": returning(
+        "helper()",
+        """
+        N = $
+        def show(): print(N)
+        def helper():
+            with contextlib.redirect_stdout(io.StringIO()) as text: show()
+            return int(text.getvalue())
+        """,
+    ),
+    "what is printed into a file": returning(
+        "helper(io.StringIO())", "N = $\ndef helper(f): print(N, file=f); return int(f.getvalue())"
+    ),
+    "a default that is set": returning("ARGS.setdefault('a', 0) + ARGS['n']", "ARGS = {'n': $}"),
+    "the own singledispatch": """
+        memoized = db.memoize()(functools.singledispatch(abs))
+        memoized.register(int, lambda number: $)
+        answer = lambda: memoized(0)
+        """,
+    "a decorator as wrapt keeps it": """
+        decorated = functools.lru_cache(lambda: decorated._self_wrapper())
+        decorated._self_wrapper = lambda: $
+        answer = db.memoize(name="f")(lambda: decorated())
+        """,
+    "the own decorator": """
+        def scaled(function): return functools.wraps(function)(lambda: function() * RATE)
+        @db.memoize()
+        @scaled
+        def answer(): return 1
+        RATE = $
+        """,
+    "a bound helper's global": """
+        def helper(): return RATE
+        RATE = $
+        answer = (lambda bound: db.memoize(name="f")(lambda: bound()))(helper)
+        """,
+    "a passed helper's global": """
+        def helper(): return RATE
+        RATE = $
+        answer = lambda: db.memoize(name="f")(lambda given: given())(helper)
+        """,
+    "an argument's method": """
+        @dataclasses.dataclass
+        class Tax:
+            def rate(self): return $
+        answer = lambda: db.memoize(name="f")(lambda taxes: taxes[0].rate())([Tax()])
+        """,
+    "a pickled argument's method": """
+        class Tax:
+            def rate(self): return $
+        answer = lambda: db.memoize(name="f", allow_pickle=True)(lambda tax: tax.rate())(Tax())
+        """,
+    "another method": """
+        class Shop:
+            @db.memoize(ignore=("self",))
+            def price(self): return self.rate()
+            def rate(self): return $
+        answer = Shop().price
+        """,
+    "a subclass's method": """
+        class Shop:
+            @db.memoize(key=lambda self: 0)
+            def price(self): return self.rate()
+        class Branch(Shop):
+            def rate(self): return $
+        answer = Branch().price
+        """,
+}
+
+
+@pytest.mark.parametrize("source", EDITS.values(), ids=EDITS)
+def test_an_edit_is_a_miss_and_the_same_code_a_hit(db, run, source):
+    source = dedent(source)
+    assert [run(source.replace("$", each)).answer() for each in "12"] == [1, 2]
+    stored = len(db)
+    moved = "\n# A comment.\n" + source.replace("$", "1")
+    assert run(moved, file="/home/program.py").answer() == 1
+    assert len(db) == stored
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "RATE = 2",
+        "RATE = 1.0",
+        "def helper(): return 2",
+        "helper.__code__ = (lambda: 2).__code__",
+        "def abs(number): return 2",
+        "RATES['de'] = 2",
+        "NAMES.append('b')",
+        "LARGE.append(0)",
+        "Tax.rate = 2",
+        "Tax.on = lambda self: 2",
+        "tax.share = 2",
+        "args.rate = 2",
+    ],
+)
+def test_a_change_in_a_running_process_is_seen_by_the_next_call(run, change):
+    notebook = run(
+        returning(
+            "repr([RATE, helper(), abs(1), RATES['de'], NAMES, len(LARGE), tax.on(), args.rate])",
+            """
+            RATE, RATES, NAMES, LARGE = 1, {"de": 1}, ["a"], [0] * 1000
+            args = argparse.Namespace(rate=1)
+            def helper(): return 1
+            class Tax:
+                rate = 1
+                def on(self): return self.rate, self.share
+            tax = Tax(); tax.share = 1
+            """,
+        )
+    )
+    before = notebook.answer()
+    cell(notebook, change)
+    assert notebook.answer() == notebook.answer.__wrapped__() != before
+
+
+@pytest.mark.parametrize(
+    ("top", "body"),
+    [
+        ("import shop.taxes", "return shop.taxes.rate()"),
+        ("from shop import taxes", "return taxes.RATE"),
+        ("from shop.taxes import rate", "return rate()"),
+        ("from shop import taxes", "return getattr(taxes, 'RA' + 'TE')"),
+        ("from shop import taxes", "module = taxes; return module.rate()"),
+        ("", "from shop.taxes import rate; return rate()"),
+        ("", "from shop import taxes; return taxes.rate()"),
+        ("", "import shop.taxes; return shop.taxes.RATE"),
+        ("__package__ = 'shop'", "from .taxes import RATE; return RATE"),
+    ],
+)
+def test_the_programs_other_modules_count(db, run, tmp_path, monkeypatch, top, body):
+    def answer(folder, rate):
+        package = tmp_path / folder / "shop"
+        package.mkdir(parents=True)
+        (package / "__init__.py").touch()
+        (package / "taxes.py").write_text(f"RATE = {rate}\ndef rate(): return RATE")
+        monkeypatch.syspath_prepend(package.parent)
+        invalidate_caches()
+        try:
+            return run(f"{top}\n@db.memoize()\ndef answer(): {body}").answer()
+        finally:
+            del sys.modules["shop"], sys.modules["shop.taxes"]
+
+    assert [answer("first", 1), answer("second", 2), answer("third", 1)] == [1, 2, 1]
+    assert len(db) == 2
+
+
+def test_a_librarys_module_is_neither_imported_nor_tracked(run):
+    library = run("def rate(): return 1", "library", "/venv/site-packages/library.py")
+    program = run(
+        """
+        @db.memoize()
+        def answer(is_rare):
+            if is_rare:
+                import this, is_not_installed
+            return library.rate()
+        """,
+        library=library,
+    )
+    key = program.answer.key(False)
+    cell(library, "def rate(): return 2")
+    assert program.answer.key(False) == key
+    assert "this" not in sys.modules
+
+
+def test_a_library_that_is_installed_beside_the_program_is_not_tracked(run, tmp_path):
+    (tmp_path / "some_library-1.0.dist-info").mkdir()
+    (tmp_path / "some_library-1.0.dist-info" / "RECORD").write_text("library/__init__.py,,\n")
+
+    def key(name, rate):
+        module = run(f"RATE = {rate}", name, str(tmp_path / name / "__init__.py"))
+        return run(returning("module.RATE"), module=module).answer.key()
+
+    assert key("library", 1) == key("library", 2)
+    assert key("own", 1) != key("own", 2)
+
+
+def test_a_program_has_the_same_keys_if_it_is_installed_imported_or_run(run):
+    source = """
+        class Kind(enum.Enum): FULL = $
+        @dataclasses.dataclass
+        class Price: kind: Kind
+        DEFAULT = Price(Kind.FULL)
+        @db.memoize()
+        def helper(): return logging.getLogger(__name__) and 1
+        @db.memoize(name="answer")
+        def answer() -> Price: return helper() and DEFAULT
+        """
+    places = [
+        ("shop", "/srv/shop.py"),
+        ("shop", "/venv/site-packages/shop.py"),
+        ("sched", "/srv/sched.py"),
+        ("__main__", "shop.py"),
+        ("__mp_main__", "shop.py"),
+    ]
+    keys = [{run(source.replace("$", n), *each).answer.key() for each in places} for n in "12"]
+    assert [*map(len, keys)] == [1, 1]
+    assert keys[0] != keys[1]
+
+
+# In each of these programs, helper() uses something that differs between processes, or between
+# calls, and that does not affect the result.
+HEALTHY = {
+    "a logger": "log = logging.getLogger(str(time.time()))\ndef helper(): log.info('called')",
+    "a lock": "lock = threading.Lock()\ndef helper():\n with lock: pass",
+    "the own store": "def helper(): db.get(b'key')",
+    "a library's client": "client = threading.Thread()\ndef helper(): client.is_alive()",
+    "a thread's data": "local = threading.local()\ndef helper(): local.n = vars(local).get('n')",
+    "a counter": "calls = 0\ndef helper():\n global calls; calls += 1",
+    "counters in a dict": "n = {'a': 0, 'at': time.time()}\ndef helper(): n['a'] += 1",
+    "a Counter": "n = collections.Counter()\ndef helper(name='a'): n[name] += 1; len(n)",
+    "a list of calls": "calls = []\ndef helper(): calls.append(time.time()); len(calls)",
+    "groups": "seen = collections.defaultdict(list)\ndef helper(k=0): seen[k].append(time.time())",
+    "a cache in a default": "def helper(seen={}): seen[time.time()] = 1",
+    "a counter on a function": "def helper(): helper.n += 1; helper.n\nhelper.n = 0",
+    "a printed start time": "START = time.time()\ndef helper(): print(f'{time.time() - START} s')",
+    "a logged start time": "START = time.time()\ndef helper(): logging.debug('since %s', START)",
+    "options that are not read": """
+        args = argparse.Namespace(rate=1, at=time.time())
+        OPTIONS = {"rate": 1, "at": time.time()}
+        def helper(): args.rate, OPTIONS["rate"], OPTIONS.get("rate", 0)
+        """,
+    "a lazily assigned global": """
+        _model = None
+        class Model:
+            def __init__(self): self.at = time.time()
+        def load():
+            global _model
+            _model = _model or Model()
+        def helper(): load(); _model.at
+        """,
+    "an own client": """
+        class Client:
+            opened = 0
+            def __init__(self):
+                self.at, self.calls, self.cache, self.socket = time.time(), 0, {}, None
+            @functools.cached_property
+            def session(self): return time.time()
+            def connect(self): self.socket = self.socket or time.time(); Client.opened += 1
+            def get(self, url):
+                self.connect()
+                self.calls += 1
+                self.cache[url] = self.session, self.calls
+                return self.cache[url]
+        client = Client()
+        def helper(): client.get(time.time())
+        """,
+    "a decorator's state": """
+        def limited(function):
+            last, times = time.time(), []
+            def wrapper():
+                nonlocal last
+                times.append(last := last + len(times))
+                return function()
+            return wrapper
+        @limited
+        def helper(): pass
+        """,
+}
+CALLING = """
+@db.memoize()
+def answer(number):
+    computed.append(number)
+    helper()
+    return number
+"""
+
+
+@pytest.mark.parametrize("source", HEALTHY.values(), ids=HEALTHY)
+def test_state_and_tools_keep_no_call_or_process_from_sharing_results(run, source):
+    computed = []
+    for uses in range(3):
+        program = run(dedent(source) + CALLING, computed=computed)
+        for _ in range(uses):
+            program.helper()
+        assert [program.answer(number) for number in (1, 2, 1, 2)] == [1, 2, 1, 2]
+    assert computed == [1, 2]
+
+
+def test_data_that_is_changed_through_another_name_is_state(run):
+    source = "COUNTS = {'n': 0}\ndef count(into): into['n'] += 1\ndef helper(): count(COUNTS)"
+    computed = []
+    for _ in range(2):
+        program = run(source + CALLING, computed=computed)
+        assert [program.answer(number) for number in (1, 2, 1, 2)] == [1, 2, 1, 2]
+    assert computed == [1, 2]
+
+
+def test_ignore_leaves_a_global_out_also_for_the_callers(run, caplog):
+    source = """
+        START, OPTIONS = time.time(), {"rate": $, "at": time.time()}
+        @db.memoize(ignore=("START", "OPTIONS.at"))
+        def helper(): return START and dict(OPTIONS)["rate"]
+        @db.memoize()
+        def answer(): return helper()
+        """
+    caplog.set_level("DEBUG", "marram.memo")
+    first, again, edited = (run(source.replace("$", each)) for each in "112")
+    assert first.helper.key() == again.helper.key() != edited.helper.key()
+    assert first.answer.key() == again.answer.key() != edited.answer.key()
+    assert caplog.messages[-1].endswith(": OPTIONS, helper")
+    with pytest.raises(marram.InvalidArgument, match="or global STRAT to ignore"):
+        run(source.replace("$", "1").replace('"START"', '"STRAT"'))
+
+
+def test_a_helpers_version_invalidates_its_callers(run):
+    source = returning("helper()", "@db.memoize(version=$, track_code=False)\ndef helper(): pass")
+    assert len({run(source.replace("$", each)).answer.key() for each in "121"}) == 2
+
+
+def test_threads_get_the_result_of_the_present_value_while_it_is_assigned(run):
+    program = run(returning("RATE", "RATE = 0"))
+    stop = threading.Event()
+
+    def call():
+        while not stop.is_set():
+            program.answer()
+
+    thread = threading.Thread(target=call)
+    thread.start()
+    try:
+        for program.RATE in range(50):
+            assert program.answer() == program.RATE
+    finally:
+        stop.set()
+        thread.join()
+    for program.RATE in range(50):
+        assert program.answer() == program.RATE
+
+
+SCRIPT = """
+import dataclasses, enum, multiprocessing, sys, marram, taxes
+
+class Kind(enum.Flag):
+    FULL, LOW, NONE = 1, 2, 4
+
+@dataclasses.dataclass(frozen=True)
+class Rule:
+    name: str
+
+WORDS, STEPS = {"a", "b", "c", ("d", 1)}, {taxes.rate, Rule, Rule("a"), Rule("b"), *Kind}
+
+def answer(rule):
+    return rule.name in {"e", "f", "g"}, len(WORDS), len(STEPS), taxes.rate(), Kind.FULL | Kind.LOW
+
+def key(directory):
+    with marram.open(directory, durability="none") as db:
+        return db.memoize(name="answer")(answer).key(Rule("a"))
+
+if __name__ == "__main__":
+    with multiprocessing.get_context("spawn").Pool(1) as pool:
+        assert pool.apply(key, sys.argv[1:]) == key(sys.argv[1])
+    print(key(sys.argv[1]))
+"""
+
+
+@pytest.mark.slow
+def test_processes_share_keys_across_folders_hash_seeds_and_tracers(tmp_path):
+    tracing = "import runpy, sys; sys.settrace(lambda *_: sys.gettrace()); del sys.argv[0]; "
+    tracing += "runpy.run_path('job.py', run_name='__main__')"
+    keys = set()
+    for seed, runner in enumerate(([], ["-m", "coverage", "run"], ["-c", tracing])):
+        (folder := tmp_path / str(seed)).mkdir()
+        (folder / "job.py").write_text("# A comment.\n" * seed + SCRIPT)
+        (folder / "taxes.py").write_text("\n" * seed + "def rate(): return 19")
+        command = [sys.executable, *runner, "job.py", "data"]
+        environment = os.environ | {"PYTHONHASHSEED": str(seed)}
+        keys.add(subprocess.check_output(command, cwd=folder, env=environment))
+    assert len(keys) == 1
