@@ -17,6 +17,7 @@ The files, from the top down:
     recipes.py      locks, a throttle, and the like
     holders.py      which processes hold such a lock
     memo.py         memoize(), which computes a coroutine's result once
+    closures.py     a memoized function's closure as a part of its keys
     disk.py         Disk and JSONDisk: keys and values as bytes or files
     core.py         the names that diskcache has in this module
     policy.py       which values may be stored and loaded; the only use of pickle

@@ -2,7 +2,8 @@
 
 A function's result is computed by every caller that misses it, as in diskcache. A coroutine's is
 computed once, under the claims of db.memoize() (api/memo/claims.py). But the result is an item,
-with diskcache's key, so that programs can read it, tag it and evict it.
+with diskcache's key, so that programs can read it, tag it and evict it. Only a closure's
+values are added to that key, behind the function's name (closures.py).
 
 Threading: any thread, task or process.
 """
@@ -12,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from functools import wraps
 from inspect import iscoroutinefunction
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar
 
 from marram.diskcache.names import ENOVAL
@@ -95,7 +97,13 @@ def key_maker(
 ) -> Callable[..., tuple[Any, ...]]:
     """Return a function's __cache_key__."""
     base, ignored = (full_name(function) if name is None else name,), frozenset(ignore)
-    return lambda *args, **kwargs: args_to_key(base, args, kwargs, typed, ignored)
+    is_plain = type(function) is FunctionType and not hasattr(function, "__wrapped__")
+    if is_plain and function.__closure__ is None:
+        return lambda *args, **kwargs: args_to_key(base, args, kwargs, typed, ignored)
+    from marram.diskcache.closures import Closure
+
+    closure = Closure(function, base[0], {each for each in ignored if isinstance(each, str)})
+    return lambda *args, **kwargs: args_to_key(closure.base(), args, kwargs, typed, ignored)
 
 
 def full_name(func: Any) -> str:

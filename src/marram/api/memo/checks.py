@@ -112,15 +112,18 @@ class Checks:
     pass_quickly(): returns True only if no value has changed. Otherwise ask have_failed().
     """
 
-    def __init__(self, state: dict[Place, object], first: Checks | None = None) -> None:
+    def __init__(
+        self, state: dict[Place, object], first: Checks | None = None, *, has_data: bool = True
+    ) -> None:
         """state: the data that is no longer checked. All checks of one function share it.
 
         first: checks to begin with.
+        has_data: with False, only variables are checked, and no change in place is noticed.
         """
         self.pass_quickly: Callable[[], bool] = bool
         self._state = state
         self._checks: dict[Place, _Check] = {} if first is None else dict(first._checks)
-        self._items_left, self._lengths_left = _ITEMS_MAX, _LENGTHS_MAX
+        self._items_left, self._lengths_left = (_ITEMS_MAX, _LENGTHS_MAX) if has_data else (0, 0)
 
     def variable(self, space: Mapping[str, object], name: str, owner: object = None) -> object:
         """Check a global, or another entry that is read by its name. Return it, or MISSING.

@@ -1,0 +1,55 @@
+"""The closure of a memoized function, as a part of its items' keys.
+
+diskcache knows a function by its name alone, so the functions of one factory share their results.
+Here the name is followed by a + and a hash of the closure's values (api/memo/bound.py). A function
+without such values has diskcache's key.
+
+A value without a form, such as a client, is left out. It is not refused, because a program that was
+written for diskcache must keep running.
+
+Not here: the rest of the key (memo.py).
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set
+
+from marram.api.memo.bound import BoundForms, Keyless, bound_into
+from marram.api.memo.checks import Checks
+from marram.api.memo.forms import NOTHING, Form, digest_of, json_of
+from marram.api.memo.layers import is_from_library, is_wrapper, layers_of
+
+
+class Closure:
+    """Makes the first part of a function's keys."""
+
+    def __init__(self, function: object, name: object, ignored: Set[str]) -> None:
+        """ignored: the names of the variables that don't count."""
+        self._function = function
+        self._name = name
+        self._ignored = ignored
+        self._last: tuple[tuple[object], Checks] | None = self._read()
+
+    def base(self) -> tuple[object]:
+        """Return the start of a key, for the values that the variables have now."""
+        last = self._last
+        if last is None or last[1].have_failed():
+            last = self._last = self._read()
+        return last[0]
+
+    def __getstate__(self) -> dict[str, object]:
+        # joblib and Dask pickle a script's functions by value. The copy reads its own values.
+        return {**vars(self), "_last": None}
+
+    def _read(self) -> tuple[tuple[object], Checks]:
+        layers, checks = layers_of(self._function), Checks({}, has_data=False)
+        own = [each for each in layers if not (is_wrapper(each) and is_from_library(each))]
+        variables = [each for each in bound_into(own, {}) if each.code is not None]
+        forms = BoundForms(self._ignored, layers, checks)
+        found = forms.of_own([each._replace(keyless=Keyless.QUIET) for each in variables])
+        forms.spare_state(checks)
+        items: list[Form] = [each for each in found if each[-1] != NOTHING]
+        if not items:
+            return (self._name,), checks
+        return (f"{self._name}+{digest_of(json_of([items, forms.orders]))}",), checks
