@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any, Self, TypeVar
+from typing import Any, Final, Self, TypeVar
 
 from marram.diskcache.cache import Cache, Info
 from marram.diskcache.disk import Disk
@@ -26,6 +26,8 @@ from marram.diskcache.settings import Directory
 from marram.errors import InvalidArgument
 
 T = TypeVar("T")
+
+_OF_THE_SHARD: Final = ("timeout", "disk", "_be_durable", "_keep_items")
 
 
 class FanoutCache:
@@ -69,7 +71,7 @@ class FanoutCache:
         return self._shards[0].import_report
 
     def __getattr__(self, name: str) -> Any:
-        if name not in DEFAULT_SETTINGS and name not in ("timeout", "disk", "_keep_items"):
+        if name not in DEFAULT_SETTINGS and name not in _OF_THE_SHARD:
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
         return getattr(self._shards[0], name)
 

@@ -11,7 +11,7 @@ cdef class _Handle:
 cdef class Rows:
     cdef readonly object directory, timeout, size
     cdef public object remove_file
-    cdef public bint is_read_only
+    cdef public bint is_read_only, syncs_commits
     cdef public double next_expiry_s, expired_until_s
     cdef object _durability, _local, _stamp
     cdef _Handle _handle
