@@ -3,8 +3,8 @@
 * A pickle names a class by its module, and any program may call pickle.loads(). So importing a
   former name gives the present module. A new pickle has the present name, which the last release
   knows too.
-* The format "plain" and the keys of memoized results compare names as text. So a class that has
-  moved is written there under the name that it had before.
+* The format "plain" and the keys of caches compare names as text. So a class that has moved is
+  written there under the name that it had before.
 
 Not here: the finder that asks for these names (compiled.py).
 Threading: constants; the loader runs at import time.

@@ -50,6 +50,18 @@ with marram.open(sys.argv[1]) as db:
     first(values[0], values[2])
 """
 
+_ADD_KEYS = """
+import sys, types, marram
+from marram.api.queues.entries import Counts, Entry
+from marram.diskcache import Cache
+counts, entry = Counts(1, 2, 3, 4), Entry("1", "ready", 2, 0, "")
+box = types.SimpleNamespace(text=Counts.__name__, long=bytes(70_000), parts=[counts, entry])
+for policy in {"allow_pickle": True}, {"pickle_key": "sixteen characters"}:
+    with Cache(f"{sys.argv[1]}/{min(policy)}", **policy) as cache:
+        print(*(cache.add(key, 1) for key in (counts, ("acks", marram.Acks(2)), box)))
+        assert box in list(cache)
+"""
+
 
 def run(release: Release, program: str, *arguments: str, given: bytes = b"") -> bytes:
     command = [release.python, "-c", program, *arguments]
@@ -71,3 +83,8 @@ def test_a_release_finds_the_values_and_the_memoized_results_of_the_other(tmp_pa
 
     assert run(writer, _SHARE, str(tmp_path)).split() == [b"True", b"True", b"computed"]
     assert run(reader, _SHARE, str(tmp_path)).split() == [b"True", b"True"]
+
+
+def test_a_cache_finds_the_pickled_keys_of_the_last_release(tmp_path):
+    assert run(released(), _ADD_KEYS, str(tmp_path)).split() == [b"True"] * 6
+    assert run(NEW, _ADD_KEYS, str(tmp_path)).split() == [b"False"] * 6

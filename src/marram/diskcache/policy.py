@@ -30,6 +30,7 @@ from marram.api.codecs.plain import NotAllowed, NotPlain, PlainCodec
 from marram.api.codecs.plain_classes import can_be_named, full_name, name_of
 from marram.diskcache.names import MODE_PICKLE, MODE_PLAIN, MODE_SIGNED
 from marram.errors import InvalidArgument, InvalidType
+from marram.former_names import STORED_AS
 
 _MIN_KEY_BYTES: Final = 16
 _SIGNATURE_BYTES: Final = 32
@@ -41,6 +42,10 @@ _SIGNED_AS: Final = b"marram.diskcache pickle\0"
 _KEY_PROTOCOL: Final = 4
 # In an encoded part of a key, this byte takes the place of the mode and says that a Name follows.
 _NAME: Final = 0
+_STORED_MODULES: Final = {
+    present.rpartition(".")[0]: former.rpartition(".")[0].encode()
+    for present, former in STORED_AS.items()
+}
 
 # Classes written in C: a pickle can call them, but can neither change them nor reach other code.
 _HARMLESS: Final = {
@@ -123,9 +128,7 @@ class Policy:
             return b"%c%b" % (_NAME, name.encode())
         if not self._has_pickles:
             _refuse("key", NotPlain(f"{full_name(type(part))} is not plain data", type(part)))
-        from pickletools import optimize
-
-        return b"%c%b" % self._signed(optimize(pickle.dumps(part, _KEY_PROTOCOL)))
+        return b"%c%b" % self._signed(_pickle_for_key(part))
 
     def _decode_part(self, data: bytes) -> Any:
         return Name(data[1:].decode()) if data[0] == _NAME else self._unpickle(data[0], data[1:])
@@ -215,6 +218,18 @@ def _decoded(codec: PlainCodec, data: bytes) -> Any:
         raise
     except ValueError as error:
         raise Damaged(str(error)) from error
+
+
+def _pickle_for_key(part: object) -> bytes:
+    """Return a pickle that has the same bytes in every release, although classes have moved."""
+    from pickletools import genops, optimize
+
+    data = pickle.dumps(part, _KEY_PROTOCOL)
+    for opcode, text, at in reversed([*genops(data)]) if b"marram." in data else ():
+        if opcode.name == "SHORT_BINUNICODE" and (former := _STORED_MODULES.get(text)):
+            # The opcode is followed by one byte of length. optimize() corrects the frames' lengths.
+            data = b"%b%c%b%b" % (data[: at + 1], len(former), former, data[at + 2 + len(text) :])
+    return optimize(data)
 
 
 def _importable_name(part: Any) -> str | None:
