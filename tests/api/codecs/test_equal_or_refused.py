@@ -6,7 +6,7 @@ import json
 from collections import Counter, OrderedDict, defaultdict, deque, namedtuple
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import cached_property
 from threading import Lock
@@ -315,6 +315,56 @@ def test_a_derived_field_is_not_stored_so_it_follows_its_formula():
     assert codec.decode(b'{"price":4,"total":6}').total == 8
     with pytest.raises(ValueError, match=r"Order\.total .* from 6 to 8.*compare=False"):
         codec.encode(assigned(Order(3), price=4))
+
+
+def business_day():
+    return Clock.today()
+
+
+def add_up(booking):
+    booking.total = 2 * booking.nights
+
+
+@dataclass
+class Booking:
+    nights: int
+    start: date | None = None
+    end: date = field(init=False)
+    total: int = field(init=False, default=0)
+    created: date = field(init=False)
+    due: date = field(init=False)
+
+    def __post_init__(self):
+        day = business_day()
+        self.start = self.start or day + timedelta(1)
+        self.end = self.start + timedelta(self.nights)
+        self.created = day
+        self.due = self.created + timedelta(self.nights)
+        add_up(self)
+
+
+def test_only_the_dates_that_come_from_the_clock_are_stored():
+    codec, booking = value_codec(Booking), Booking(2, date(2026, 2, 1))
+    data = codec.encode(booking)
+    assert [*json.loads(data)] == ["nights", "start", "created", "due"]
+    Clock.day += timedelta(7)
+    assert codec.decode(data) == booking
+    with pytest.raises(ValueError, match=r"Booking\.end .*compare=False"):
+        codec.encode(assigned(booking, start=date(2026, 3, 1)))
+
+
+def test_a_date_is_derived_although_its_class_also_reads_the_clock():
+    @dataclass
+    class Meeting:
+        start: date
+        end: date = field(init=False)
+
+        def __post_init__(self):
+            assert self.start >= Clock.today()
+            self.end = self.start + timedelta(1)
+
+    with pytest.raises(ValueError, match=r"Meeting\.end .*compare=False"):
+        value_codec(Meeting).encode(assigned(Meeting(DAY), start=date(2026, 3, 1)))
 
 
 def test_a_field_that_a_handwritten_init_computes_is_derived_too():

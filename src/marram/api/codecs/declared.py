@@ -12,6 +12,7 @@ Threading: pure functions.
 from __future__ import annotations
 
 import dataclasses
+import dis
 import enum
 import inspect
 import sys
@@ -31,6 +32,7 @@ _GENERATED: Final = ("__create_fn__.", "<lambda>")
 """The prefixes of the names of the methods that dataclass() and namedtuple() generate."""
 _INITIALIZERS: Final = ("__post_init__", "__attrs_post_init__", "model_post_init")
 _CLOCKS: Final = frozenset(("now", "today", "utcnow"))
+_STATEMENT_ENDS: Final = ("STORE_", "POP_TOP", "RAISE_", "RETURN_")
 
 
 class Binding(NamedTuple):
@@ -129,12 +131,12 @@ def state_fields(kind: Any) -> tuple[str, ...]:
     """
     if not (unread := unread_fields(kind)) or not runs_own_code(kind):
         return unread
-    named, types = _names_used_by(kind), field_types(kind)
+    functions, types = _constructor_of(kind), field_types(kind)
+    named, from_clock = set().union(*map(_names_in, functions)), _from_clock(functions, unread)
 
     def is_state(field: dataclasses.Field[object]) -> bool:
-        classes = classes_named([types.get(field.name)])
-        if named & _CLOCKS and any(issubclass(each, date) for each in classes):
-            return True
+        if field.name in from_clock:
+            return any(issubclass(each, date) for each in classes_named([types.get(field.name)]))
         has_default = {id(field.default), id(field.default_factory)} != {id(dataclasses.MISSING)}
         return has_default and field.name not in named
 
@@ -142,16 +144,53 @@ def state_fields(kind: Any) -> tuple[str, ...]:
     return tuple(n for n in unread if n not in fields_with_setter(kind) and is_state(fields[n]))
 
 
-def _names_used_by(kind: Any) -> set[object]:
-    """Return the names and constants in a class's own constructor, and in the methods it names."""
-    names: set[object] = set()
+def _constructor_of(kind: Any) -> list[FunctionType]:
+    """Return a class's own constructor, and the methods and the module's functions it names."""
+    found: list[FunctionType] = []
     pending = [initializer_of(kind), kind.__init__]
     for each in pending:
-        if isinstance(each, FunctionType) and not each.__code__.co_qualname.startswith(_GENERATED):
-            new = {*each.__code__.co_names, *each.__code__.co_consts, each.__name__} - names
-            names |= new
-            pending += [vars(base).get(str(name)) for base in kind.__mro__ for name in new]
-    return names
+        is_own = type(each) is FunctionType and not each.__code__.co_qualname.startswith(_GENERATED)
+        if is_own and each not in found:
+            found.append(each)
+            names, variables = each.__code__.co_names, each.__globals__
+            pending += [vars(base).get(name) for base in kind.__mro__ for name in names]
+            # Stay in this module, or the code of a library would decide what is stored.
+            functions = [one for one in map(variables.get, names) if type(one) is FunctionType]
+            pending += [one for one in functions if one.__globals__ is variables]
+    return found
+
+
+def _names_in(function: FunctionType) -> set[object]:
+    # A frozen class names its field in a string, for object.__setattr__().
+    return {*function.__code__.co_names, *function.__code__.co_consts}
+
+
+def _from_clock(functions: list[FunctionType], fields: Iterable[str]) -> set[object]:
+    """Return the names that get their value from the clock: `fields`, variables and functions.
+
+    No declaration tells `created = today()` from `end = start + length`, so this follows the
+    statements. A field that is missed counts as derived, and so never keeps a stale value.
+    """
+    clocks: set[object] = set(_CLOCKS)
+    # A function comes after its caller in the list, but its result has to be known first.
+    for function in reversed(functions):
+        names: set[object] = set()
+        for step in dis.get_instructions(function):
+            names.update(step.argval if type(step.argval) is tuple else [step.argval])
+            if step.opname.startswith(_STATEMENT_ENDS):
+                if names & clocks:
+                    clocks |= _targets(step, function, names.intersection(fields))
+                names.clear()
+    return clocks
+
+
+def _targets(end: dis.Instruction, function: FunctionType, fields: set[object]) -> set[object]:
+    """Return the names to which a statement gives a value. It names `fields`."""
+    if end.opname == "RETURN_VALUE":
+        return {function.__name__}
+    if end.opname.startswith("STORE_FAST"):
+        return {end.argval[0] if type(end.argval) is tuple else end.argval}
+    return fields & {end.argval} if end.opname == "STORE_ATTR" else fields
 
 
 def initializer_of(kind: type) -> object:
