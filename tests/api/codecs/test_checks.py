@@ -209,13 +209,17 @@ class Quantity(np.ndarray):
         return self
 
 
+NOON = datetime(2026, 1, 2, 12)
+
+
 class Rounded(BaseModel):
+    tags: set[int] = {7, 15}
     price: Annotated[float, pydantic.PlainSerializer(round)] = 1.25
     when: datetime = datetime(2026, 1, 2, 3, 4, 5, 6)
 
     @pydantic.field_serializer("when")
-    def in_minutes(self, when):
-        return when.isoformat(timespec="minutes")
+    def in_seconds(self, when):
+        return when.isoformat(timespec="seconds")
 
 
 def unchecked(kind, value):
@@ -322,15 +326,17 @@ LOSSES = [
     (*model_of(Any, pydantic.RootModel[dict[str, int]]({"a": 1})), "to {'a'.*declare its type"),
     (*model_of(Any, Note()), "Note.* to {.*declare its type"),
     (*model_of(Any, [Preset.CORNER]), "CORNER.* to .1, 2..*declare its type"),
-    (dict[str, Any], {"a": [(1, 2)]}, "would not keep .1, 2.: declare its type.*auto"),
-    (Rounded, Rounded(), "price .*1.25 to 1.0.*a serializer"),
+    (dict[str, Any], {"a": [(1, 2)]}, "would change .1, 2. to .1, 2.: convert it.*auto"),
+    (*model_of(Annotated[float, pydantic.PlainSerializer(abs)], -1.5), "to 1.5.*a serializer"),
+    (*model_of(Annotated[datetime, pydantic.PlainSerializer(datetime.date)], NOON), "a serializer"),
+    (*unchecked(Annotated[float, pydantic.AfterValidator(int)], 1.5), "1.5 to 1"),
     (*model_of(Annotated[dict, pydantic.PlainSerializer(lambda _: {})], {"a": 1}), "a serializer"),
     (*model_of(pydantic.SkipValidation[Color], Color.RED), "its field is not validated"),
     (*model_of(pydantic.SkipValidation[set[int]], {1}), "its field is not validated"),
     (*model_of(Iterable[int], [1, 2]), "is an iterator.*declare a list"),
     ("numpy", np.zeros(2).view(Quantity).of("km"), "its unit would be lost"),
     (Open, Open(Name="field", name="extra"), "both become"),
-    (set[tuple], {((1, 2), 3)}, "would not keep"),
+    (set[tuple], {((1, 2), 3)}, "JSON would change"),
     (frozenset[Sequence[int]], frozenset([(1, 2)]), "a tuple in a set"),
     (Preset, Preset.BY_NUMBER, "could not be read"),
     (list[int] | Preset, Preset.CORNER, "another type"),
@@ -349,8 +355,8 @@ LOSSES = [
     ("json", {"a": [{7: 1, "7": 2}]}, 'both become "7"'),
     ("json", {None: 1, "null": 2}, "both become"),
     ("json", {1e100: 1, "1e+100": 2}, "both become"),
-    (dict, {"a": {True: 1, "true": 2}}, "would not keep"),
-    (set, {(1, 2)}, "would not keep"),
+    (dict, {"a": {True: 1, "true": 2}}, "JSON would change"),
+    (set, {(1, 2)}, "JSON would change"),
     ("msgpack", {UUID(int=1): 1, str(UUID(int=1)): 2}, "same string"),
     ("msgpack", {frozenset([1]): 1, (1,): 2}, "same string"),
     (*model_of(dict, {7: 1, "7": 2}), "both become"),
@@ -834,7 +840,13 @@ class Post(BaseModel):
         return token and str(token)
 
 
-def test_a_serializer_is_accepted_only_for_the_values_that_it_keeps():
+def test_a_serializer_may_round_a_number_or_a_time():
+    codec = value_codec(list[Rounded])
+    found = codec.decode(encoded(codec, [Rounded(tags={7, 15})], "value"))
+    assert found == [Rounded(price=1, when=datetime(2026, 1, 2, 3, 4, 5))]
+
+
+def test_any_other_serializer_is_accepted_only_for_the_values_that_it_keeps():
     codec = value_codec(dict[str, Post])
     assert codec.decode(encoded(codec, {"a": Post(tags=["tea"])}, "value"))["a"].tags == ["tea"]
     with pytest.raises(marram.InvalidType, match=r"a\.tags\.0 would come back changed"):

@@ -7,6 +7,7 @@ ValueError, unless it is one of these conversions:
   given for a struct does.
 * An object of a subclass comes back as the declared class, and a tuple in a Sequence as a list.
 * An enum's member comes back as its value, in a model with use_enum_values.
+* The program's own serializer rounds the fraction of a number, or of a time's second.
 
 The value that was read back must survive a second round trip unchanged.
 
@@ -22,6 +23,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Set
 from contextlib import suppress
 from dataclasses import MISSING
+from datetime import timedelta
 from enum import Enum
 from math import isfinite
 from numbers import Number
@@ -51,7 +53,10 @@ _JSON: Final = (bool, float, int, str, NoneType, list, dict)
 _UNREADABLE: Final = (ValueError, TypeError, LookupError, AttributeError)
 _NO_FIELD: Final = "because the declared class has no such field: add it, or drop the key"
 _NOT_KEPT: Final = "because JSON or a serializer does not keep it: convert it first"
-_NO_TYPE: Final = "because no type is declared for it, or a serializer changes it: declare its type"
+_NO_TYPE: Final = (
+    "because no type is declared for it, or a serializer changes it: convert it first, or declare "
+    "its type"
+)
 _MASKED: Final = (
     "because a secret is stored as stars: reveal it in a field_serializer, or exclude the field"
 )
@@ -101,6 +106,7 @@ def check_stored(value: object, data: bytes, codec: Codec[Any], kind: object) ->
     if not (changes := [*differences(Part(value, found))]):
         return
     _check_names(data.decode())
+    rewritten = b""
     with suppress(*_UNREADABLE):
         if (rewritten := codec.encode(found)) != data:
             again = codec.decode(rewritten)
@@ -109,6 +115,9 @@ def check_stored(value: object, data: bytes, codec: Codec[Any], kind: object) ->
             raise _unread(part)
         if isinstance(part.given, Iterator):
             raise Changed(f"{part.path} is an iterator, which a write uses up: declare a list")
+        # If a validator had rounded the part, its JSON would now differ. A set's order may differ.
+        if _is_rounded(part) and Counter(rewritten) == Counter(data):
+            continue
         if not _is_conversion(part, expected := _expected(part, kind)):
             cause = _cause_of(part, expected) or (_NOT_KEPT if again is found else _RUNS_AGAIN)
             raise _changed(part, cause)
@@ -176,6 +185,16 @@ def _is_conversion(part: Part, expected: Expected) -> bool:
     if kinds.issubset(_JSON):
         return part.place is KEY
     return kinds != {str, bytes}
+
+
+def _is_rounded(part: Part) -> bool:
+    if type(part.given) is not type(part.found):
+        return False
+    # Subtracting fails for other types, and if only one of two times has a zone.
+    with suppress(TypeError, ArithmeticError):
+        loss = abs(part.given - part.found)
+        return bool(loss < (timedelta(seconds=1) if isinstance(loss, timedelta) else 1))
+    return False
 
 
 # -- messages --------------------------------------------------------------------------------------

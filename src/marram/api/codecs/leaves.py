@@ -152,7 +152,7 @@ def _exact(value: Any) -> float:
 def _write_any(value: object) -> object:
     # Raise TypeError, as the json module does for a part that it cannot write at all.
     if (part := changed_by_json(value)) is not None:
-        raise TypeError(f"JSON would not keep {part.given!r:.60}")
+        raise TypeError(f"JSON would change {part.given!r:.60} to {part.found!r:.60}")
     return value
 
 

@@ -350,7 +350,8 @@ def _shaped(kind: Any, *, is_read_back: bool) -> _Functions:
             data = write(value)
         except TypeError as error:
             # A part that is declared as Any has a value that JSON cannot represent.
-            raise ValueError(f"{error}: declare its type, or {_pass_format_for(value)}") from None
+            advice = f"convert it first, or declare its type, or {_pass_format_for(value)}"
+            raise ValueError(f"{error}: {advice}") from None
         check_stack_to_read(data, codec.decode)
         return data
 
