@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager
+from contextvars import copy_context
 
 import pytest
 
@@ -81,15 +82,15 @@ def test_an_object_belongs_to_a_holder_that_has_lost_the_lock_until_its_release(
     assert db.count(ENTRIES) == 0
 
 
-@pytest.mark.parametrize("call", [lambda function, *args: function(*args), in_thread])
+@pytest.mark.parametrize("call", [lambda function: function(), in_thread])
 def test_a_loop_can_acquire_again_after_lock_lost(db, call):
     lock = db.lock("x")
     for report in (lock.renew, lock.release, lock.renew):
-        assert call(lock.acquire, False)
+        assert lock.acquire()
         db.delete(lock.key)
         with pytest.raises(marram.LockLost):
             call(report)
-    assert call(lock.acquire, False)
+    assert lock.acquire(False)
     lock.renew()
     lock.release()
     assert (lock.token, db.count(ENTRIES)) == (0, 0)
@@ -137,17 +138,21 @@ def test_a_block_that_would_wait_for_itself_is_refused(db):
     assert db.count(ENTRIES) == 0
 
 
-@pytest.mark.parametrize("is_shared", [True, False])
-def test_a_pools_thread_may_wait_for_a_lock_that_it_got_for_another_request(db, is_shared):
+@pytest.mark.parametrize(("is_shared", "copies"), [(True, True), (False, True), (False, False)])
+def test_a_pools_thread_may_wait_for_a_lock_that_it_got_for_another_request(db, is_shared, copies):
     def dependency(lock):
         with lock:
             yield lock.token
 
+    def serve(request):
+        """FastAPI and asyncio.to_thread() give each call a copy of its request's context."""
+        return pool.submit(*([copy_context().run] if copies else []), next, request)
+
     first = db.lock("x")
     requests = dependency(first), dependency(first if is_shared else db.lock("x"))
     with ThreadPoolExecutor(1) as pool:
-        token = pool.submit(next, requests[0]).result(DEADLINE_S)
-        second = pool.submit(next, requests[1])
+        token = serve(requests[0]).result(DEADLINE_S)
+        second = serve(requests[1])
         until(lambda: second.done() or db.count(ENTRIES) == 2, "the second request to wait")
         next(requests[0], None)
         assert second.result(DEADLINE_S) > token
@@ -166,6 +171,6 @@ def test_a_thread_may_wait_for_a_lock_that_another_one_releases_for_it(db, is_sh
     with ThreadPoolExecutor(1) as thread:
         assert first.acquire()
         releasing = thread.submit(release, first)
-        assert second.acquire()
+        assert second.acquire(timeout=DEADLINE_S if is_shared else None)
         releasing.result()
     second.release()

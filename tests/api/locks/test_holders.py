@@ -12,7 +12,7 @@ import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, nullcontext, suppress
-from itertools import count, product
+from itertools import count
 from types import NoneType
 from unittest.mock import MagicMock, create_autospec
 
@@ -43,40 +43,30 @@ async def directly(call):
     return await call
 
 
-def test_a_replaced_holder_cannot_touch_the_next_ones_lock_through_any_helper(tmp_path):
-    async def old(lock):
-        assert await acquires(lock.acquire())
-        await db.delete(lock.key)
-        with pytest.raises(marram.LockLost):
-            await uses(lock.renew())
-        await steps.wait()  # the next holder acquires now
-        await steps.wait()
-        assert lock.token == 0
-        for call in (lock.renew, lock.release)[: 1 + releases]:
-            with pytest.raises(marram.LockLost):
-                await uses(call())
-        await steps.wait()
+async def in_task(call):
+    return await asyncio.wait_for(asyncio.ensure_future(call), DEADLINE_S)
 
-    async def new(lock):
-        await steps.wait()
-        assert await acquires(lock.acquire())
-        await steps.wait()
-        await steps.wait()
-        assert await db.contains(lock.key)
-        await uses(lock.renew())
-        await uses(lock.release())
-        assert await db.count(ENTRIES) == 0
+
+@pytest.mark.parametrize("acquires", [directly, in_task])
+@pytest.mark.parametrize("renews", [directly, in_task])
+@pytest.mark.parametrize("is_handed_over", [False, True])
+def test_a_task_can_acquire_again_through_any_helper(acquires, renews, is_handed_over, tmp_path):
+    async def work(db, lock):
+        for _ in range(2):
+            await db.delete(lock.key)
+            with pytest.raises(marram.LockLost):
+                await renews(lock.renew())
+            assert await acquires(lock.acquire())
+        await lock.release()
 
     async def main():
-        nonlocal db, steps
         async with marram.open_async(tmp_path, durability="none") as db:
-            lock, steps = db.lock("x"), asyncio.Barrier(2)
-            await asyncio.gather(old(lock), new(lock))
+            lock = db.lock("x")
+            assert await acquires(lock.acquire())
+            await (in_task if is_handed_over else directly)(work(db, lock))
+            assert await db.count(ENTRIES) == 0
 
-    db = steps = None
-    helpers = (directly, asyncio.shield)
-    for acquires, uses, releases in product(helpers, helpers, (False, True)):  # noqa: B007
-        asyncio.run(asyncio.wait_for(main(), DEADLINE_S))
+    asyncio.run(main())
 
 
 def test_acquire_behaves_as_a_coroutine_function(tmp_path):
@@ -84,6 +74,7 @@ def test_acquire_behaves_as_a_coroutine_function(tmp_path):
         async with marram.open_async(tmp_path, durability="none") as db:
             lock = db.lock("x")
             assert inspect.iscoroutinefunction(lock.acquire)
+            assert inspect.iscoroutinefunction(lock.renew)
             refused = lock.acquire(timeout=5, blocking=False)
             with pytest.raises(marram.InvalidArgument):
                 await refused
@@ -94,48 +85,65 @@ def test_acquire_behaves_as_a_coroutine_function(tmp_path):
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("copies_context", [True, False])
-def test_a_loop_on_the_threads_of_a_pool_can_acquire_again(copies_context, tmp_path):
-    def on(thread, call):
-        """Run a call as asyncio.to_thread() or run_in_executor() does."""
-        run = [contextvars.copy_context().run] if copies_context else []
-        return thread.submit(*run, call).result(DEADLINE_S)
+def as_request(call, *args):
+    """Run a call in a context of its own, as asyncio.to_thread() does."""
+    return contextvars.copy_context().run(call, *args)
 
-    with (
-        marram.open(tmp_path, durability="none") as db,
-        ThreadPoolExecutor(1) as first,
-        ThreadPoolExecutor(1) as second,
-    ):
+
+def test_a_new_request_does_not_pass_for_the_holder_that_was_told_of_its_loss(tmp_path):
+    with marram.open(tmp_path, durability="none") as db:
         lock = db.lock("x")
-        assert on(first, lock.acquire)
+        assert as_request(lock.acquire)
         db.delete(lock.key)
         with pytest.raises(marram.LockLost):
-            on(first, lock.renew)
-        assert on(second, lock.acquire)
-        on(first, lock.release)
-        assert db.count(ENTRIES) == 0
+            as_request(lock.renew)
+        assert not as_request(lock.acquire, False)
+        with pytest.raises(marram.LockLost):
+            as_request(lock.release)
+        assert as_request(lock.acquire, False)
 
 
-@pytest.mark.parametrize("releases", [True, False])
-def test_an_earlier_waiter_gives_a_holder_that_was_told_a_ttl_to_release(releases, tmp_path):
+def test_a_holder_whose_second_acquire_has_failed_still_has_the_object(tmp_path):
+    with marram.open(tmp_path, durability="none") as db:
+        lock = db.lock("x")
+        assert lock.acquire()
+        db.delete(lock.key)
+        with pytest.raises(marram.LockLost):
+            in_thread(lock.renew)
+        with db.lock("x"):
+            assert not lock.acquire(False)
+        assert not in_thread(lock.acquire, False)
+        with lock:
+            assert db.get(lock.key)
+        assert in_thread(lock.acquire, False)
+
+
+@pytest.mark.parametrize("ending", ["release", "acquire", "neither"])
+def test_another_caller_waits_a_ttl_for_the_release_of_a_lost_lock(ending, tmp_path):
     clock = FakeClock()
     with marram.open(tmp_path, env=clock.env) as db, ThreadPoolExecutor(1) as thread:
         lock = db.lock("x", ttl=600)
-        assert in_thread(lock.acquire)
+        assert lock.acquire()
         key, waiting = lock.key, thread.submit(lock.acquire)
         until(lambda: db.count(ENTRIES) == 2, "the waiter to join")
         db.delete(key)
         with pytest.raises(marram.LockLost):
-            in_thread(lock.renew)
+            lock.renew()
         until(lambda: db.count(ENTRIES) == 0, "the waiter to wait for the object")
         assert lock.key == key
-        if releases:
-            with pytest.raises(marram.LockLost):
-                in_thread(lock.release)
-        else:
+        if ending == "neither":
             clock.advance(601)
+            with pytest.raises(marram.InvalidArgument, match="for a lost lock too"):
+                waiting.result(DEADLINE_S)
+            waiting = thread.submit(db.lock("x").acquire)
+        elif ending == "acquire":
+            assert lock.acquire()
+            lock.release()
+        else:
+            with pytest.raises(marram.LockLost):
+                lock.release()
         assert waiting.result(DEADLINE_S)
-        assert db.get(lock.key)
+        assert db.count(ENTRIES) == 1
 
 
 def test_a_block_keeps_its_object_although_renew_has_reported_the_loss(tmp_path):
@@ -165,42 +173,34 @@ def test_a_wait_for_an_object_ends_when_its_handle_is_closed(tmp_path):
             waiting.result(DEADLINE_S)
 
 
-@pytest.mark.slow
-def test_a_second_acquire_of_an_object_is_refused_after_a_ttl_without_a_release(tmp_path):
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_second_acquire_of_an_object_is_refused_at_once(is_lost, tmp_path):
     with marram.open(tmp_path, durability="none") as db:
-        lock = db.lock("x", ttl=0.5)
-        assert lock.acquire()
+        lock = db.lock("x")
         with pytest.raises(marram.InvalidArgument, match="would wait for itself"):
-            lock.acquire()
-        lock.release()
-        with pytest.raises(marram.InvalidArgument, match="also if it was lost"):
             for _ in range(2):
-                assert lock.acquire()
-                db.delete(lock.key)
+                assert all(each.acquire() for each in [lock])
+                if is_lost:
+                    db.delete(lock.key)
+        assert db.count(ENTRIES) == 1 - is_lost
 
 
-@pytest.mark.slow
-def test_a_producer_may_wait_for_longer_than_a_ttl_for_its_workers(tmp_path):
-    with marram.open(tmp_path, durability="none") as db:
-        lock = db.lock("x", ttl=0.5)
-        for _ in range(2):
-            assert lock.acquire()
-            threading.Timer(0.7, lock.release).start()
+def test_a_block_is_noticed_however_it_was_entered(tmp_path):
+    def fixture(lock):
         with lock:
-            assert db.count(ENTRIES) == 1
+            yield
 
-
-def test_a_block_that_another_thread_ends_is_waited_for(tmp_path):
-    def close(stack):
-        until(lambda: db.count(ENTRIES) == 2, "the thread to wait")
-        stack.close()
-
-    with marram.open(tmp_path, durability="none") as db, ThreadPoolExecutor(1) as thread:
-        stack = ExitStack()
-        stack.enter_context(db.lock("x"))
-        closing = thread.submit(close, stack)
-        with db.lock("x"):
-            closing.result()
+    with marram.open(tmp_path, durability="none") as db:
+        refused = pytest.raises(marram.InvalidArgument, match="would wait for itself")
+        with refused, db.lock("x"), db.lock("x"):
+            pass
+        with refused, ExitStack() as stack:
+            for name in "xyx":
+                stack.enter_context(db.lock(name))
+        for _ in fixture(lock := db.lock("x")):
+            with refused:
+                lock.acquire()
+        assert db.count(ENTRIES) == 0
 
 
 def test_a_kept_error_of_an_earlier_block_does_not_hide_the_present_one(tmp_path):
@@ -225,16 +225,19 @@ def test_a_block_counts_for_every_handle_of_its_store_and_for_no_other(tmp_path)
             same.lock("x").acquire()
 
 
-def test_a_blocking_lock_that_would_stop_its_holders_event_loop_is_refused(tmp_path):
-    async def work(db):
-        with db.lock("x"):
+@pytest.mark.parametrize("is_shared", [True, False])
+def test_a_blocking_lock_that_would_stop_its_holders_event_loop_is_refused(is_shared, tmp_path):
+    async def work(lock):
+        with lock:
             await asyncio.sleep(0)
 
-    async def main(db):
-        return await asyncio.gather(work(db), work(db), return_exceptions=True)
+    async def main(*locks):
+        return await asyncio.gather(*map(work, locks), return_exceptions=True)
 
     with marram.open(tmp_path, durability="none") as db:
-        assert [type(each) for each in asyncio.run(main(db))] == [NoneType, marram.InvalidArgument]
+        lock = db.lock("x")
+        results = asyncio.run(main(lock, lock if is_shared else db.lock("x")))
+        assert [type(each) for each in results] == [NoneType, marram.InvalidArgument]
 
 
 def test_an_interrupt_anywhere_in_release_leaves_no_lock_that_is_renewed_for_ever(tmp_path):
@@ -491,21 +494,6 @@ def test_a_name_may_be_that_of_a_file_which_is_not_utf_8(tmp_path):
     with marram.open(tmp_path, durability="none") as db, db.lock("caf\udce9"):
         assert not db.lock("caf\udce9").acquire(False)
         assert db.lock("caf\udce8").acquire(False)
-
-
-def test_a_thread_that_has_lost_the_lock_does_not_release_it_for_the_next_one(tmp_path):
-    with marram.open(tmp_path, durability="none") as db:
-        lock = db.lock("x")
-        assert lock.acquire()
-        db.delete(lock.key)
-        with pytest.raises(marram.LockLost):
-            in_thread(lock.renew)
-        assert in_thread(lock.acquire)
-        with pytest.raises(marram.LockLost):
-            lock.release()
-        assert db.count(ENTRIES) == 1
-        in_thread(lock.release)
-        assert db.count(ENTRIES) == 0
 
 
 @pytest.mark.parametrize("key", [b"marram-locks/{x}", b"marram-locks/floor"])

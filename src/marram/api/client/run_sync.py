@@ -12,13 +12,13 @@ Threading: any thread.
 
 from __future__ import annotations
 
-import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
 
 from marram.api.client.tcp import USUAL_TIMEOUT_S
+from marram.api.handles.callers import has_loop
 from marram.api.recipes.coroutines import finished
 from marram.errors import Error, UnsupportedSystem
 from marram.foundation.env import posix_env
@@ -52,7 +52,7 @@ _driven = _Driven()
 def block_on(work: Awaitable[T]) -> T:
     """Run an awaitable to its end on this thread, and return its result."""
     # HOT: usually this thread has no event loop, and _blocks() is then true without the flag.
-    if not _has_loop():
+    if not has_loop():
         return finished(work)
     before = _driven.blocks
     try:
@@ -64,13 +64,7 @@ def block_on(work: Awaitable[T]) -> T:
 
 def _blocks() -> bool:
     """Return whether the current coroutine is driven by block_on(), and so has to block."""
-    return not _has_loop() or _driven.blocks
-
-
-def _has_loop() -> bool:
-    """Whether an event loop runs on this thread; False until asyncio is fully imported."""
-    running_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
-    return running_loop is not None and running_loop() is not None
+    return not has_loop() or _driven.blocks
 
 
 def each(items: AsyncIterator[T]) -> Iterator[T]:

@@ -2,7 +2,6 @@
 
     aio_lock.py  AsyncLock: waits for its turn, holds the lock and releases it
     lock.py      Lock, for threads
-    callers.py   whether a call comes from the same code as an earlier acquire()
     keys.py      the keys of locks, and the sweep that deletes those of unused names
 
 Not here: the steps that change a lock's keys (commands/lock_steps.py). Servers run them, too.

@@ -10,45 +10,33 @@ Each acquire() appends an entry to the lock's queue in the store, and waits unti
   does: a read would not wait for an exclusive transaction, and a late reply may be outdated.
 * A waiter that times out or is cancelled deletes its entry.
 * An entry belongs to the process that made it. In a forked child the object holds nothing.
-* Rule one-holder-per-object: an object belongs to one holder from acquire() to release(), even if
-  the lock expires in between. Its other callers wait for that release. So any thread or task may
-  release the lock, and none can release another holder's.
-* A holder need not release a lock after renew() has reported its loss, unless it is in a `with`
-  block. So the next acquire() takes the object over. A caller that was waiting before the report is
-  not that holder, and first waits a TTL for the release. If the former holder's own code uses the
-  object after another has taken it over, it gets LockLost (callers.py).
-* A wait without a limit is refused inside the caller's own `with` block. Otherwise another thread
-  may be about to release the lock. So the wait is then refused only after a TTL, and only on the
-  holder's own object, if no other thread or task has ever released that.
+* Rule one-holder-per-object: an object is its holder's from acquire() to release(), even if the
+  lock expires in between. Any thread or task may release it, and its other callers wait for that.
+* After renew() has reported a loss, the holder may acquire again without a release. Any other
+  caller is refused if the release has not come a TTL after the report.
+* A wait without a limit is refused if the caller holds the object, or is in a block of the lock.
 
 No lock can promise that its holder still has it while it works: a process may be paused for longer
 than the TTL and continue without noticing. So the protected resource should refuse a token that is
 lower than one it has seen, or be written in a transaction that reads lock.key.
 
-Not here: the layout of the keys, and how long they stay (keys.py).
-Threading: any thread or task. One append() takes an object, and one remove() frees it.
+Not here: the keys (keys.py), and what counts as the same caller (handles/callers.py).
+Threading: any thread or task. One setdefault() takes an object, and one pop() frees it.
 """
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Self
 from weakref import WeakValueDictionary
 
-from marram.api.locks.callers import Caller, like_async_def, running
+from marram.api.handles.callers import BlockCaller, Caller, has_loop, like_async_def
 from marram.api.locks.keys import FLOOR, counter_of, is_sweep_due, read_floor, read_newest, sweep
 from marram.api.recipes.clean_ups import repeated_if_cancelled
-from marram.api.recipes.coroutines import (
-    POLL_S,
-    AnyHandle,
-    AnyTransaction,
-    backoff,
-    countdown,
-    done,
-    pause,
-)
+from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, backoff, countdown, done, pause
 from marram.api.recipes.leases import Lease, checked_ttl
 from marram.api.recipes.passing import is_passing
 from marram.api.recipes.retry import run
@@ -71,51 +59,40 @@ from marram.foundation.env import posix_env
 from marram.foundation.env.forks import fork_count
 from marram.foundation.native.stack import check_stack
 
+_RELEASE_POLL_S: Final = 0.02
+
 
 class _Entry:
     """One acquisition: a place in the lock's queue.
 
-    is_block: a `with` block has asked for the lock, and has yet to release it.
-    forks: fork_count() of the process that has asked.
+    caller: the thread or task that has asked for the lock.
+    block: the same if a `with` block has asked, until the release; otherwise None.
+    thread: the thread on which the lock was asked for.
     key: the entry's key; b"" until the store has assigned it.
     fresh_s: returns the seconds for which a step's reply still proves that the entry is alive.
     joining: the Stepper that adds the entry to the queue.
-    grace_s: None until renew() has reported that the entry has expired. It then returns the seconds
-    for which earlier callers still wait for the release.
+    notified: the last caller to which renew() has reported that the entry is lost.
+    grace_s: returns the seconds for which the object's other callers still wait for the release.
     """
-
-    __slots__ = (
-        "__weakref__",
-        "caller",
-        "forks",
-        "fresh_s",
-        "grace_s",
-        "is_block",
-        "is_new_name",
-        "joining",
-        "key",
-        "lease",
-        "owner",
-        "token",
-    )
 
     fresh_s: Callable[[], float]
     joining: Stepper
 
-    def __init__(self, lease: Lease, caller: Caller, *, is_block: bool) -> None:
+    def __init__(self, lease: Lease, caller: Caller) -> None:
         self.caller = caller
-        self.is_block = is_block
-        self.forks = fork_count()
+        self.block = caller if isinstance(caller, BlockCaller) else None
+        self.thread = threading.current_thread()
         self.lease = lease
         self.owner = posix_env().random_bytes(8)
         self.key = b""
         self.token = 0
         self.is_new_name = False
-        self.grace_s: Callable[[], float] | None = None
+        self.notified: Caller | None = None
+        self.grace_s: Callable[[], float] = lambda: FOR_EVER_S
 
 
-_blocks: Final[WeakValueDictionary[tuple[int, int, str], _Entry]] = WeakValueDictionary()
-"""The entries of the open `with` blocks, by fork_count(), id(Caller.runner) and the lock's name."""
+_blocks: Final[WeakValueDictionary[tuple[object, ...], _Entry]] = WeakValueDictionary()
+"""The entry of each lock's latest `with` block, by fork_count(), the store and the lock's name."""
 
 
 class _Taken(Exception):
@@ -162,25 +139,20 @@ class AsyncLock:
         self._ttl_s = checked_ttl(ttl)
         self._timeout = timeout
         self._steps = Stepper(db, counter_of(name))
-        # The first entry of this process has the object. A forked child also sees its parent's.
-        self._entries: list[_Entry] = []
-        # These holders have lost the lock, and another has taken the object without their release.
-        self._replaced: list[Caller] = []
-        # This is True once another thread or task than the one that acquired it has released it.
-        self._is_handed_over = False
+        self._holders: dict[int, _Entry] = {}  # by fork_count()
         self.name: str = name
         """The lock's name."""
 
     @property
     def key(self) -> bytes:
         """The holder's key, which exists for as long as the lock is held; b"" after release."""
-        entry = self._callers_entry()
+        entry = self._entry()
         return b"" if entry is None else entry.key
 
     @property
     def token(self) -> int:
         """The fencing token: higher than that of every earlier holder; 0 while not held."""
-        entry = self._callers_entry()
+        entry = self._entry()
         return 0 if entry is None else entry.token
 
     @like_async_def
@@ -209,48 +181,35 @@ class AsyncLock:
 
         Raises InvalidArgument if the caller holds the lock, and would wait for itself for ever.
         """
-        # This method is not `async`, so that it runs in the caller's task even if the caller wraps
-        # it in asyncio.wait_for().
-        caller = Caller(is_async=self._db._is_async, asks=True)
-        return self._acquire_to_keep(caller, wait, timeout, blocking)
+        return self._acquire_to_keep(Caller(), self._own_lost(), wait, timeout, blocking)
 
-    async def renew(self) -> None:
+    @like_async_def
+    def renew(self) -> Coroutine[Any, Any, None]:
         """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
-        entry = self._callers_entry()
-        if entry is not None:
-            is_alive = entry.grace_s is None and await self._is_stored(entry)
-            if is_alive and await self._renew(entry, waits=False):
-                return
-            entry.lease.end()
-            entry.grace_s = countdown(self._ttl_s, self._db._clock)
-        raise LockLost(f"lock {self.name!r} is not held any more")
+        return self._renew_for(Caller())
 
     async def release(self) -> None:
         """Release the lock. Raises LockLost if it had expired, or was not held."""
-        entry = self._callers_entry(releases=True)
-        if entry is not None:
-            # End the lease first. Otherwise an interrupt between the two steps would leave a lease
+        if entry := self._entry():
+            # End the lease before pop(). Otherwise an interrupt between the two would leave a lease
             # that is renewed for ever.
             entry.lease.end()
-        if entry is None or not self._remove(entry):
+            entry.block = None
+        if entry is None or self._holders.pop(fork_count(), None) is None:
             raise LockLost(f"lock {self.name!r} is not held by this object")
-        entry.is_block = False
-        self._is_handed_over |= running(is_async=self._db._is_async) is not entry.caller.runner
         await repeated_if_cancelled(partial(self._release, entry), self._db._is_async)
 
     async def __aenter__(self) -> Self:
-        caller = Caller(is_async=self._db._is_async, asks=True)
-        entry = await self._acquire(self._timeout, caller, is_block=True)
+        entry = await self._acquire(self._timeout, BlockCaller(), self._own_lost())
         if entry is None:
             raise Locked(f"lock {self.name!r} has another holder; try again later, or wait longer")
-        place = entry.forks, id(caller.runner), self.name
-        # A traceback may keep the entry of an ended block alive.
-        if (outer := _blocks.get(place)) is None or not outer.is_block:
-            _blocks[place] = entry
+        _blocks[fork_count(), self._db._place, self.name] = entry
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if self._ends_parents_block():
+        # A process that was forked inside the block has nothing to release.
+        blocks = [it for it in self._holders.copy().values() if it.block and it.block.is_calling()]
+        if blocks and self._entry() not in blocks:
             return
         try:
             await self.release()
@@ -265,54 +224,36 @@ class AsyncLock:
     # -- private -----------------------------------------------------------------------------------
 
     def _entry(self) -> _Entry | None:
-        """Return the entry that has this object."""
-        forks = fork_count()
-        own = [entry for entry in self._entries.copy() if entry.forks == forks]
-        return own[0] if own else None
+        return self._holders.get(fork_count())
 
-    def _remove(self, entry: _Entry) -> bool:
-        """Free the object; return False if the entry does not have it any more."""
-        try:
-            self._entries.remove(entry)
-        except ValueError:
-            return False
-        return True
-
-    def _callers_entry(self, *, releases: bool = False) -> _Entry | None:
-        """Like _entry(), but return None to a holder that another one has replaced."""
-        if self._replaced:
-            caller = Caller(is_async=self._db._is_async)
-            for holder in self._replaced:
-                # A pool's thread keeps its context from one request to the next.
-                if holder.context is caller.context and (
-                    self._db._is_async or caller.continues(holder)
-                ):
-                    if releases:
-                        self._forget(caller)
-                    return None
-        return self._entry()
-
-    def _forget(self, caller: Caller) -> None:
-        """Remove a caller from `_replaced`, and all whose context has ended."""
-        others = [it for it in self._replaced if it.context is not caller.context]
-        self._replaced = [it for it in others if it.context and it.context()]
-
-    def _ends_parents_block(self) -> bool:
-        """Return whether this process was forked inside the `with` block that is ending."""
-        forks = fork_count()
-        inherited = [it.caller.runner for it in self._entries if it.is_block and it.forks != forks]
-        if not inherited:
-            return False
-        entry, runner = self._entry(), running(is_async=self._db._is_async)
-        is_own = entry is not None and entry.is_block and entry.caller.runner is runner
-        return entry is None or (runner in inherited and not is_own)
+    def _own_lost(self) -> _Entry | None:
+        """Return the object's entry if it is lost, and the caller may replace it."""
+        held = self._entry()
+        if held is None or held.notified is None or held.block is not None:
+            return None
+        return held if held.caller.is_calling() or held.notified.is_calling() else None
 
     async def _is_stored(self, entry: _Entry) -> bool:
         # If the counter was lost, the next holder can have the same token, and so the same key.
         return await read_newest(self._db, entry.key) == entry.owner
 
+    async def _renew_for(self, caller: Caller) -> None:
+        if entry := self._entry():
+            if entry.notified is None:
+                if await self._is_stored(entry) and await self._renew(entry, waits=False):
+                    return
+                entry.lease.end()
+                entry.grace_s = countdown(None if entry.block else self._ttl_s, self._db._clock)
+            entry.notified = caller
+        raise LockLost(f"lock {self.name!r} is not held any more")
+
     async def _acquire_to_keep(
-        self, caller: Caller, wait: Duration | None, timeout: Duration | None, blocking: bool
+        self,
+        caller: Caller,
+        lost: _Entry | None,
+        wait: Duration | None,
+        timeout: Duration | None,
+        blocking: bool,
     ) -> bool:
         # Accept threading's forms acquire(True, timeout=5) and acquire(False, timeout=-1).
         if timeout is NOT_GIVEN or (wait is False and timeout == -1):
@@ -324,91 +265,78 @@ class AsyncLock:
                 raise InvalidArgument("acquire(blocking=False) takes no timeout")
             timeout = 0
         timeout = self._timeout if timeout is NOT_GIVEN else timeout
-        entry = await self._acquire(timeout, caller, is_block=False)
+        entry = await self._acquire(timeout, caller, lost)
         if entry is not None:
             entry.lease.outlive_owner()
         return entry is not None
 
     async def _acquire(
-        self, timeout: Duration | None, caller: Caller, *, is_block: bool
+        self, timeout: Duration | None, caller: Caller, lost: _Entry | None
     ) -> _Entry | None:
-        """Return the entry that holds the lock; None at the timeout."""
+        """Return the entry that holds the lock; None at the timeout. lost: from _own_lost()."""
         check_stack(2)
         time_left = countdown(None if timeout == -1 else timeout, self._db._clock)
-        attempt = partial(self._attempt, caller, is_block)
-        if time_left() < FOR_EVER_S / 2:
-            return await attempt(time_left)
-        held = self._entry()
-        block = _blocks.get((fork_count(), id(caller.runner), self.name))
-        # The lock of another object's block may have expired, or be that of another store.
-        if (
-            block
-            and block.is_block
-            and caller.is_inside(block.caller)
-            and (block is held or await self._is_stored(block))
-        ):
-            raise self._self_wait()
-        if held and held.caller.runner is caller.runner and not self._is_handed_over:
-            if entry := await attempt(countdown(self._ttl_s, self._db._clock)):
-                return entry
-            is_own = caller.continues(held.caller) or not await self._is_stored(held)
-            if is_own and self._entry() is held:
-                raise self._self_wait()
-        return await attempt(time_left)
-
-    def _self_wait(self) -> InvalidArgument:
-        return InvalidArgument(
-            f"lock {self.name!r} is already held by this caller, which would wait for itself for "
-            "ever: the lock is not reentrant. Release it first, also if it was lost. If another "
-            "thread or task releases it, give a timeout"
-        )
-
-    async def _take_object(
-        self, entry: _Entry, time_left: Callable[[], float], lost: _Entry | None
-    ) -> bool:
-        """Get the lock in the store, and then this object; return False if the time is up before.
-
-        lost: the entry whose loss had been reported when the call began.
-        """
-
-        def is_free(held: _Entry | None) -> bool:
-            if held is None or held.is_block or held.grace_s is None:
-                return held is None
-            return held is lost or held.grace_s() <= 0
-
-        while await self._wait_for_turn(entry, time_left):
-            if (held := self._entry()) and is_free(held) and self._remove(held):
-                self._replaced.append(held.caller)
-            self._entries.append(entry)
-            if self._entry() is entry:
-                self._forget(entry.caller)
-                return True
-            # The object's holder has lost the lock. Until its release, other objects may have it.
-            self._remove(entry)
-            await self._leave(entry, is_in_doubt=False)
-            while not is_free(self._entry()):
-                if time_left() <= 0:
-                    return False
-                self._db._check_open()
-                await pause(self._db, POLL_S)
-        return False
-
-    async def _attempt(
-        self, caller: Caller, is_block: bool, time_left: Callable[[], float]
-    ) -> _Entry | None:
-        """Wait for the lock. After a timeout or an error, no entry is left."""
-        entry, held = _Entry(Lease(self._db, self._ttl_s), caller, is_block=is_block), self._entry()
+        if time_left() > FOR_EVER_S / 2 and await self._is_self_wait(lost):
+            raise InvalidArgument(
+                f"lock {self.name!r} is already held by this caller, which would wait for itself "
+                "for ever: the lock is not reentrant. Release it first, also if it was lost. If "
+                "another thread or task releases it, give a timeout"
+            )
+        entry, forks = _Entry(Lease(self._db, self._ttl_s), caller), fork_count()
         try:
-            if await self._take_object(entry, time_left, held if held and held.grace_s else None):
-                return entry
+            if lost:
+                # The object stays its holder's meanwhile, because a release follows if this fails.
+                lost.grace_s = countdown(None)
+            while await self._wait_for_turn(entry, time_left):
+                if lost and lost is self._entry():
+                    self._holders.pop(forks, None)
+                if (held := self._holders.setdefault(forks, entry)) is entry:
+                    return entry
+                # The holder has lost the lock. Until its release, other objects may have the lock.
+                await self._leave(entry, is_in_doubt=False)
+                if not await self._wait_for_release(held, time_left):
+                    break
         except BaseException as error:
-            self._remove(entry)
+            if self._entry() is entry:
+                del self._holders[forks]
             is_refused = isinstance(error, Error) and not isinstance(error, OutcomeUnknown)
             leave = partial(self._leave, entry, not is_refused)
             await repeated_if_cancelled(leave, self._db._is_async)
             raise
+        finally:
+            if lost:
+                lost.grace_s = countdown(self._ttl_s, self._db._clock)
         entry.lease.end()
         return None
+
+    async def _is_self_wait(self, lost: _Entry | None) -> bool:
+        """Return whether the lock's holder cannot go on while the present call waits."""
+        held = self._entry()
+        if held and held is not lost and (held.caller.is_calling() or self._stops_loop_of(held)):
+            return True
+        other = _blocks.get((fork_count(), self._db._place, self.name))
+        if other is None or (block := other.block) is None:
+            return False
+        return (block.is_inside() or self._stops_loop_of(other)) and await self._is_stored(other)
+
+    def _stops_loop_of(self, held: _Entry) -> bool:
+        """Return whether a wait would block an event loop on the thread of an entry's holder."""
+        return not self._db._is_async and held.thread is threading.current_thread() and has_loop()
+
+    async def _wait_for_release(self, held: _Entry, time_left: Callable[[], float]) -> bool:
+        """Wait until a lost entry has left this object; return False if the time is up before."""
+        while self._entry() is held:
+            if held.grace_s() <= 0:
+                raise InvalidArgument(
+                    f"this object of lock {self.name!r} still belongs to a holder that got "
+                    "LockLost from renew() over a ttl ago. Call release() for a lost lock too, and "
+                    "ignore its LockLost; or use a new object from db.lock()"
+                )
+            if time_left() <= 0:
+                return False
+            self._db._check_open()
+            await pause(self._db, _RELEASE_POLL_S)
+        return True
 
     async def _wait_for_turn(self, entry: _Entry, time_left: Callable[[], float]) -> bool:
         """Join the queue, and wait until the entry is the first; False if the time is up before."""
