@@ -60,6 +60,7 @@ EDITS = {
     "a helper's default": returning("helper()", "def helper(n=$): return n"),
     "a helper's closure": returning("helper()", "helper = (lambda n: lambda: n)($)"),
     "a helper's attribute": returning("helper.rate", "def helper(): pass\nhelper.rate = $"),
+    "a docstring that is read": returning("int(helper.__doc__)", "def helper(): '$'"),
     "recursion": returning("a(1)", "def a(n): return b(n)\ndef b(n): return a(0) if n else $"),
     "a comprehension": returning("[RATE for _ in 'a'][0]", "RATE = $"),
     "a built-in name": returning("len('a')", "def len(text): return $"),

@@ -24,6 +24,8 @@ from marram.foundation.env.alarms import is_alarm
 
 _ITEMS_MAX: Final = 200
 _LENGTHS_MAX: Final = 20
+# A program may keep assigning new state to a variable, so the old state is dropped at some point.
+_STATE_MAX: Final = 1000
 
 
 class _Check(NamedTuple):
@@ -193,6 +195,8 @@ class Checks:
         """Apply rule own-changes-are-state. Return whether all other values are unchanged."""
         if self.pass_quickly():
             return True
+        if len(self._state) > _STATE_MAX:
+            self._state.clear()
         for place, each in self._checks.items():
             if each.is_data and not _Run([each]).passes():
                 # Keep the owner alive, or another object could get its id().

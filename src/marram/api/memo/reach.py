@@ -200,7 +200,7 @@ class _Walk(BoundForms):
             return ["object", name_of(kind)]
 
     def _collection(self, value: Any, path: str, base: type | None = None) -> Form:
-        """base: the built-in class whose content the value has, if its own class is another."""
+        """Return the form of a container's content. base: its built-in class, for a subclass."""
         kind = base or type(value)
         if id(value) in self._open or not self._counts(value, None, path):
             return NOTHING
@@ -313,7 +313,7 @@ class _Walk(BoundForms):
         self._known.attributes |= uses.attributes
         if _CAPTURING in code.co_names:
             self._known.attributes.add(_CAPTURING)
-        forms: list[Form] = [code_hash(code)]
+        forms: list[Form] = [code_hash(code), self._docstring(function)]
         for use in self._reads(function):
             if use.is_global:
                 forms.append(self._part(space, ((use.name,), *use.steps), "", function))
@@ -390,9 +390,14 @@ class _Walk(BoundForms):
             for key, hint in field_types(kind, include_extras=True).items():
                 forms.append([key, annotation_form(hint, named)])
             forms.append(self._unchecked(settings_of(kind), name))
-            # A model's docstring is a part of its JSON schema.
-            forms.append(kind.__doc__ if is_model(kind) else None)
-        return forms
+        return [*forms, self._docstring(kind)]
+
+    def _docstring(self, owner: FunctionType | type) -> Form:
+        """Return a docstring if it can affect a result, as when it serves as a prompt."""
+        # A model's docstring is a part of its JSON schema.
+        is_schema = isinstance(owner, type) and is_model(owner)
+        text = owner.__doc__ if is_schema or self._is_read(0, "__doc__") else None
+        return text if type(text) is str else None
 
     def _module(self, module: ModuleType) -> Form:
         space = vars(module)
