@@ -149,8 +149,9 @@ def _constructor_of(kind: Any) -> list[FunctionType]:
     found: list[FunctionType] = []
     pending = [initializer_of(kind), kind.__init__]
     for each in pending:
-        is_own = type(each) is FunctionType and not each.__code__.co_qualname.startswith(_GENERATED)
-        if is_own and each not in found:
+        if not isinstance(each, FunctionType) or each in found:
+            continue
+        if not each.__code__.co_qualname.startswith(_GENERATED):
             found.append(each)
             names, variables = each.__code__.co_names, each.__globals__
             pending += [vars(base).get(name) for base in kind.__mro__ for name in names]
