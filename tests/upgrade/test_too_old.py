@@ -93,19 +93,24 @@ def test_nothing_joins_if_either_end_is_too_old(
         check_has_logged(nodes.servers["b" if older == "leader" else "a"])
 
 
+def is_healthy(node: ServerProcess) -> bool:
+    status = json.loads(ask(node, b"CLUSTER", b"STATUS"))
+    return bool(status["healthy"]) and len(status["groups"][0]["members"]) == 3
+
+
+def start_shard(nodes: Nodes, *releases: Release) -> None:
+    """Start the nodes a, b and c, of which a leads, and wait until all three vote."""
+    for name, release in zip("abc", releases, strict=True):
+        contact = "new" if name == "a" else nodes.contact("a")
+        nodes.serve(name, "--cluster", contact, **release.program)
+    until(lambda: is_healthy(nodes.servers["a"]), "three voters")
+
+
 def test_an_upgraded_node_is_refused_until_all_nodes_are_upgraded(
     tmp_path: Path, old: Release
 ) -> None:
-    def is_healthy() -> bool:
-        status = json.loads(ask(nodes.servers["a"], b"CLUSTER", b"STATUS"))
-        return bool(status["healthy"]) and len(status["groups"][0]["members"]) == 3
-
     with Nodes(tmp_path) as nodes:
-        for name in "abc":
-            nodes.serve(
-                name, "--cluster", "new" if name == "a" else nodes.contact("a"), **old.program
-            )
-        until(is_healthy, "three voters")
+        start_shard(nodes, old, old, old)
         nodes.servers["c"].stop()
         nodes.serve("c", **NEW.program)
         check_is_told(nodes.servers["c"], NEW)
@@ -114,7 +119,18 @@ def test_an_upgraded_node_is_refused_until_all_nodes_are_upgraded(
             nodes.servers[name].stop()
         for name in "ab":
             nodes.serve(name, **NEW.program)
-        until(is_healthy, "the upgraded cluster")
+        until(lambda: is_healthy(nodes.servers["a"]), "the upgraded cluster")
+
+
+def test_a_leader_of_the_last_release_may_disconnect_its_clients(tmp_path: Path) -> None:
+    """It counts a connection as a client's once it has been asked for its release on it."""
+    with Nodes(tmp_path) as nodes:
+        start_shard(nodes, released(), NEW, NEW)
+        leader = nodes.servers["a"]
+        epoch, _ = ask(leader, b"POSITION")
+        assert ask(leader, b"CLIENT", b"KILL", b"TYPE", b"normal") > 0
+        assert ask(leader, b"SET", b"k", b"v") == b"OK"
+        assert ask(leader, b"POSITION")[0] == epoch
 
 
 def test_an_upgraded_shard_does_not_work_beside_an_old_one(tmp_path: Path, old: Release) -> None:
