@@ -12,6 +12,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -132,12 +133,21 @@ def test_with_asyncios_loop_the_owner_opens_no_ring(
     assert "anon_inode:[eventpoll]" in files and "anon_inode:[io_uring]" not in files
 
 
-def test_the_removed_variable_for_io_uring_is_refused_at_the_opening(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("opens", [partial(marram.open, shared=True), marram.redis])
+@pytest.mark.parametrize(
+    ("variable", "error"),
+    [("MARRAM_IO_URING", "was removed: use MARRAM_LOOP"), ("MARRAM_LOOP", "must be one of")],
+)
+def test_a_wrong_variable_for_the_owners_loop_is_refused_at_the_opening(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    opens: Callable[[Path], object],
+    variable: str,
+    error: str,
 ) -> None:
-    monkeypatch.setenv("MARRAM_IO_URING", "false")
-    with pytest.raises(marram.InvalidArgument, match="was removed: use MARRAM_LOOP"):
-        marram.open(tmp_path / "data", shared=True)
+    monkeypatch.setenv(variable, "false")
+    with pytest.raises(marram.InvalidArgument, match=error):
+        opens(tmp_path / "data")
     assert not (tmp_path / "data").exists()
 
 

@@ -27,6 +27,7 @@ AUTO: Final = "auto"
 ENGINES = ("memory", "lsm")
 DURABILITIES = ("sync", "interval", "none")
 COMPRESSIONS = ("none", "zlib", "zstd")
+LOOPS = (AUTO, "asyncio", "uvloop")
 EVICTIONS = (
     "none",
     "lru",

@@ -33,6 +33,7 @@ from marram.foundation.options import (
     AUTO,
     INTEGER,
     LIST,
+    LOOPS,
     MIB,
     TEXT,
     Declaration,
@@ -203,7 +204,7 @@ class ServerConfig:
     loop: str = option(
         "auto", "the event loop; auto: uvloop if it is installed. uvloop opens an io_uring, and "
         "asyncio opens none. The variable also applies to the background owner of a shared "
-        "directory", choices=("auto", "asyncio", "uvloop"),
+        "directory", choices=LOOPS,
     )
     huge_pages: bool = option(True, "keep keys and values in huge pages, if the kernel has them")
 
