@@ -40,7 +40,6 @@ from marram.foundation.protocol.frames import (
 )
 from marram.foundation.protocol.resp import RequestParser
 from marram.foundation.protocol.resp_client import ReplyParser
-from marram.shared.connect import LOADED, READY
 from marram.version import PREVIOUS
 from tests.server.serving import DEADLINE_S, serving, wire
 
@@ -268,13 +267,16 @@ def test_a_process_of_the_last_release_starts_todays_owner(
     log = f"{directory}/owner.log"
     # The starter has the store, and hands it over.
     argument["waits_for"], handed_over = os.pipe()
+    starters_end, owners_end = socket.socketpair()
+    starters_end.close()
+    os.write(handed_over, b"%d" % owners_end.fileno())
     os.close(handed_over)
-    passed = [listener, tells, argument["waits_for"]]
+    passed = [listener, tells, argument["waits_for"], owners_end.detach()]
     start_detached(about["module"], json.dumps(argument), tuple(passed), log)
     for descriptor in passed:
         os.close(descriptor)
     with open(told, "rb") as status:
-        assert status.read() == LOADED + READY, Path(log).read_text()
+        assert status.read() == b"+Lready", Path(log).read_text()
     told_now = json.loads((tmp_path / "owner.lock").read_text())
     assert about["owner.lock"].keys() <= told_now.keys()
     with socket.socket(socket.AF_UNIX) as sock:

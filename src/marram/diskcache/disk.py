@@ -35,8 +35,6 @@ _OPEN_ATTEMPTS: Final = 10
 class Disk:
     """Converts keys and values. A subclass may override put(), get(), store() and fetch()."""
 
-    # A pickled cache names its Disk class, which earlier releases look for in this module.
-    __module__ = "marram.diskcache.core"
     # The cache sets this after construction, because a subclass need not pass arguments on.
     _policy = Policy()
 
@@ -172,8 +170,6 @@ class Disk:
 
 class JSONDisk(Disk):
     """Stores keys and values as JSON, compressed by zlib."""
-
-    __module__ = "marram.diskcache.core"
 
     def __init__(self, directory: str, compress_level: int = 1, **kwargs: Any) -> None:
         """compress_level: from 0 for none to 9. It is the cache's setting disk_compress_level."""

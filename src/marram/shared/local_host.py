@@ -403,16 +403,11 @@ class LocalHost:
             while not wait_readable([status.fd], _LOOK_S):
                 if self.store is None:
                     return
-            report = status.read(len(LOADED + LOCKED))
-            if not report.startswith(LOADED):
+            if status.read(len(LOADED)) != LOADED:
                 raise ConnectionLost(f"the owner ended while it started; see {OWNER_LOG}")
-            while not self._hand_over_if_unlocked():
-                if report.endswith(LOCKED) and self._hand_over_with_lock(own_end):
-                    unless_moved.pop_all()
-                    lets_go.write(LOCKED)
-                    return
-                self._tell_visitors("it is in an exclusive transaction")
-                self.check()
+            if not self._hand_over_if_unlocked() and self._hand_over_with_lock(own_end):
+                unless_moved.pop_all()
+                lets_go.write(LOCKED)
 
     def _hand_over_if_unlocked(self) -> bool:
         """Give the store up, unless an exclusive transaction is still open after _TRANSACTION_S.
