@@ -271,12 +271,8 @@ class Node(Pipeline):
 
     def _upstream(self) -> str:
         """Return the primary's address as CONFIG shows it: "host port", or "" if there is none."""
-        upstream_connection = self.replication.upstream_connection
-        return (
-            ""
-            if upstream_connection is None
-            else " ".join(upstream_connection.upstream.rpartition(":")[::2])
-        )
+        connection = self.replication.upstream_connection
+        return "" if connection is None else f"{connection.host} {connection.port}"
 
     def _make_password(self, password: bytes) -> Password:
         return Password(password, self.env.random_bytes(RANDOM_BYTES))
