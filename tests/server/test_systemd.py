@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import marram
 from marram.cli.serve import serve
 from marram.errors import InvalidArgument
 from marram.foundation.env import posix_env
@@ -115,6 +116,35 @@ def test_with_several_processes_the_main_one_speaks_for_all(tmp_path: Path) -> N
         system.setblocking(False)
         with pytest.raises(BlockingIOError):
             system.recv(100)
+
+
+@pytest.mark.slow
+def test_several_processes_form_a_cluster_on_an_ipv6_address(tmp_path: Path) -> None:
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("this machine has no IPv6")
+    port = free_ports(2, apart=10)[0]
+    command = [sys.executable, "-m", "marram", "serve", "--processes", "2", "--dir", "data"]
+    command += [
+        "--host",
+        "::1",
+        "--resp-port",
+        str(port),
+        "--http-port",
+        "off",
+        "--grpc-port",
+        "off",
+    ]
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as main:
+        try:
+            nodes = f"[::1]:{port},[::1]:{port + 10}"
+            assert main.stdout is not None and main.stdout.readline().endswith(f"nodes={nodes}\n")
+            with marram.connect(f"marram://{nodes}") as db:
+                db[b"a"] = db[b"b"] = b"in two shards"
+                assert len(db) == 2
+        finally:
+            main.terminate()
 
 
 def test_several_processes_refuse_systemds_sockets(
