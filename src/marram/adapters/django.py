@@ -137,7 +137,8 @@ class MarramCache(BaseCache):
 
         # An untrusted value with a timeout stays, because it may be the lock of a process that has
         # another SECRET_KEY or release. Without a timeout it would block its key for ever.
-        if name in view and not (self._signs and self._delete_untrusted(name, spares_ttl=True)):
+        is_free = self._delete_untrusted(name, spares_ttl=True) if self._signs else name not in view
+        if not is_free:
             return False
         self._cull()
         return self._location.db.run(put_if_missing)
