@@ -6,7 +6,8 @@
     w/THREAD/NAMESPACE/CHECKPOINT/TASK/INDEX    what a task wrote, until the next checkpoint has it
 
 The parts of a key are quoted as in URLs. The saver's serde encodes the values. LangGraph's default
-serde knows its message types, and uses pickle only if configured to.
+serde calls any class or function that a value names, so write access to the store allows running
+code. Its strict mode is not the default here, because it returns the program's own models as dicts.
 
 * A checkpoint and its new values are written in one batch, so neither exists without the other.
   It is deleted in one batch too, with its writes and the values that no other checkpoint has.
