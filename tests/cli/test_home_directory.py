@@ -76,11 +76,12 @@ def test_a_store_in_a_folder_named_tilde_is_refused_with_its_replacement(home, s
     with marram.open("./~/store") as db:
         db.put(b"k", b"old")
     Path("~/empty").mkdir()
-    with pytest.raises(marram.InvalidArgument, match=f"write ./~/store .* move it to {home}/store"):
+    way_out = f"/~/store, .* give that absolute path .* move it to {home}/store"
+    with pytest.raises(marram.InvalidArgument, match=way_out):
         marram.open("~/store", shared=shared)
-    with pytest.raises(marram.InvalidArgument, match=r"write \./~/store"):
+    with pytest.raises(marram.InvalidArgument, match=way_out):
         load({"dir": "~/store"}, {})
-    with marram.open("./~/store", shared=shared) as db:
+    with marram.open(Path.cwd() / "~/store", shared=shared) as db:
         assert db.get(b"k") == b"old"
     marram.open("~/empty").close()
     Cache("~/store").close()  # it has always expanded the path

@@ -37,7 +37,8 @@ def in_an_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def mangled() -> list[Any]:
-    return [*MANGLED, *map(os.path.abspath, (*URLS, *ADDRESSES))]
+    # After abspath(), an address without a login is like any directory with a colon in its name.
+    return [*MANGLED, *map(os.path.abspath, (*URLS, ":secret@localhost:7379/2"))]
 
 
 def test_the_library_refuses_them_and_shows_no_password(tmp_path: Path) -> None:
@@ -84,6 +85,8 @@ def test_a_directory_may_still_have_a_colon_in_its_name() -> None:
     Path("made:7379").mkdir()
     names = [
         "./host:7379",
+        Path.cwd() / "tenant:1042",
+        Path.cwd() / "user:ann@example.com",
         "made:7379",
         "sites/localhost:8080",
         "2026-12-31T12:30",
@@ -93,3 +96,6 @@ def test_a_directory_may_still_have_a_colon_in_its_name() -> None:
         for name in names:
             marram.open(name, shared=shared).close()
     assert all(Path(name, "version").exists() for name in names)
+    with marram.open("store", shared=True) as db:
+        db.backup("./copy:2026")
+    assert Path("copy:2026", "version").exists()
