@@ -13,7 +13,7 @@ cdef class Rows:
     cdef public object remove_file
     cdef public bint is_read_only, syncs_commits
     cdef public double next_expiry_s, expired_until_s
-    cdef object _durability, _local, _stamp
+    cdef object _durability, _local, _only_reads, _stamp
     cdef _Handle _handle
     cdef dict _counters, _last_read
     cdef list _hot_keys
