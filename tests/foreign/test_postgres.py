@@ -827,3 +827,17 @@ def test_a_collection_is_reported_and_not_dropped_silently(run, url, db, tmp_pat
     report = run("migrate", tmp_path, "--connect", url, "--json", status=1)
     assert list(json.loads(report.splitlines()[0])["left"]) == ["with a collection"]
     assert dict(db.items()) == {b"plain": b"v"}
+
+
+def test_open_with_create_false_needs_an_existing_store(url: str) -> None:
+    async def open_async() -> None:
+        async with marram.open_async(url, create=False):
+            pass
+
+    for opens in (lambda: asyncio.run(open_async()), partial(marram.open, url, create=False)):
+        with pytest.raises(marram.NotAStore, match="holds no store"):
+            opens()
+    with marram.open(url) as db, marram.open(url, create=False) as other:
+        db.put(b"k", b"v")
+        assert other[b"k"] == b"v"
+    asyncio.run(open_async())

@@ -33,6 +33,7 @@ from psycopg.pq.abc import PGresult
 from marram.api.client.run_sync import Readiness, block_on
 from marram.errors import (
     ConnectionLost,
+    NotAStore,
     ServerError,
     Unsupported,
     UnsupportedFormat,
@@ -433,6 +434,8 @@ class Connection:
         """
         schema, newest = self._target.schema, len(sql.MIGRATIONS)
         if not has_head:
+            if not self._target.creates:
+                raise NotAStore(f"the schema {schema} holds no store")
             has_schema = await self._rows(sql.HAS_SCHEMA, schema.encode())
             if may_write:
                 # If the store can't have its layout, refuse before anything is created.

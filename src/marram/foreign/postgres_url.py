@@ -1,8 +1,8 @@
 """URLs of PostgreSQL: postgresql://[user[:password]@][host[:port][,host...]][/database][?options].
 
-The options are libpq's (sslmode, host, ...), and marram's `schema`, `listen=off`, `layout=1` and
-`upgrade=on`. This module parses the URL itself, because libpq repeats a bad URL in its error,
-password included.
+The options are libpq's (sslmode, host, ...), and marram's `schema`, `create=off`, `listen=off`,
+`layout=1` and `upgrade=on`. This module parses the URL itself, because libpq repeats a bad URL in
+its error, password included.
 
 Threading: frozen values.
 """
@@ -34,6 +34,7 @@ class PostgresTarget(ForeignTarget):
 
     database: str = ""
     schema: str = "marram"
+    creates: bool = True
     listens: bool = True
     upgrades: bool = False
     wants_layout_1: bool = False
@@ -66,6 +67,7 @@ class PostgresTarget(ForeignTarget):
         login = shown("user", self.user)
         login += f":{shown('password', self.password)}" if self.password else ""
         options = [("schema", self.schema), *self.options]
+        options += [] if self.creates else [("create", "off")]
         options += [] if self.listens else [("listen", "off")]
         options += [("upgrade", "on")] if self.upgrades else []
         options += [("layout", "1")] if self.wants_layout_1 else []
@@ -90,15 +92,15 @@ def parse_postgres_url(url: str) -> PostgresTarget:
             "[?schema=NAME&option=value...]; write @ / & in a password as %40 %2F %26"
         )
     options = {name: unquote(value) for name, _, value in pairs}
-    schema = options.pop("schema", "marram")
+    schema, create = options.pop("schema", "marram"), options.pop("create", "on")
     listen, upgrade = options.pop("listen", "on"), options.pop("upgrade", "off")
     if not _SCHEMA.fullmatch(schema):
         raise InvalidArgument(
             "the schema's name must have 1 to 63 characters from a-z, 0-9 and _, and must not "
             "start with a digit or pg_"
         )
-    if not {listen, upgrade} <= {"on", "off"}:
-        raise InvalidArgument("listen and upgrade in the URL must be on or off")
+    if not {create, listen, upgrade} <= {"on", "off"}:
+        raise InvalidArgument("create, listen and upgrade in the URL must be on or off")
     layout = options.pop("layout", None)
     if layout is not None and (layout != "1" or upgrade == "on"):
         raise InvalidArgument("layout in the URL must be 1, and must not be given with upgrade=on")
@@ -109,6 +111,7 @@ def parse_postgres_url(url: str) -> PostgresTarget:
         password=options.pop("password", unquote(match["password"] or "")),
         database=unquote(match["database"] or ""),
         schema=schema,
+        creates=create == "on",
         listens=listen == "on",
         upgrades=upgrade == "on",
         wants_layout_1=layout is not None,
