@@ -237,8 +237,8 @@ def test_a_server_that_came_first_lets_programs_in(cli, data, serve):
         with pytest.raises(Locked, match=r"serves it at resp=.*connect\(\).*shared=True"):
             marram.open(data)
         with pytest.raises(marram.InvalidArgument, match="'interval' now"):
-            marram.open(data, shared=True)
-        with marram.open(data, shared=True, linger=0.2, durability="interval") as db:
+            marram.open(data, shared=True, durability="sync")
+        with marram.open(data, shared=True, linger=0.2) as db:
             assert db[b"a"] == db[b"a"] == db.cached(b"a") == b"1"
             client[b"a"] = b"2"
             assert db[b"a"] == b"2"

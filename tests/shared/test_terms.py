@@ -31,20 +31,21 @@ WEAKER = pytest.mark.parametrize("weaker", [{"durability": "none"}, EVICTS], ids
 def test_only_terms_that_can_lose_more_are_weaker() -> None:
     interval = {"durability": "interval"}
     cases: list[tuple[dict[str, Any], dict[str, Any], str]] = [
-        (interval, {}, "durability='interval'"),
+        (interval, {}, "durability"),
         (interval, {"durability": "none"}, ""),
-        ({**interval, "interval_ms": 1001}, interval, "interval_ms=1001"),
+        ({**interval, "interval_ms": 1001}, interval, "interval_ms"),
         ({**interval, "interval_ms": 1000}, interval, ""),
         ({"interval_ms": 1001}, interval, ""),
         ({"eviction": "lru"}, {}, ""),
         ({"max_bytes": 9}, {}, ""),
-        ({"eviction": "ttl", "memory_limit": 9, "engine": "memory"}, {}, "eviction='ttl'"),
+        ({"eviction": "ttl", "memory_limit": 9, "engine": "memory"}, {}, "eviction"),
         ({"eviction": "ttl", "memory_limit": 9, "engine": "lsm"}, {}, ""),
-        (EVICTS, {"eviction": "volatile-lru"}, "eviction='lru'"),
+        (EVICTS, {"eviction": "volatile-lru"}, "eviction"),
         (EVICTS, {"eviction": "lfu"}, ""),
     ]
     for running, given, weaker in cases:
-        assert weaker_terms(running, {**DEFAULT_TERMS, **given}) == weaker, (running, given)
+        found = weaker_terms(running, {**DEFAULT_TERMS, **given})
+        assert found == ({weaker: running[weaker]} if weaker else {}), (running, given)
 
 
 def write_with_asyncio(place: Path | str, **options: Any) -> None:
@@ -129,11 +130,25 @@ def test_a_handle_and_its_copies_refuse_weaker_terms_in_a_replaced_directory(dat
 
 
 @pytest.mark.slow
-def test_a_servers_flags_override_the_terms_only_for_handles_that_are_open(data) -> None:
+def test_a_servers_flags_hold_for_the_options_that_programs_leave_out(data) -> None:
     with shared(data) as db, ServerProcess(data, "--durability", "none"):
         db.put(b"k", b"v")
+        for write in (*WRITERS, write_with_redis):
+            write(data, linger=0.1)
         with pytest.raises(marram.InvalidArgument, match="can lose data"):
-            shared(data)
+            shared(data, durability="sync")
+
+
+@pytest.mark.slow
+def test_programs_keep_a_servers_terms_while_it_restarts(data) -> None:
+    flags = "--durability", "interval", "--max-bytes", "1mb", "--eviction", "lru"
+    with ExitStack() as stack:
+        with ServerProcess(data, *flags):
+            db = stack.enter_context(shared(data))
+        db.put(b"k", b"v")
+        assert db.stats()["eviction"]["policy"] == "lru"
+        with ServerProcess(data, *flags):
+            write_with_a_handle(data, linger=0.1)
 
 
 @pytest.mark.slow
@@ -161,6 +176,13 @@ def test_a_cache_accepts_its_own_default_or_a_stronger_durability(tmp_path) -> N
     refusal = pytest.raises(marram.InvalidArgument, match="open it with durability='none'")
     with Cache(tmp_path / "b", durability="none"), refusal:
         Cache(tmp_path / "b")
+
+
+@pytest.mark.slow
+def test_a_cache_that_only_reads_accepts_any_durability(tmp_path) -> None:
+    with Cache(tmp_path, durability="none") as cache, Cache(tmp_path, read_only=True) as reader:
+        cache["k"] = 1
+        assert reader["k"] == 1
 
 
 @pytest.mark.slow

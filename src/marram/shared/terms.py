@@ -3,7 +3,8 @@
 Rule no-weaker-terms: a store's *terms* are the options that decide what it may lose: `durability`,
 `interval_ms` and `eviction`. In a shared directory, a term that the caller leaves out means its
 default, and weaker terms are refused. A server's options are its operator's choice, so at a URL
-only the options that the caller gives are compared.
+only the options that the caller gives are compared. That also holds in a directory, for the terms
+that the operator has given to `marram serve`.
 
 Not here: when a shared directory's terms are compared (connect.py).
 Threading: pure functions.
@@ -30,11 +31,11 @@ _REPORTED: Final = ("durability", "interval_ms", "max_bytes", "eviction")
 _UNREPORTED: Final = ("max_key_bytes", "max_value_bytes", "evict_together")
 
 
-def weaker_terms(running: Mapping[str, Any], needed: Mapping[str, Any]) -> str:
-    """Return the options in `running` that are weaker than `needed`, as arguments; "" for none.
+def weaker_terms(running: Mapping[str, Any], needed: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options in `running` that are weaker than `needed`.
 
     >>> weaker_terms({"durability": "none", "eviction": "lru", "max_bytes": 9}, DEFAULT_TERMS)
-    "durability='none', eviction='lru'"
+    {'durability': 'none', 'eviction': 'lru'}
     """
     terms, names = {**DEFAULT_TERMS, **running}, []
     if DURABILITIES.index(terms["durability"]) > DURABILITIES.index(needed["durability"]):
@@ -48,7 +49,7 @@ def weaker_terms(running: Mapping[str, Any], needed: Mapping[str, Any]) -> str:
     )
     if has_limit and _reach(terms["eviction"]) > _reach(needed["eviction"]):
         names.append("eviction")
-    return ", ".join(f"{name}={terms[name]!r}" for name in names)
+    return {name: terms[name] for name in names}
 
 
 def _reach(policy: str) -> int:
