@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import multiprocessing
 import signal
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -146,14 +148,49 @@ def test_a_signal_handler_goes_on(db, kind):
     def count(key, *_):
         db.increment(key)
 
-    for handler in (lambda *_: db.increment(b"n"), partial(count, b"n")):
+    def once(number, frame):
+        signal.signal(number, signal.SIG_IGN)
+        db.increment(b"n")
+
+    class Counter:
+        def __call__(self, *_):
+            db.increment(b"n")
+
+    for handler in (lambda *_: db.increment(b"n"), partial(count, b"n"), once, Counter()):
         before = signal.signal(signal.SIGTERM, handler)
         try:
             with getattr(db, kind)():
                 signal.raise_signal(signal.SIGTERM)
         finally:
             signal.signal(signal.SIGTERM, before)
+    assert db.get(b"n") == b"4"
+
+
+def test_a_finalizer_goes_on(db, kind):
+    class Session:
+        def __del__(self):
+            db.increment(b"n")
+
+    session = Session()
+    weakref.finalize(session, db.increment, b"n")
+    with getattr(db, kind)():
+        del session
     assert db.get(b"n") == b"2"
+
+
+def test_a_logging_handler_goes_on(db, kind):
+    class Stored(logging.Handler):
+        def emit(self, record):
+            db.list(b"log").append(record.getMessage().encode())
+
+    logger = logging.getLogger("stored")
+    logger.addHandler(handler := Stored())
+    try:
+        with getattr(db, kind)():
+            logger.error("no funds")
+    finally:
+        logger.removeHandler(handler)
+    assert db.list(b"log").copy() == [b"no funds"]
 
 
 @pytest.mark.slow

@@ -7,7 +7,8 @@ A block is the `with` statement of a transaction or a batch, or a function that 
 belongs to the thread, task or greenlet that has entered it, also by way of @contextmanager or an
 ExitStack, and it guards the keyspace of its handle. These writes go on:
 
-* Those of other threads, tasks and processes, and those of a signal handler.
+* Those of other threads, tasks and processes.
+* Those of a signal handler, a finalizer or a logging handler.
 * Those of a generator's consumer, while the generator is suspended in the block. A test is the
   consumer of its pytest fixture.
 * What memoize(), locks and taken jobs write for themselves.
@@ -24,8 +25,10 @@ Threading: any thread. Each use of OPEN is one operation of a set.
 
 from __future__ import annotations
 
+import inspect
 import signal
 from contextvars import ContextVar
+from types import FrameType
 from typing import Final
 from weakref import ref
 
@@ -76,7 +79,7 @@ class Block(BlockCaller):
             and self._forks == fork_count()
             and not _is_for_recipe()
             and self.is_inside()
-            and not _is_in_signal_handler()
+            and not _is_in_hook()
         ):
             kind, name = self._kind, self._kind[0]
             raise InvalidArgument(
@@ -107,9 +110,28 @@ def _is_for_recipe() -> bool:
     return False
 
 
-def _is_in_signal_handler() -> bool:
-    """Return whether a handler has interrupted the block. It cannot know that the block is open."""
+def _is_in_hook() -> bool:
+    """Return whether a signal handler, a finalizer or a logging handler writes.
+
+    Such code cannot know that the block is open, and a finalizer's exception would be ignored.
+    """
     handlers = map(signal.getsignal, signal.valid_signals())
     # A handler may be a functools.partial, which has its function in `func`.
     codes = {getattr(getattr(each, "func", each), "__code__", None) for each in handlers}
-    return any(frame.f_code in codes for frame in stack())
+    return any(
+        frame.f_code in codes
+        or frame.f_code.co_name == "__del__"
+        or frame.f_globals.get("__name__") in ("logging", "weakref")
+        for frame in stack()
+    ) or any(_was_given_its_caller(frame) for frame in stack() if not is_in(frame, "marram."))
+
+
+def _was_given_its_caller(frame: FrameType) -> bool:
+    """Recognize a signal handler by its last argument, also if it has uninstalled itself.
+
+    Ask this last: before Python 3.13, reading a frame's variables keeps their values alive.
+    """
+    names, more, _, values = inspect.getargvalues(frame)
+    rest = values.get(more or "")
+    given = [*map(values.get, names), *(rest if type(rest) is tuple else ())]
+    return frame.f_back is not None and any(each is frame.f_back for each in given)
