@@ -146,6 +146,9 @@ OF_OUR_OWN = {
 }
 """Flags that Redis's commands do not have (docs/protocols/deviations.md)."""
 
+WITH_OUR_OPTIONS = {b"dbsize": {"arity": -1}}
+"""Commands that take no option in Redis (docs/protocols/deviations.md)."""
+
 
 SINCE_7_2 = {
     **{name: {"arity": -3} for name in (b"zrank", b"zrevrank")},
@@ -189,7 +192,7 @@ def test_every_command_is_described_as_redis_describes_it(
     assert len(shared) > 150
     for name in shared:
         ask = [b"COMMAND", b"INFO", name]
-        expected = described(redis.ask(*ask)[0]) | SINCE_7_2.get(name, {})
+        expected = described(redis.ask(*ask)[0]) | (SINCE_7_2 | WITH_OUR_OPTIONS).get(name, {})
         assert described(ours(client, ask)[0]) == expected, name
 
 

@@ -2,7 +2,7 @@
 
 A field that Redis has too has Redis's name and meaning. marram's own fields are in the sections
 Marram, Lsm, Store, Problems, Notes and Machine, with their units in their names. Key counts are the
-engine's estimates, which need no lookups; DBSIZE gives the exact count.
+engine's estimates, which need no lookups; DBSIZE counts the keys.
 
 Not here: the counters, and the fields of the sections Replication (server/replication/figures.py)
 and Machine (storage/tools/machine.py).

@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer, wrong_arity
 from marram.commands.subcommands import container
 from marram.foundation.protocol.replies import NO_REPLY, OK, Reply, Simple, Verbatim
 from marram.server.control import absent, diagnostics, info
@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from marram.storage.tools.verify import Report
 
 _BACKUP_NAME: Final = re.compile(r"(?!\.)[A-Za-z0-9._-]{1,64}")
+# DBSIZE scans a keyspace of up to this many keys, which takes some milliseconds.
+_SCANNED_KEYS_MAX: Final = 10_000
 
 
 def _info(context: Context, args: Args) -> Reply:
@@ -42,14 +44,22 @@ def _time(context: Context, args: Args) -> Reply:
 
 
 def _dbsize(context: Context, args: Args) -> Answer:
-    """DBSIZE, without expired keys. A long count runs in the background.
+    """DBSIZE [EXACT], without expired keys. A long count runs in the background.
 
-    A transaction or a script can't wait, so it gets Redis's count, which includes expired keys.
+    Monitors poll this, so it does not scan a large keyspace for expired keys. Nor can a transaction
+    or a script wait. The reply is then Redis's count, which includes them; with EXACT it is null.
     """
+    if (is_exact := len(args) > 1) and (len(args) > 2 or args[1].upper() != b"EXACT"):
+        raise wrong_arity("dbsize")
     if context.in_transaction:
-        return context.reader.count()
-    store, counted = context.node.store, Counted(context.reader.keyspace)
+        return None if is_exact else context.reader.count()
+    store, keyspace = context.node.store, context.reader.keyspace
     with store.lock:
+        is_large = store.engine.spaces[keyspace].estimate_count() > _SCANNED_KEYS_MAX
+        with_expired = is_large and store.engine.scans_to_count(keyspace, store.now_ms())
+        if with_expired and is_exact:
+            return None
+        counted = Counted(keyspace, with_expired=with_expired)
         found = count_at_once(store, counted)
     if found is None:
         return context.node.upkeep.count(counted)
@@ -324,9 +334,9 @@ ROWS: Final[tuple[Command, ...]] = (
     _row(
         "dbsize",
         _dbsize,
-        1,
+        -1,
         "readonly fast",
-        "",
+        "[EXACT]",
         "Counts the keys of a keyspace.",
         categories="keyspace",
         tips="request_policy:all_shards response_policy:agg_sum",
