@@ -52,7 +52,7 @@ def test_a_back_end_has_every_primitive_and_keeps_every_signature(kind):
         ("TypedDB", "popitem", "contains"),
         ("Lock", "", ""),
         ("Queue", "", ""),
-        ("Job", "", "keep"),
+        ("Job", "", ""),
         ("Worker", "", ""),
         ("Task", "", ""),
         ("TaskResult", "", ""),

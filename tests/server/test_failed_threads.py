@@ -104,7 +104,8 @@ def test_every_handle_shows_a_lost_thread_of_the_process_and_leases_get_another(
         monkeypatch.setattr(leases._Renewer, "_tick", lambda self: ticked.set())
         with db.lock("second"):
             assert ticked.wait(DEADLINE_S)
-    assert "marram-leases" in calls.stats().read([b""])["failed_threads"]  # in a client
+    of_a_healthy_server = b'# Store\r\nstats:{"num_keys": 0, "failed_threads": {}}\r\n'
+    assert "marram-leases" in calls.stats().read([of_a_healthy_server])["failed_threads"]
 
 
 @pytest.mark.usefixtures("process")

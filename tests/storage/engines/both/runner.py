@@ -559,7 +559,7 @@ class Runner:
                 for bounds in (_EVERYTHING, _BACKWARDS):
                     self._answer(_scan(space, bounds), state.scan(number, now_ms, bounds))
                 with space.snapshot() as snapshot:
-                    chunks = islice(snapshot.entries(chunk=30), _ROWS_MAX)
+                    chunks = islice(snapshot._reader.entries(chunk=30), _ROWS_MAX)
                     rows = [row for chunk in chunks for row in chunk]
                 held = state.spaces[number]
                 self._answer(
