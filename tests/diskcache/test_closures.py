@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from functools import lru_cache, partial
+from functools import lru_cache, partial, wraps
 from typing import Any
 
 import pytest
@@ -46,6 +46,22 @@ def test_without_a_value_that_counts_the_key_is_diskcaches(cache: Cache) -> None
     keys.add(cache.memoize("f", ignore={"factor"})(scaled(2)).__cache_key__(1))
     keys.add(cache.memoize("f")(max).__cache_key__(1))
     assert keys == {("f", 1, None)}
+
+
+def test_the_state_of_a_decorator_does_not_count(cache: Cache) -> None:
+    def limited(function: Any, last: float) -> Any:
+        times = [last]
+
+        @wraps(function)
+        def wrapper() -> Any:
+            nonlocal last
+            times[0] = last = last + times[0]
+            return function()
+
+        return wrapper
+
+    functions = [cache.memoize("f")(limited(scaled, now)) for now in (1.0, 2.0)]
+    assert {each.__cache_key__() for each in functions} == {("f", None)}
 
 
 def test_an_edit_of_the_code_keeps_the_results(cache: Cache) -> None:

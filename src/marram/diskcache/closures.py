@@ -5,7 +5,8 @@ Here the name is followed by a + and a hash of the closure's values (api/memo/bo
 without such values has diskcache's key.
 
 A value without a form, such as a client, is left out. It is not refused, because a program that was
-written for diskcache must keep running.
+written for diskcache must keep running. So is a decorator's state, such as the time of its last
+call, which would give each process keys of its own.
 
 Not here: the rest of the key (memo.py).
 Threading: any thread.
@@ -14,11 +15,13 @@ Threading: any thread.
 from __future__ import annotations
 
 from collections.abc import Set
+from types import FunctionType
 
 from marram.api.memo.bound import BoundForms, Keyless, bound_into
 from marram.api.memo.checks import Checks
 from marram.api.memo.forms import NOTHING, Form, digest_of, json_of
 from marram.api.memo.layers import is_from_library, is_wrapper, layers_of
+from marram.api.memo.state import changed_by, content_of
 
 
 class Closure:
@@ -45,7 +48,14 @@ class Closure:
     def _read(self) -> tuple[tuple[object], Checks]:
         layers, checks = layers_of(self._function), Checks({}, has_data=False)
         own = [each for each in layers if not (is_wrapper(each) and is_from_library(each))]
-        variables = [each for each in bound_into(own, {}) if each.code is not None]
+        decorators = (each for each in own[:-1] if type(each) is FunctionType)
+        state = {owner for each in decorators for owner, key in changed_by(each) if key is None}
+        variables = [
+            each
+            for each in bound_into(own, {})
+            if each.code is not None
+            and state.isdisjoint(map(id, (each.cell, content_of(each.cell))))
+        ]
         forms = BoundForms(self._ignored, layers, checks)
         found = forms.of_own([each._replace(keyless=Keyless.QUIET) for each in variables])
         forms.spare_state(checks)
