@@ -89,7 +89,10 @@ class _BoundValues(NamedTuple):
 class Identity:
     """Makes the readings of one function.
 
-    usual: the last reading for calls without code in their arguments. It may be outdated.
+    These have the last readings for calls without code in their arguments, and may be outdated:
+
+    usual: the reading for calls without a hidden class.
+    readings: the reading for each hidden class, under its id().
     """
 
     def __init__(
@@ -122,26 +125,27 @@ class Identity:
         self.memo = Memo(function, prefix, terms.key, ignore, ignored, globals_, terms.program)
         self._state: dict[Place, object] = {}
         self.usual: Reading | None = None
-        self._readings: dict[object, Reading] = {}
+        self.readings: dict[object, Reading] = {}
         self._bound: _BoundValues | None = self._read_bound(is_first=True)
 
-    def reading(self, code: Mapping[object, object] | None) -> Reading:
+    def reading(self, code: Mapping[object, object] | None, hidden: type | None) -> Reading:
         """Return a reading that is up to date. Raises InvalidType.
 
         code: the functions, classes and modules in a call's arguments (BoundForms.code).
+        hidden: the class of a method's object, if key= hides that object.
         """
-        which = tuple(code) if code and self._terms.code_hash else None
-        reading = self._readings.get(which)
+        which = (id(hidden), *code) if code and self._terms.code_hash else id(hidden)
+        reading = self.readings.get(which)
         if reading is None or reading.checks.have_failed():
-            roots = [*code.values()] if code else []
+            roots = [*(code or {}).values(), *([] if hidden is None else [hidden])]
             reading = self._read(roots)
             # Reading the reach may import a module, which may assign what was read before.
             if reading.checks.have_failed():
                 reading = self._read(roots)
-            if len(self._readings) >= _READINGS_MAX:
-                self._readings.clear()
-            self._readings[which] = reading
-            self.usual = self._readings.get(None)
+            if len(self.readings) >= _READINGS_MAX:
+                self.readings.clear()
+            self.readings[which] = reading
+            self.usual = self.readings.get(id(None))
         return reading
 
     def other_stores(self, places: list[tuple[str, int]]) -> list[bytes]:
@@ -154,7 +158,7 @@ class Identity:
 
     def __getstate__(self) -> dict[str, object]:
         # joblib and Dask pickle a script's functions by value. The copy reads its own values.
-        return {**vars(self), "_state": {}, "usual": None, "_readings": {}, "_bound": None}
+        return {**vars(self), "_state": {}, "usual": None, "readings": {}, "_bound": None}
 
     def _read(self, roots: list[object]) -> Reading:
         bound = self._bound

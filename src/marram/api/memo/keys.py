@@ -105,10 +105,12 @@ class Keys:
         parts, forms = [], None
         names = self._names
         # HOT: pair names and arguments directly, because Signature.bind() would double the time.
-        if kwargs or len(args) != self._positional:
-            names, values = self._arguments(args, kwargs)
-        else:
+        if not kwargs and len(args) == self._positional:
             values = args
+        elif self._choose is not None:
+            names, values = (CHOSEN,), (self._choose(*args, **kwargs),)
+        else:
+            names, values = self._arguments(args, kwargs)
         # HOT: a counter takes less time than enumerate() or zip().
         at = 0
         for value in values:
@@ -133,10 +135,11 @@ class Keys:
             parts += self._identity.other_stores(forms.places) if forms.places else ()
         if self._hides_self and args:
             kind = args[0] if isinstance(args[0], type) else type(args[0])
-            code = {**code, id(kind): kind} if code else {id(kind): kind}
-        reading = self._identity.usual
+            reading = self._identity.readings.get(id(kind))
+        else:
+            kind, reading = None, self._identity.usual
         if code or reading is None or not reading.checks.pass_quickly():
-            reading = self._identity.reading(code)
+            reading = self._identity.reading(code, kind)
         digest = (reading.before_arguments if parts else reading.begun).copy()
         digest.update(b",".join(parts) + b"]")
         key = self._opening + hexlify(digest.digest()) + b"}"
@@ -185,9 +188,7 @@ class Keys:
             raise InvalidType(f"key must be a function of the arguments, not {self._choose!r}")
 
     def _arguments(self, args: Any, kwargs: Any) -> tuple[tuple[str, ...], Iterable[Any]]:
-        """Return the names and values that identify a call. Raises TypeError."""
-        if self._choose is not None:
-            return (CHOSEN,), (self._choose(*args, **kwargs),)
+        """Return the names and values that identify a call without key=. Raises TypeError."""
         try:
             bound = self._signature.bind(*args, **kwargs)
         except TypeError as error:
