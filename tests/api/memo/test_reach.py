@@ -13,8 +13,8 @@ import pytest
 import marram
 
 IMPORTS = """
-import argparse, collections, contextlib, dataclasses, datetime, enum, functools, io, logging
-import operator, re, string, threading, time, typing
+import argparse, collections, configparser, contextlib, dataclasses, datetime, enum, functools, io
+import logging, operator, re, string, threading, time, typing
 """
 
 
@@ -119,6 +119,47 @@ EDITS = {
         tax = Tax(); tax.set($)
         """,
     ),
+    "an object that its constructor fills": returning(
+        "config.get('rate')",
+        """
+        class Config:
+            def __init__(self, values): self.load(values)
+            def load(self, values): self.values = dict(values)
+            def get(self, name): return self.values[name]
+        config = Config({"rate": $})
+        """,
+    ),
+    "an object with items": returning(
+        "config['rate']",
+        """
+        class Config:
+            def __init__(self): self.values = {}
+            def __setitem__(self, name, value): self.values[name] = value
+            def __getitem__(self, name): return self.values[name]
+        config = Config(); config["rate"] = $
+        """,
+    ),
+    "a registered subclass": returning(
+        "Tax.kinds[0].rate",
+        """
+        class Tax:
+            kinds = []
+            def __init_subclass__(cls): Tax.kinds.append(cls)
+        class Full(Tax): rate = $
+        """,
+    ),
+    "a ConfigParser": returning(
+        "ini.getint('a', 'n')", "ini = configparser.ConfigParser(); ini['a'] = {'n': $}"
+    ),
+    "a section": returning(
+        "int(a['n'])", "ini = configparser.ConfigParser(); ini['a'] = {'n': $}; a = ini['a']"
+    ),
+    "a ChainMap": returning("config['n']", "config = collections.ChainMap({}, {'n': $})"),
+    "a UserDict": returning("c['n']", "class C(collections.UserDict): ...\nc = C(n=$)"),
+    "a library's dict": returning(
+        "max(RATES)", "import logging.config; RATES = logging.config.ConvertingDict({$: 0})"
+    ),
+    "a library's tuple": returning("DAY.tm_mday", "DAY = time.strptime('$', '%d')"),
     "getattr()": returning("getattr(tax, 'ra' + 'te')", "class T: ...\ntax = T(); tax.rate = $"),
     "a dict that is also written": returning(
         "helper()", "ARGS = {'n': $}\ndef helper(): ARGS['at'] = time.time(); return {**ARGS}['n']"
@@ -274,6 +315,52 @@ def test_the_programs_other_modules_count(db, run, tmp_path, monkeypatch, top, b
     assert len(db) == 2
 
 
+@pytest.mark.parametrize("failure", ["ImportError", "SystemExit"])
+def test_a_module_that_cannot_be_imported_yet_counts_later(run, tmp_path, monkeypatch, failure):
+    def answer(folder, rate):
+        (tmp_path / folder).mkdir()
+        source = f"import program\nif not program.is_ready: raise {failure}\nRATE = {rate}"
+        (tmp_path / folder / "taxes.py").write_text(source)
+        monkeypatch.syspath_prepend(tmp_path / folder)
+        program = run(
+            """
+            @db.memoize()
+            def rate(is_taxed):
+                if is_taxed:
+                    from taxes import RATE
+                    return RATE
+            is_ready = False
+            rate(False)
+            is_ready = True
+            """
+        )
+        try:
+            return program.rate(True)
+        finally:
+            del sys.modules["taxes"]
+
+    assert [answer("first", 1), answer("second", 2)] == [1, 2]
+
+
+def test_no_proxy_or_property_is_evaluated(run):
+    library = run(
+        """
+        uses = []
+        class Proxy:
+            __class__ = property(lambda self: uses.append("class"))
+            def __getattr__(self, name): uses.append(name); raise AttributeError(name)
+            def __call__(self): pass
+        class classproperty:
+            def __get__(self, instance, owner): uses.append("property")
+        """,
+        "library",
+        "/venv/site-packages/library.py",
+    )
+    source = "user = library.Proxy()\nclass Shop: name = library.classproperty()\nshop = Shop()"
+    run(returning("user, user.name, shop.name, Shop.name", source), library=library).answer.key()
+    assert library.uses == []
+
+
 def test_a_librarys_module_is_neither_imported_nor_tracked(run):
     library = run("def rate(): return 1", "library", "/venv/site-packages/library.py")
     program = run(
@@ -374,6 +461,42 @@ HEALTHY = {
         client = Client()
         def helper(): client.get(time.time())
         """,
+    "what only other callers count": """
+        class Service:
+            def __init__(self): self.requests, self.times, self.rate = 0, [], 1
+            def record(self): self.requests += 1; self.times.append(time.time())
+            def report(self): return self.requests, self.times
+            def price(self): return self.rate
+        service = Service()
+        for _ in range(uses + 1): service.record()
+        def helper(): service.price()
+        """,
+    "a client that a constructor connects": """
+        class Client:
+            socket = None
+            def connect(self): self.socket = self.socket or time.time()
+            def send(self): return self.socket
+        client = Client()
+        class Request:
+            def __init__(self): client.connect()
+        def helper(): Request(); client.send()
+        """,
+    "a method under another name": """
+        class Client:
+            def get(self): self.at = time.time(); return self.at
+        helper = Client().get
+        """,
+    "caches that are no dicts": """
+        class Cache:
+            def __init__(self): self.values = {}
+            def __setitem__(self, key, value): self.values[key] = value
+            def __len__(self): return len(self.values)
+            def put(self, key): self[key] = 1
+        one, two, three = Cache(), Cache(), collections.UserDict()
+        def helper():
+            one[time.time()] = three[time.time()] = 1
+            two.put(time.time()), len(one), len(three)
+        """,
     "a decorator's state": """
         def limited(function):
             last, times = time.time(), []
@@ -399,7 +522,7 @@ def answer(number):
 def test_state_and_tools_keep_no_call_or_process_from_sharing_results(run, source):
     computed = []
     for uses in range(3):
-        program = run(dedent(source) + CALLING, computed=computed)
+        program = run(dedent(source) + CALLING, computed=computed, uses=uses)
         for _ in range(uses):
             program.helper()
         assert [program.answer(number) for number in (1, 2, 1, 2)] == [1, 2, 1, 2]

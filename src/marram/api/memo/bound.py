@@ -119,10 +119,12 @@ _BY_ITEMS: Final[dict[type, type]] = {
     defaultdict: dict,
     deque: list,
 }
-_SETTINGS: Final[dict[type, str]] = {defaultdict: "default_factory", deque: "maxlen"}
 _CONTEXTS: Final = (AsyncContextDecorator, ContextDecorator)
 # If more parts of one value lack a form than this, the error names the whole value.
 _PATHS_MAX: Final = 3
+
+SETTINGS: Final[dict[type, str]] = {defaultdict: "default_factory", deque: "maxlen"}
+"""The attribute of a container that counts beside its items."""
 
 
 class Keyless(enum.IntEnum):
@@ -482,7 +484,7 @@ class BoundForms(Forms):
             self.places += _place_of(value)
         if kind in _BY_ITEMS:
             form = [name_of(kind), self.of(_BY_ITEMS[kind](value), path)]
-            setting = getattr(value, _SETTINGS[kind]) if kind in _SETTINGS else None
+            setting = getattr(value, SETTINGS[kind]) if kind in SETTINGS else None
             return form if setting is None else [*form, self.of(setting, path)]
         for base in kind.__mro__:
             package = package_of(base)

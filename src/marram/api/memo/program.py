@@ -59,20 +59,20 @@ class Program(NamedTuple):
             _package_of(space), str(space.get("__file__") or space.get("__path__", ""))
         )
 
-    def imported(self, name: str, importer: Mapping[str, Any]) -> ModuleType | None:
-        """Import a module of the program, as a function with the globals `importer` would.
+    def own_module(self, name: str, importer: Mapping[str, Any]) -> str | None:
+        """Return a module's full name, or None if it is not the program's.
 
-        Returns None for a library's module, and if the import fails.
+        name: as a function with the globals `importer` imports it.
         """
-        # The function may catch any error of the import, or never reach that statement.
+        # An import hook may raise anything.
         with ignoring(Exception):
             name = resolve_name(name, importer.get("__package__"))
             package = name.partition(".")[0]
             if (module := sys.modules.get(package)) is not None:
-                return import_module(name) if self.has(module) else None
+                return name if self.has(module) else None
             spec = find_spec(package)
             if spec and self._has(package, str(spec.origin or spec.submodule_search_locations)):
-                return import_module(name)
+                return name
         return None
 
     def _has(self, package: str, file: str) -> bool:
@@ -81,6 +81,14 @@ class Program(NamedTuple):
         if package == "marram" or (package in sys.stdlib_module_names and not is_elsewhere):
             return False
         return package in self.packages or not _is_installed(package, file)
+
+
+def imported(name: str) -> ModuleType | None:
+    """Import a module; return None if that fails."""
+    # The function may catch any error of the import, or never reach that statement.
+    with suppress(SystemExit), ignoring(Exception):
+        return import_module(name)
+    return None
 
 
 def program_of(function: object, caller: Mapping[str, Any]) -> Program:

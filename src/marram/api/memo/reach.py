@@ -9,6 +9,7 @@ code reads (uses.py), and the imports in that code:
     an object of such a class   its class, its fields, and the attributes that some code reads
     a module of the program     the names that some code reads
     data                        its content; only the part that is read, as in RATES["de"]
+    a subclass of data          its content, also if the class is a library's
     a library's code            its name, and the program's functions that it wraps
     any other object            its class; nothing for a handle, a logger or a lock
 
@@ -29,30 +30,29 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial, partialmethod
+from inspect import getattr_static
 from types import FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from marram.api.codecs.declared import field_types, has_fields, is_model
 from marram.api.codecs.differences import SCALARS
 from marram.api.codecs.plain_classes import name_of
-from marram.api.memo.bound import BoundForms, Memo, memo_of
+from marram.api.memo.bound import SETTINGS, BoundForms, Memo, memo_of
 from marram.api.memo.checks import Checks
 from marram.api.memo.classes import annotation_form, settings_of
 from marram.api.memo.code import code_hash
 from marram.api.memo.forms import BY_REPR, NOTHING, Form, digest_of, json_of, package_of, state_of
 from marram.api.memo.layers import layers_of, wrapt_function_of
-from marram.api.memo.program import Program
+from marram.api.memo.program import Program, imported
 from marram.api.memo.state import (
     CONTAINERS,
     MISSING,
+    Methods,
     Place,
     cells_of,
     changed_by,
-    changed_through_self,
     content_of,
     defaults_of,
 )
@@ -64,19 +64,23 @@ _logger = logging.getLogger("marram.memo")
 
 _COLLECTIONS: Final = (*CONTAINERS, tuple, frozenset)
 _BUILT_IN_ROUTINES: Final = (type(abs), type(str.upper), type(str.__len__), type("".__len__))
-_SETTINGS: Final[dict[type, str]] = {defaultdict: "default_factory", deque: "maxlen"}
-_CONSTRUCTORS: Final = ("__init__", "__init_subclass__", "__new__", "__post_init__", "__setstate__")
 _NAMESPACES: Final = ("argparse.Namespace", "types.SimpleNamespace")
 _DJANGOS_SETTINGS: Final = "django.conf.LazySettings"
 _OF_PYDANTIC: Final = ("__pydantic_extra__", "__pydantic_private__")
 _CAPTURING: Final = "redirect_stdout"
-_WRAPPING: Final = {
-    classmethod: ("__func__",),
-    staticmethod: ("__func__",),
-    property: ("fget", "fset", "fdel"),
-    MethodType: ("__func__", "__self__"),
-    partial: ("func", "args", "keywords"),
-    partialmethod: ("func", "args", "keywords"),
+# An object of one of these classes, or of a subclass, has its content in these attributes.
+_PARTS: Final = {
+    "builtins.classmethod": ("__func__",),
+    "builtins.method": ("__func__", "__self__"),
+    "builtins.property": ("fget", "fset", "fdel"),
+    "builtins.staticmethod": ("__func__",),
+    "collections.ChainMap": ("maps",),
+    "collections.UserDict": ("data",),
+    "collections.UserList": ("data",),
+    "configparser.RawConfigParser": ("_defaults", "_sections"),
+    "configparser.SectionProxy": ("name", "parser"),
+    "functools.partial": ("func", "args", "keywords"),
+    "functools.partialmethod": ("func", "args", "keywords"),
 }
 # A form with more items than this is replaced by its hash, so that large data takes little memory.
 _LONG: Final = 100
@@ -139,8 +143,7 @@ class _Walk(BoundForms):
         self._state_before, self._ignored_before = {*known.state}, {*known.ignored}
         self._counted: set[Place] = set()
         self._unread: set[Place] = set()
-        # For each method's name, this has what it changes in the objects and classes so far.
-        self._changed_by_methods: dict[str, set[Place]] = defaultdict(set)
+        self._methods = Methods()
         self._changing_methods: dict[int, list[tuple[str, FunctionType]]] = {}
         self._with_state = {owner for owner, _ in known.state}
 
@@ -152,6 +155,7 @@ class _Walk(BoundForms):
         decorators = (each for layer in layers for each in layers_of(wrapt_function_of(layer)))
         for each in (*layers, *decorators, *_owner_of(layers[-1]), *roots):
             root = each if _is_code(each) else type(each)
+            self._methods.note_call(_label(root).rpartition(".")[2])
             if self._program.has(root):
                 forms.append(self._node(_Body(root) if type(root) is FunctionType else root, ""))
         # The list grows while it is walked.
@@ -162,10 +166,7 @@ class _Walk(BoundForms):
     def is_final(self) -> bool:
         """Return whether all that is known by now would give the same forms."""
         known = self._known
-        for name, places in self._changed_by_methods.items():
-            # A setter that only other code calls changes an input.
-            if name in known.attributes or name.startswith("__"):
-                known.state |= places
+        self._methods.add_state(known.state, known.read_by_text)
         new = known.state - self._state_before
         return (
             known.ignored == self._ignored_before
@@ -188,7 +189,11 @@ class _Walk(BoundForms):
             return ["class", name_of(value)]
         if self._is_own_class(kind) or name_of(kind) in _NAMESPACES:
             return self._node(value, path)
+        if kind is MethodType:
+            self._methods.note_call(_label(layers_of(value)[-1]).rpartition(".")[2])
         try:
+            if _is_lazy_proxy(value):
+                return ["object", name_of(kind)]
             if issubclass(kind, _COLLECTIONS) and package_of(kind) in ("builtins", "collections"):
                 return self._collection(value, path)
             return super().of(value, path)
@@ -216,7 +221,7 @@ class _Walk(BoundForms):
                 forms = self._elements(list(value), path, is_set=issubclass(kind, set | frozenset))
         finally:
             self._open.remove(id(value))
-        setting = getattr(value, _SETTINGS[kind]) if kind in _SETTINGS else None
+        setting = getattr(value, SETTINGS[kind]) if kind in SETTINGS else None
         return [kind.__name__, _short(forms), self.of(setting, path)]
 
     def _pairs(
@@ -267,8 +272,8 @@ class _Walk(BoundForms):
         if value is sys.stdout or value is sys.stderr:
             return NOTHING
         form: list[Form] = ["object", name_of(kind)]
-        if base := next((each for each in _WRAPPING if issubclass(kind, each)), None):
-            return [*form, *(self.of(getattr(value, name), path) for name in _WRAPPING[base])]
+        if inherited := self._inherited(value, path):
+            return form + inherited
         if package_of(kind) == "pandas" and kind.__name__ in ("DataFrame", "Series"):
             table = value.to_frame() if kind.__name__ == "Series" else value
             rows = sys.modules["pandas"].util.hash_pandas_object(table, categorize=False)
@@ -280,6 +285,20 @@ class _Walk(BoundForms):
         if callable(value) or hasattr(kind, "__get__"):
             form += [self.of(each, path) for each in _held_by(value) if self._leads_home(each)]
         return form
+
+    def _inherited(self, value: Any, path: str) -> list[Form]:
+        """Return the forms of what an object holds through its bases, if it extends dict, say."""
+        forms: list[Form] = []
+        for base in type(value).__mro__:
+            if base in _COLLECTIONS:
+                forms.append(self._collection(value, path, base))
+            elif base in (bytes, complex, float, int, str):
+                forms.append(self.of(vars(base)["__getnewargs__"](value), path))
+            elif name_of(base) in _PARTS and self._counts(value, None, path):
+                forms += [self.of(getattr(value, name), path) for name in _PARTS[name_of(base)]]
+            elif package_of(base) in BY_REPR and "__repr__" in vars(base):
+                forms.append(vars(base)["__repr__"](value))
+        return forms
 
     def _leads_home(self, value: object) -> bool:
         """Return whether a value is a function of the program, or wraps one."""
@@ -311,6 +330,7 @@ class _Walk(BoundForms):
         uses = uses_of(code)
         self._known.state.update(changed_by(function))
         self._known.attributes |= uses.attributes
+        self._methods.note_code(function)
         if _CAPTURING in code.co_names:
             self._known.attributes.add(_CAPTURING)
         forms: list[Form] = [code_hash(code), self._docstring(function)]
@@ -414,15 +434,7 @@ class _Walk(BoundForms):
         attributes: dict[str, object] = {}
         # The class's own code may run here, and may raise anything.
         with ignoring(Exception):
-            for base in kind.__mro__:
-                if base in _COLLECTIONS:
-                    forms.append(self._collection(value, path, base))
-                elif base in (bytes, complex, float, int, str):
-                    forms.append(self.of(vars(base)["__getnewargs__"](value), path))
-                elif base in _WRAPPING:
-                    forms += [self.of(getattr(value, name), path) for name in _WRAPPING[base]]
-                elif package_of(base) in BY_REPR and "__repr__" in vars(base):
-                    forms.append(vars(base)["__repr__"](value))
+            forms += self._inherited(value, path)
             names = getattr(kind, "__struct_fields__", ())
             attributes |= {name: getattr(value, name) for name in names}
             attributes |= () if _is_thread_local(kind) else state_of(value)
@@ -434,7 +446,7 @@ class _Walk(BoundForms):
         forms: list[Form] = []
         for name, value in sorted(attributes.items()):
             # Django and Werkzeug have a cached_property of their own.
-            is_cached = type(getattr(type(owner), name, None)).__name__ == "cached_property"
+            is_cached = type(getattr_static(type(owner), name, None)).__name__ == "cached_property"
             is_read = not (is_cached or name.startswith("__")) and self._is_read(id(owner), name)
             if (is_read or name in _OF_PYDANTIC) and self._counts(owner, name, f"{path}.{name}"):
                 self._check.field(owner, name, value)
@@ -490,7 +502,7 @@ class _Walk(BoundForms):
         # An object with __getattr__() may store an attribute when it is first read.
         is_lazy = hasattr(kind, "__getattr__") and not is_model(kind)
         is_computed = type(kind.__getattribute__) is FunctionType or _is_thread_local(kind)
-        if is_lazy or is_computed or hasattr(type(getattr(kind, step, None)), "__get__"):
+        if is_lazy or is_computed or hasattr(type(getattr_static(kind, step, None)), "__get__"):
             return None
         space = {} if issubclass(kind, type) else getattr(value, "__dict__", {})
         if step in space and self._is_own_class(kind):
@@ -498,8 +510,11 @@ class _Walk(BoundForms):
         return space if step in space else None
 
     def _import(self, statement: Import, function: FunctionType) -> Form:
-        module = self._program.imported(statement.module, function.__globals__)
-        if module is None:
+        if (full_name := self._program.own_module(statement.module, function.__globals__)) is None:
+            return NOTHING
+        if (module := imported(full_name)) is None:
+            # The import may succeed later, as when it has failed because it is circular.
+            self._check.variable(sys.modules, full_name)
             return NOTHING
         if not statement.names:
             # `import shop.taxes` binds the package, and `import shop.taxes as taxes` the module.
@@ -507,7 +522,7 @@ class _Walk(BoundForms):
             return self.of((package, module), statement.module)
         for name in statement.names:
             if name not in vars(module):
-                self._program.imported(f"{module.__name__}.{name}", {})
+                imported(f"{full_name}.{name}")
         return [self._part(vars(module), ((name,),), "", function) for name in statement.names]
 
     # -- what counts -------------------------------------------------------------------------------
@@ -538,13 +553,13 @@ class _Walk(BoundForms):
                 (name, layer)
                 for base in filter(self._is_own_class, kind.__mro__)
                 for name, value in vars(base).copy().items()
-                if name not in _CONSTRUCTORS and hasattr(type(value), "__get__")
+                if hasattr(type(value), "__get__")
                 for layer in layers_of(_function_in(value))
                 if type(layer) is FunctionType
                 and (uses_of(layer.__code__).changes or uses_of(layer.__code__).reads_by_text)
             ]
         for name, method in self._changing_methods[id(kind)]:
-            self._changed_by_methods[name].update(changed_through_self(method, owner))
+            self._methods.note_method(name, method, owner)
             if uses_of(method.__code__).reads_by_text:
                 self._known.read_by_text.add(id(owner))
 
@@ -596,6 +611,14 @@ def _is_generated(value: object) -> bool:
     """Return whether Python or dataclasses has made a method from the fields of a class."""
     name = _label(layers_of(value)[-1]) if type(value) is FunctionType else ""
     return "__create_fn__." in name or name.endswith("__annotate__")
+
+
+def _is_lazy_proxy(value: object) -> bool:
+    """Return whether even isinstance() would make a proxy look for its object, as a request's."""
+    kind = type(value)
+    poses = any("__class__" in vars(base) for base in kind.__mro__[:-1])
+    # The proxies of wrapt and Celery stand for a decorated function, which must count.
+    return poses and package_of(kind) != "celery" and wrapt_function_of(value) is None
 
 
 def _is_thread_local(kind: type) -> bool:

@@ -4,15 +4,18 @@ A counter, a cache in a dict, or a lazily made client is no input of the functio
 counted, each computation would invalidate all results. This module finds the objects that the
 changes in a function's bytecode (uses.py) refer to. It runs none of the program's code.
 
-Not here: which functions' changes count (reach.py, bound.py).
-Threading: pure functions.
+What a method changes in its object is state if the tracked code can call that method. A setter that
+only other code or a constructor calls changes an input.
+
+Not here: which functions are tracked (reach.py, bound.py).
+Threading: each object by one thread at a time.
 """
 
 from __future__ import annotations
 
 import inspect
 from collections import defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from types import CellType, FunctionType, ModuleType
 from typing import Any, Final, TypeAlias
 
@@ -26,6 +29,9 @@ MISSING: Final = object()
 
 CONTAINERS: Final = (dict, list, set, deque, bytearray)
 """The built-in containers that can change."""
+
+_CONSTRUCTORS: Final = ("__init__", "__init_subclass__", "__new__", "__post_init__", "__setstate__")
+_ITEM_SETTERS: Final = ("__delitem__", "__setitem__")
 
 
 def cells_of(function: FunctionType) -> dict[str, CellType]:
@@ -50,7 +56,9 @@ def defaults_of(function: FunctionType) -> dict[str, object]:
 
 def changed_by(function: FunctionType) -> Iterator[Place]:
     """Yield what a function changes through its globals, its closure and its defaults."""
-    for use in uses_of(function.__code__).changes:
+    # This method runs when a subclass is defined, so what it registers is an input.
+    is_input = function.__name__ == "__init_subclass__"
+    for use in () if is_input else uses_of(function.__code__).changes:
         if use.is_global:
             yield from _places(function.__globals__, ((use.name,), *use.steps))
         elif (cell := cells_of(function).get(use.name)) is None:
@@ -61,14 +69,74 @@ def changed_by(function: FunctionType) -> Iterator[Place]:
             yield id(cell), None
 
 
-def changed_through_self(method: FunctionType, owner: object) -> Iterator[Place]:
-    """Yield what a method changes through its first parameter, if that is `owner`."""
+class Methods:
+    """Finds the state that methods keep in their objects and classes.
+
+    A method is known by its name alone, because the bytecode does not show an object's class.
+    """
+
+    def __init__(self) -> None:
+        # For each method's name, this has the attributes that it reads. "" stands for other code.
+        self._reads: dict[str, set[str]] = defaultdict(set)
+        self._methods: list[tuple[str, FunctionType, object]] = []
+
+    def note_code(self, function: FunctionType) -> None:
+        """Note a function or a method of the tracked code."""
+        uses = uses_of(function.__code__)
+        outer, _, name = function.__code__.co_qualname.rpartition(".")
+        if name in _CONSTRUCTORS:
+            # It works on a new object. Others are affected only through a global or a closure.
+            self._reads[""].update(
+                step for use in uses.reads for step in use.steps if isinstance(step, str)
+            )
+        else:
+            is_by_name = outer and not outer.endswith("<locals>") and not _is_implicit(name)
+            self._reads[name if is_by_name else ""] |= uses.attributes
+
+    def note_call(self, name: str) -> None:
+        """Note that a method is called without its name, as the memoized function itself is."""
+        self._reads[""].add(name)
+
+    def note_method(self, name: str, method: FunctionType, owner: object) -> None:
+        """Note that a method can be called on an object or a class."""
+        if name not in _CONSTRUCTORS:
+            # Item setters come last, because the other methods decide whether they are called.
+            at = len(self._methods) if name in _ITEM_SETTERS else 0
+            self._methods.insert(at, (name, method, owner))
+
+    def add_state(self, state: set[Place], read_by_text: Set[int]) -> None:
+        """Add what the methods change to `state`.
+
+        read_by_text: the id() of each object of which any attribute may be read.
+        """
+        read: set[str] = set()
+        names = {""}
+        while names:
+            read |= names
+            names = set().union(*(self._reads[name] for name in names)) - read
+        for name, method, owner in self._methods:
+            has_items_set = name in _ITEM_SETTERS and (id(owner), None) in state
+            for steps in _changed_through_self(method, owner):
+                if name in read or _is_implicit(name) or has_items_set:
+                    state.update(_places(owner, steps))
+                elif id(owner) not in read_by_text:
+                    # Other callers may keep a counter or a log that the tracked code never reads.
+                    unread = uses_of(method.__code__).attributes - read
+                    state.update((id(owner), each) for each in unread if each == steps[0])
+
+
+def _is_implicit(name: str) -> bool:
+    return name.startswith("__") and name.endswith("__") and name not in _ITEM_SETTERS
+
+
+def _changed_through_self(method: FunctionType, owner: object) -> Iterator[tuple[Step, ...]]:
+    """Yield the steps to what a method changes through its first parameter, which is `owner`."""
     code = method.__code__
     for use in uses_of(code).changes:
         if code.co_argcount and use._replace(steps=()) == Use(False, code.co_varnames[0]):
             # `self.rate = 2` hides the attribute of the class, and does not change it.
             is_hidden = len(use.steps) == 1 and use.name != "cls" and issubclass(type(owner), type)
-            yield from () if is_hidden else _places(owner, use.steps)
+            yield from () if is_hidden else (use.steps,)
 
 
 def _places(owner: Any, steps: tuple[Step, ...]) -> Iterator[Place]:
@@ -85,6 +153,7 @@ def _places(owner: Any, steps: tuple[Step, ...]) -> Iterator[Place]:
         else:
             # `PRICES[name]["used"] = True` leaves the rest of PRICES an input. A defaultdict
             # changes with `GROUPS[name].append(item)`, too.
-            if issubclass(kind, CONTAINERS) and (is_last or kind is defaultdict):
+            has_items = issubclass(kind, CONTAINERS) or hasattr(kind, "__setitem__")
+            if has_items and (is_last or kind is defaultdict):
                 yield id(owner), None
             return
