@@ -183,21 +183,10 @@ def test_events_reach_a_browser_and_go_on_where_it_was(running: Running, client:
         client.ask(b"SET", b"k", b"\xff", b"PXAT", b"9999999999999")
         client.ask(b"DEL", b"k")
         client.ask(b"FLUSHALL")
-        events = stream.events(4)
-    assert [(place.partition("~")[0], data) for place, data in events] == expected
-    for query, headers in (("&after=1-2", {}), ("&after=0-0", {"Last-Event-ID": events[0][0]})):
+        assert stream.events(4) == expected
+    for query, headers in (("&after=1-2", {}), ("&after=0-0", {"Last-Event-ID": "1-2"})):
         with Stream(running, f"?prefix=k&encoding=utf-8{query}", **headers) as stream:
-            assert stream.events(3) == events[1:]
-
-
-def test_a_browser_does_not_resume_in_another_store(running: Running, client: Client, tmp_path):
-    with serving(tmp_path / "old", http_port=0) as old, old.connect() as writer:
-        writer.ask(b"SET", b"old", b"")
-        with Stream(old, "?after=0-0") as stream:
-            ((last_id, _),) = stream.events(1)
-    client.ask(b"SET", b"new", b"")
-    with Stream(running, "", **{"Last-Event-ID": last_id}) as stream:
-        assert stream.response.status == 410
+            assert stream.events(3) == expected[1:]
 
 
 def test_an_event_with_a_long_value_is_whole(running: Running, client: Client):
@@ -235,7 +224,7 @@ def test_a_copy_that_starts_over_replaces_the_last_id(running: Running, client: 
     client.ask(b"MSET", b"a", b"1", b"b", b"2")
     with Stream(running, f"?snapshot=true{query}") as stream:
         if not query:
-            assert [place for place, _ in stream.events(3)] == ["", "", "1-1~6a8fb922"]
+            assert [place for place, _ in stream.events(3)] == ["", "", "1-1"]
             for command in ("MULTI", "SWAPDB 0 1", "MSET a 1 b 2", "EXEC"):
                 client.ask(*command.encode().split())
         copy = stream.events(3)
@@ -250,8 +239,7 @@ def test_a_feed_that_cannot_begin_has_its_status(running: Running, client: Clien
         with Stream(running, query) as stream:
             assert stream.response.status == status
     with Stream(running, "?after=1-9&snapshot=true") as stream:
-        everything = {"kind": "delete_range", "start": "", "end": ""}
-        assert stream.events(1) == [("0-0~00000000", everything)]
+        assert stream.events(1) == [("0-0", {"kind": "delete_range", "start": "", "end": ""})]
         running.stop()  # which does not wait for watchers
         assert stream.response.read().count(b"data") == 0
 

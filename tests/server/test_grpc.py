@@ -252,17 +252,15 @@ def test_a_watch_reports_changes_from_its_start_on(kv: KVStub) -> None:
     kv.Put(PutRequest(key=b"k", value=b"v", ttl_ms=60_000))
     kv.Delete(DeleteRequest(key=b"k"))
     first, second = next(watch), next(watch)
-    assert (first.kind, first.key, first.value) == (Event.PUT, b"k", b"v")
-    assert (first.position[:4], second.position[:4]) == ("1-2~", "1-3~")
+    assert (first.position, first.kind, first.key, first.value) == ("1-2", Event.PUT, b"k", b"v")
     assert first.deadline_ms > 1_600_000_000_000
-    assert second == Event(position=second.position, kind=Event.DELETE, key=b"k")
-    resumed = kv.Watch(WatchRequest(prefix=b"k", after=first.position))
-    assert dict(resumed.initial_metadata())["x-marram-position"] == first.position
+    assert second == Event(position="1-3", kind=Event.DELETE, key=b"k")
+    resumed = kv.Watch(WatchRequest(prefix=b"k", after="1-2"))
+    assert dict(resumed.initial_metadata())["x-marram-position"] == "1-2"
     assert next(resumed) == second
     watch.cancel()
-    for foreign in ("1-99", "1-2~00000000"):
-        code, _, about = refusal(partial(next, kv.Watch(WatchRequest(after=foreign))))
-        assert (code, about["x-marram-error"]) == (StatusCode.OUT_OF_RANGE, "log_gone")
+    code, _, about = refusal(lambda: next(kv.Watch(WatchRequest(after="1-99"))))
+    assert (code, about["x-marram-error"]) == (StatusCode.OUT_OF_RANGE, "log_gone")
     copy = kv.Watch(WatchRequest(after="1-99", snapshot=True))
     assert [next(copy).kind, next(copy).key] == [Event.DELETE_RANGE, b"other"]
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 
-from marram.foundation.coding.event import Event, from_fields, read_feed_position
+from marram.foundation.coding.event import Event, from_fields
 from marram.foundation.knobs import knob
 from marram.server.listeners.calls import Call, Calls
 
@@ -39,20 +39,17 @@ async def read_changes(
     Raises Refused.
     """
     cursor = after.encode() if after or snapshot else b"$"
-    options = [b"PREFIX", prefix, b"COUNT", b"%d" % _COUNT, b"MARKED"]
+    options = [b"PREFIX", prefix, b"COUNT", b"%d" % _COUNT]
     if snapshot:
         options.append(b"SNAPSHOT")
     # The first CHANGES has no BLOCK option, and runs even if the server is stopping.
     block: list[bytes] = []
-    mark = b""
     while not (block and calls.is_stopping):
-        (reply,) = await call.execute([b"CHANGES", cursor, *options, b"MARK", mark, *block])
+        (reply,) = await call.execute([b"CHANGES", cursor, *options, *block])
         await calls.wait_committed(call, reply)
-        cursor, flat = reply[:2]
-        mark = reply[2] if len(reply) > 2 else mark
+        cursor, flat = reply
         if flat:
             await calls.wait_for_turn()
         block = [b"BLOCK", b"%d" % _BLOCK_MS]
-        is_copying = cursor.startswith(b"copy")
-        position = "" if is_copying else read_feed_position(cursor.decode(), mark.decode()).text
+        position = "" if cursor.startswith(b"copy") else cursor.decode()
         yield Changes(position, from_fields(flat))

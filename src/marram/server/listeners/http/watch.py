@@ -1,6 +1,6 @@
 """GET /v1/watch: the change feed as server-sent events, which browsers and curl read.
 
-    id: 1-42~9f3a01bc
+    id: 1-42
     data: {"kind": "put", "key": "k", "value": "dg==", "encoding": "base64", "deadline_ms": 0}
 
 A client that reconnects sends the last id that it received (Last-Event-ID), and resumes after it.
