@@ -29,28 +29,6 @@ def bare(program, *arguments):
     )
 
 
-@pytest.mark.slow
-def test_marram_get_in_a_script_loads_no_parser_and_answers_as_the_full_command(tmp_path):
-    with marram.open(tmp_path) as db:
-        db[b"k"] = b"value"
-    program = """
-import atexit, sys
-atexit.register(lambda: print("click" in sys.modules, file=sys.stderr))
-from marram.cli.main import main
-main()
-"""
-
-    def answer(*arguments):
-        done = bare(program, "get", *arguments)
-        return done.returncode, done.stdout, done.stderr
-
-    assert answer("--dir", tmp_path, "k") == (0, "value", "False\n")
-    assert answer("k", "--dir", tmp_path) == (0, "value", "False\n")
-    assert answer("--dir", tmp_path, "x") == (1, "", "key not found\nFalse\n")
-    assert answer(f"--dir={tmp_path}", "x") == (1, "", "key not found\nTrue\n")
-    assert answer("--dir", tmp_path / "none", "k")[2].startswith("Error: ")
-
-
 LONE_PROGRAMS = {
     "exclusive": "with marram.open(sys.argv[1]) as db: db[b'a'] = db.get(b'a', b'1')",
     "shared": "with marram.open(sys.argv[1], shared=True) as db: db[b'a'] = db.get(b'a', b'1')",

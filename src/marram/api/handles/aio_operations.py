@@ -251,10 +251,12 @@ class AsyncOperations(AsyncHandleOperators):
     async def expire(self, key: bytes, ttl: Duration) -> bool:
         """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
 
-        async with marram.open_async("example") as db:
-            await db.put(b"session/7", b"ada")
-            print(await db.expire(b"session/7", ttl=60))  # True
-            print(await db.expire(b"session/8", ttl=60))  # False
+            async with marram.open_async("example") as db:
+                await db.put(b"session/7", b"ada")
+                print(await db.expire(b"session/7", ttl=60))  # True
+                print(await db.expire(b"session/8", ttl=60))  # False
+
+        ttl: it replaces any time to live that the key has.
         """
         check_write(self)
         return await self._expire(checked_key(key), expiry_ms(ttl))

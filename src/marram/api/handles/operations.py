@@ -247,10 +247,12 @@ class Operations(HandleOperators):
     def expire(self, key: bytes, ttl: Duration) -> bool:
         """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
 
-        with marram.open("example") as db:
-            db.put(b"session/7", b"ada")
-            print(db.expire(b"session/7", ttl=60))  # True
-            print(db.expire(b"session/8", ttl=60))  # False
+            with marram.open("example") as db:
+                db.put(b"session/7", b"ada")
+                print(db.expire(b"session/7", ttl=60))  # True
+                print(db.expire(b"session/8", ttl=60))  # False
+
+        ttl: it replaces any time to live that the key has.
         """
         check_write(self)
         return self._expire(checked_key(key), expiry_ms(ttl))
