@@ -27,7 +27,6 @@ Their parts:
     awaitables.py           objects that can be awaited or entered
     job_steps.py            what a back end may offer queues
     copying.py              copy.copy() of collections and typed views
-    warning.py              warnings that point at the program's line
     hiding.py               keeps internal methods out of dir()
 
 Hashes, lists, sets and sorted sets:
