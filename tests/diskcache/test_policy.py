@@ -16,6 +16,7 @@ import sys
 import tarfile
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +30,7 @@ from marram.diskcache import (
     Deque,
     Disk,
     FanoutCache,
+    Index,
     JSONDisk,
     SkippedItemWarning,
     importing,
@@ -206,6 +208,39 @@ def fill(cache: Any) -> None:
     cache["typed", int] = b"x" * 40_000
     for value in PLAIN:
         cache[value] = value
+
+
+def test_an_old_deque_is_imported_whole_or_refused(tmp_path: Path) -> None:
+    diskcache.Deque([1, Marker(), 3], tmp_path).cache.close()
+    for _ in range(2):
+        with pytest.raises(marram.InvalidArgument, match=r"needs .*mark.* allow_pickle=True"):
+            Deque(directory=tmp_path)
+    assert loaded == []
+    with Deque(directory=tmp_path, allow_pickle=True).cache as cache:
+        assert cache.import_report == (3, 0, {})
+
+
+def test_the_pickles_of_an_old_deque_are_left_out_as_its_error_says(tmp_path: Path) -> None:
+    diskcache.Deque([1, Marker(), 3], tmp_path).cache.close()
+    with pytest.raises(marram.InvalidArgument, match='eviction_policy="least-recently-stored"'):
+        Deque(directory=tmp_path)
+    with pytest.warns(SkippedItemWarning):
+        Cache(tmp_path, eviction_policy="least-recently-stored").close()
+    jobs = Deque(directory=tmp_path)
+    with jobs.cache:
+        assert list(jobs) == [1, 3]
+
+
+def test_a_deque_and_an_index_take_no_unreadable_item_for_a_missing_one(tmp_path: Path) -> None:
+    with Cache(tmp_path, allow_pickle=True) as cache:
+        cache.push(Marker())
+        cache["code"] = Marker()
+    with Cache(tmp_path) as cache:
+        index, jobs = Index.fromcache(cache), Deque.fromcache(cache)
+        for read in (partial(index.get, "code"), partial(dict, index), partial(list, jobs)):
+            with pytest.raises(ValueError, match="allow_pickle=True"):
+                read()
+    assert loaded == []
 
 
 def test_an_old_directory_opens_in_place_and_stays_untouched(tmp_path: Path, clock: Clock) -> None:

@@ -99,7 +99,7 @@ class Cache(KeyMethods):
             try:
                 _, item, value = load(self._rows, self._disk, at, row, False, bool)
             except NotAllowed as error:
-                self._warn(error)
+                self._skip(error)
                 item = None
             found.append((at, item))
             values.append(default if item is None else value)
@@ -446,7 +446,7 @@ class Cache(KeyMethods):
             try:
                 key = self._disk.get(*stored_key(at, spelling))
             except NotAllowed as error:
-                self._warn(error)
+                self._skip(error)
             else:
                 yield key
 

@@ -27,7 +27,7 @@ from marram.errors import InvalidArgument
 
 T = TypeVar("T")
 
-_OF_THE_SHARD: Final = ("timeout", "disk", "_be_durable", "_keep_items")
+_OF_THE_SHARD: Final = ("timeout", "disk", "_hold_data", "_keep_items")
 
 
 class FanoutCache:

@@ -3,7 +3,8 @@
 Keys, values, tags, expiry times, the order and the settings are kept. diskcache's files are only
 read; a large value is hard-linked if it needs no conversion. A pickle is kept as it is if the cache
 loads any pickle. Otherwise it is converted if it has only plain data, which runs no code, or else
-skipped. An old pickle is never signed, because the program cannot know what wrote it.
+skipped. An old pickle is never signed, because the program cannot know what wrote it. A cache that
+never evicts, as that of a Deque or an Index, skips none: its open raises instead.
 
 Each page of rows is committed together with the position after it. So an import that is killed goes
 on at the next open, and processes that open the directory at once share the work. None of them
@@ -28,6 +29,7 @@ from marram.diskcache.names import (
     BY_USE,
     METADATA,
     MODE_PICKLE,
+    NO_EVICTION,
     SkippedItemWarning,
     now,
 )
@@ -129,6 +131,8 @@ class Importer:
                     self._copy(folders[shard], old)
                     copied += 1
             except (ValueError, TypeError, ArithmeticError, FileNotFoundError) as error:
+                if isinstance(error, ValueError):
+                    self._check_may_skip(error)
                 skip("its file is missing" if isinstance(error, OSError) else str(error)[:200])
         if page:
             position = shard, page[-1].rowid
@@ -137,6 +141,15 @@ class Importer:
         change = Change()
         change.writes[_PROGRESS] = to_row((position, copied, expired, skipped))
         self._rows.commit(change, retry=True)
+
+    def _check_may_skip(self, error: ValueError) -> None:
+        if self._eviction_policy == NO_EVICTION and not self._policy.loads_any_pickle:
+            raise InvalidArgument(
+                f"one of diskcache's items in {self._rows.directory} cannot be imported: {error}. "
+                "A cache that never evicts must not lose it, so open the cache with "
+                "allow_pickle=True. To leave such items out, open it once as a Cache with "
+                'eviction_policy="least-recently-stored"'
+            ) from error
 
     def _copy(self, folder: str, old: OldRow) -> None:
         rows, change = self._rows, Change()

@@ -111,7 +111,10 @@ class KeyMethods(Settings):
         """
         return _incr(self, key, delta, default, retry)
 
-    def _warn(self, error: NotAllowed) -> None:
+    def _skip(self, error: NotAllowed) -> None:
+        """Warn that an item counts as a miss. Raises `error` for a Deque or an Index."""
+        if self._holds_data:
+            raise error
         message = f"an item in {self._directory} was skipped: {error}"
         warnings.warn(message, SkippedItemWarning, stacklevel=3)
 
@@ -246,7 +249,7 @@ def _get(
     try:
         _, item, value = load(rows, disk, at, rows.get(at), read, bool)
     except NotAllowed as error:
-        cache._warn(error)
+        cache._skip(error)
         item = None
     if cache.statistics or cache.eviction_policy in _RECORDS_USES:
         cache._record_uses([(at, item)], retry)

@@ -1,7 +1,7 @@
 """Deque and Index: a double-ended queue and an ordered mapping, on a Cache that never evicts.
 
 Unlike a cache's items, theirs cannot be computed again. So each change is on disk when it returns,
-unless the program has given `durability`.
+unless the program has given `durability`. And an item that cannot be loaded raises, and is no miss.
 
 Not here: the queue's keys (Cache.push()).
 Threading: any thread, and any process.
@@ -72,13 +72,13 @@ class Deque(Sequence[Any]):
         return self
 
     def _begin(self, cache: Cache, iterable: Iterable[Any], maxlen: int | None) -> None:
-        self._cache = _durable(cache)
+        self._cache = _for_data(cache)
         self._maxlen: float = math.inf if maxlen is None else maxlen
         for value in iterable:
             self._push(value, "back")
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        vars(self).update(state, _cache=_durable(state["_cache"]))
+        vars(self).update(state, _cache=_for_data(state["_cache"]))
 
     @property
     def cache(self) -> Cache:
@@ -253,19 +253,19 @@ class Index(MutableMapping[Any, Any]):
         directory = None
         if args and isinstance(args[0], str | bytes | os.PathLike | None):
             directory, args = args[0], args[1:]
-        self._cache = _durable(Cache(directory, eviction_policy=NO_EVICTION))
+        self._cache = _for_data(Cache(directory, eviction_policy=NO_EVICTION))
         MutableMapping.update(self, *args, **kwargs)
 
     @classmethod
     def fromcache(cls, cache: Cache, *args: Any, **kwargs: Any) -> Self:
         """Return an index of the items in `cache`, updated with what dict() takes."""
         self = cls.__new__(cls)
-        self._cache = _durable(_kept(cache))
+        self._cache = _for_data(_kept(cache))
         MutableMapping.update(self, *args, **kwargs)
         return self
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        vars(self).update(state, _cache=_durable(state["_cache"]))
+        vars(self).update(state, _cache=_for_data(state["_cache"]))
 
     @property
     def cache(self) -> Cache:
@@ -371,10 +371,10 @@ def _value(pair: tuple[Any, Any], verb: str) -> Any:
     return pair[1]
 
 
-def _durable(cache: Cache) -> Cache:
+def _for_data(cache: Cache) -> Cache:
     # A program may pass its own cache-like object, which lacks this method.
-    if hasattr(cache, "_be_durable"):
-        cache._be_durable()
+    if hasattr(cache, "_hold_data"):
+        cache._hold_data()
     return cache
 
 
