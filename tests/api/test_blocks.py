@@ -7,6 +7,7 @@ import contextlib
 import logging
 import multiprocessing
 import signal
+import sys
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
@@ -209,3 +210,24 @@ def test_a_block_that_is_dropped_refuses_nothing_and_costs_later_writes_nothing(
     getattr(db, kind)().__enter__()
     assert before >= bypasses.OPEN
     assert db.increment(b"n") == 1
+
+
+@pytest.mark.parametrize("kind", ["transaction", "batch"])
+def test_a_block_ends_with_its_statement_wherever_an_interrupt_comes(db, kind):
+    class Interrupt(BaseException):
+        pass
+
+    def interrupt(frame, event, argument):
+        if frame.f_code.co_name == "__exit__":
+            raise Interrupt
+
+    block, tracer = getattr(db, kind)(), sys.gettrace()
+    sys.settrace(interrupt)
+    try:
+        with block:
+            block.put(b"inside", b"1")
+    except Interrupt:
+        db.put(b"after", b"1")
+    finally:
+        sys.settrace(tracer)
+    assert dict(db.scan()) == {b"after": b"1"}

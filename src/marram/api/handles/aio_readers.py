@@ -24,7 +24,7 @@ from marram.api.handles.aio_operators import (
     AsyncSnapshotOperators,
     AsyncTransactionOperators,
 )
-from marram.api.handles.bypasses import Block
+from marram.api.handles.bypasses import Block, Statement, notes_statement
 from marram.api.handles.pending import Overlay
 from marram.api.handles.places import Placed
 from marram.api.handles.scans import (
@@ -135,7 +135,7 @@ class AsyncBatchTarget(Placed, Protocol):
 class AsyncBatch(BatchWrites):
     """Collects changes, and commits them atomically when its `async with` block ends normally."""
 
-    __slots__ = ("__weakref__", "_acks", "_block", "_db")
+    __slots__ = ("__weakref__", "_acks", "_block", "_db", "_statement")
 
     def __init__(self, db: AsyncBatchTarget, acks: Acks | None = None) -> None:
         """The same as db.batch()."""
@@ -145,13 +145,15 @@ class AsyncBatch(BatchWrites):
         self._db = db
         self._acks = acks
         self._block: Block | None = None
+        self._statement: Statement | None = None
 
     async def __aenter__(self) -> Self:
         self._db._check_open()
         if self._block is None and self._writes is not None:
-            self._block = Block(self._db, "batch")
+            self._block = Block(self._db, "batch", self._statement)
         return self
 
+    @notes_statement
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         await self.end(commits=kind is None)
 
@@ -297,6 +299,7 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
         "_is_guarded",
         "_is_repeated",
         "_shows_writes",
+        "_statement",
     )
 
     def __init__(self, db: AsyncBatchTarget, reader: AsyncReader, is_guarded: bool = False) -> None:
@@ -317,6 +320,7 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
         self._shows_writes = True
         self._is_guarded = is_guarded
         self._block: Block | None = None
+        self._statement: Statement | None = None
 
     def put(
         self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
@@ -370,6 +374,7 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
             self._begin_block()
         return self
 
+    @notes_statement
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None and not self._has_ended:
             await self.commit()
@@ -381,7 +386,7 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
 
     def _begin_block(self) -> None:
         if self._block is None and not self._has_ended:
-            self._block = Block(self._db, "transaction")
+            self._block = Block(self._db, "transaction", self._statement)
 
     def _end_block(self) -> None:
         if self._block is not None:

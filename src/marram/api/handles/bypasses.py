@@ -27,15 +27,21 @@ from __future__ import annotations
 
 import inspect
 import signal
+from collections.abc import Callable
 from contextvars import ContextVar
-from types import FrameType
-from typing import Final
+from types import FrameType, MethodType
+from typing import Final, Protocol, TypeAlias, TypeVar
 from weakref import ref
 
 from marram.api.handles.callers import BlockCaller, is_in, stack
 from marram.api.handles.places import Placed
 from marram.errors import InvalidArgument
 from marram.foundation.env.forks import fork_count
+
+F = TypeVar("F", bound=Callable[..., object])
+
+Statement: TypeAlias = ref[MethodType]
+"""The bound __exit__() of a `with` statement, which Python keeps until the statement ends."""
 
 _RECIPES: Final = ("marram.api.locks.", "marram.api.memo.", "marram.api.recipes.leases")
 
@@ -49,13 +55,14 @@ _entered: Final[ContextVar[tuple[ref[Block], ...]]] = ContextVar("marram_blocks"
 class Block(BlockCaller):
     """An open block. It begins on the caller's thread or task, and lasts until end()."""
 
-    __slots__ = ("__weakref__", "_db", "_forks", "_kind", "_ref")
+    __slots__ = ("__weakref__", "_db", "_forks", "_kind", "_ref", "_statement")
 
-    def __init__(self, db: Placed, kind: str) -> None:
-        """kind: "transaction" or "batch"."""
+    def __init__(self, db: Placed, kind: str, statement: Statement | None) -> None:
+        """kind: "transaction" or "batch". statement: the block also ends with it."""
         super().__init__()
         self._db = db
         self._kind = kind
+        self._statement = statement
         self._forks = fork_count()
         self._ref = ref(self, OPEN.discard)
         _entered.set((self._ref, *filter(OPEN.__contains__, _entered.get())))
@@ -74,6 +81,7 @@ class Block(BlockCaller):
         if (
             db._resource is self._db._resource
             and self.is_calling()
+            and (self._statement is None or self._statement() is not None)
             and db._place[1] == self._db._place[1]
             and not db._resource.is_closing
             and self._forks == fork_count()
@@ -90,6 +98,33 @@ class Block(BlockCaller):
                 "the block. To write beside the block on purpose, use a batch of its own: "
                 "`with db.batch() as beside: beside.put(key, value)`"
             )
+
+
+class _Entered(Protocol):
+    _statement: Statement | None
+
+
+class _NotingExit:
+    """The descriptor behind notes_statement()."""
+
+    def __init__(self, method: Callable[..., object]) -> None:
+        self._method = method
+
+    def __get__(self, entered: _Entered | None, kind: object = None) -> Callable[..., object]:
+        if entered is None:
+            return self._method
+        bound = MethodType(self._method, entered)
+        entered._statement = ref(bound)
+        return bound
+
+
+def notes_statement(method: F) -> F:
+    """Decorate __exit__(), so that a `with` statement sets `_statement` before it enters.
+
+    A signal handler may raise in __exit__() before its first line, or at the end of __enter__().
+    Nothing calls Block.end() then, and the program's next write would be refused.
+    """
+    return _NotingExit(method)  # type: ignore[return-value]
 
 
 def check_write(db: Placed) -> None:

@@ -20,7 +20,7 @@ from itertools import islice
 from typing import Final, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.acks import Acks
-from marram.api.handles.bypasses import Block
+from marram.api.handles.bypasses import Block, Statement, notes_statement
 from marram.api.handles.operators import (
     HandleOperators,
     SnapshotOperators,
@@ -134,7 +134,7 @@ class BatchTarget(Placed, Protocol):
 class Batch(BatchWrites):
     """Collects changes, and commits them atomically when its `with` block ends normally."""
 
-    __slots__ = ("__weakref__", "_acks", "_block", "_db")
+    __slots__ = ("__weakref__", "_acks", "_block", "_db", "_statement")
 
     def __init__(self, db: BatchTarget, acks: Acks | None = None) -> None:
         """The same as db.batch()."""
@@ -144,13 +144,15 @@ class Batch(BatchWrites):
         self._db = db
         self._acks = acks
         self._block: Block | None = None
+        self._statement: Statement | None = None
 
     def __enter__(self) -> Self:
         self._db._check_open()
         if self._block is None and self._writes is not None:
-            self._block = Block(self._db, "batch")
+            self._block = Block(self._db, "batch", self._statement)
         return self
 
+    @notes_statement
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self.end(commits=kind is None)
 
@@ -296,6 +298,7 @@ class Transaction(_Reads, TransactionOperators):
         "_is_guarded",
         "_is_repeated",
         "_shows_writes",
+        "_statement",
     )
 
     def __init__(self, db: BatchTarget, reader: Reader, is_guarded: bool = False) -> None:
@@ -316,6 +319,7 @@ class Transaction(_Reads, TransactionOperators):
         self._shows_writes = True
         self._is_guarded = is_guarded
         self._block: Block | None = None
+        self._statement: Statement | None = None
 
     def put(
         self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
@@ -369,6 +373,7 @@ class Transaction(_Reads, TransactionOperators):
             self._begin_block()
         return self
 
+    @notes_statement
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None and not self._has_ended:
             self.commit()
@@ -380,7 +385,7 @@ class Transaction(_Reads, TransactionOperators):
 
     def _begin_block(self) -> None:
         if self._block is None and not self._has_ended:
-            self._block = Block(self._db, "transaction")
+            self._block = Block(self._db, "transaction", self._statement)
 
     def _end_block(self) -> None:
         if self._block is not None:
