@@ -231,3 +231,14 @@ def test_a_block_ends_with_its_statement_wherever_an_interrupt_comes(db, kind):
     finally:
         sys.settrace(tracer)
     assert dict(db.scan()) == {b"after": b"1"}
+
+
+@pytest.mark.parametrize("kind", ["transaction", "batch"])
+def test_a_block_is_guarded_although_its_wrapper_has_looked_for_its_exit(db, kind):
+    block = getattr(db, kind)()
+    assert hasattr(block, "__exit__")
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(block)
+        with refused():
+            db.put(b"inside", b"1")
+    db.put(b"after", b"1")

@@ -62,7 +62,8 @@ class Block(BlockCaller):
         super().__init__()
         self._db = db
         self._kind = kind
-        self._statement = statement
+        # hasattr() binds __exit__() too, and leaves a reference that is dead already.
+        self._statement = statement if statement and statement() else None
         self._forks = fork_count()
         self._ref = ref(self, OPEN.discard)
         _entered.set((self._ref, *filter(OPEN.__contains__, _entered.get())))
