@@ -220,6 +220,15 @@ def test_an_old_deque_is_imported_whole_or_refused(tmp_path: Path) -> None:
         assert cache.import_report == (3, 0, {})
 
 
+def test_an_old_index_is_imported_as_its_error_says(tmp_path: Path) -> None:
+    diskcache.Index(str(tmp_path), a=1, b=Marker()).cache.close()
+    with pytest.raises(marram.InvalidArgument, match=r"Index.fromcache\(Cache\(directory, allow_p"):
+        Index(tmp_path)
+    index = Index.fromcache(Cache(tmp_path, allow_pickle=True))
+    with index.cache:
+        assert list(index) == ["a", "b"]
+
+
 def test_the_pickles_of_an_old_deque_are_left_out_as_its_error_says(tmp_path: Path) -> None:
     diskcache.Deque([1, Marker(), 3], tmp_path).cache.close()
     with pytest.raises(marram.InvalidArgument, match='eviction_policy="least-recently-stored"'):

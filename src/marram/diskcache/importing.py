@@ -147,8 +147,9 @@ class Importer:
             raise InvalidArgument(
                 f"one of diskcache's items in {self._rows.directory} cannot be imported: {error}. "
                 "A cache that never evicts must not lose it, so open the cache with "
-                "allow_pickle=True. To leave such items out, open it once as a Cache with "
-                'eviction_policy="least-recently-stored"'
+                "allow_pickle=True; for an Index, write Index.fromcache(Cache(directory, "
+                "allow_pickle=True)). To leave such items out, open it once as a Cache with "
+                'eviction_policy="least-recently-stored", and then with "none" again'
             ) from error
 
     def _copy(self, folder: str, old: OldRow) -> None:
