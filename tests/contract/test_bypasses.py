@@ -282,10 +282,10 @@ def test_on_refuses_the_block_of_another_store_or_keyspace(db, tmp_path, block, 
     async def program(db):
         users, jobs = db.dict("users"), db.queue("jobs")
         await done(jobs.put(1))
-        job = await done(jobs.take(timeout=0))
         opening = (marram.open_async if db._is_async else marram.open)(tmp_path, durability="none")
         async with Entered(opening) as store:
             other = store if where == "store" else db.keyspace(1)
+            job = await done(jobs.take(timeout=0))
 
             async def body(t):
                 joins = [users.on, lambda t: jobs.put(2, on=t), lambda t: jobs.put_many([2], on=t)]

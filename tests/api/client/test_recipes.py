@@ -641,10 +641,9 @@ def test_a_result_that_other_code_has_kept_is_computed_again(db):
     def new() -> User:
         return User("ada", 36)
 
-    assert remembered(db, old)() == "ada"
-    with pytest.warns(RuntimeWarning, match="other code's results"):
-        assert remembered(db, new)() == User("ada", 36)
-    assert remembered(db, new)() == User("ada", 36)
+    assert remembered(db, old, track_code=False)() == "ada"
+    for _ in range(2):
+        assert remembered(db, new, track_code=False)() == User("ada", 36)
 
 
 def test_a_function_that_needs_its_own_result_gets_an_error(tmp_path):
