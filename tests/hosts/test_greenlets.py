@@ -199,3 +199,13 @@ assert len(db) == 20_001
 db.close()
 """
     check_runs(PATCHES["gevent"] + IMPORTS, program, tmp_path)
+
+
+@STARTS
+def test_a_reader_has_unlocked_the_directory_when_it_is_closed(start: str, tmp_path: Path) -> None:
+    program = """
+marram.open(place).close()
+marram.open(place, read_only=True).close()
+marram.open(place).close()
+"""
+    check_runs(start, program, tmp_path)

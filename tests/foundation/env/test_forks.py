@@ -10,6 +10,7 @@ import pytest
 
 from tests.e2e.process import ServerProcess
 from tests.hookless import HOOKLESS
+from tests.system import linux_only
 
 FORKS = pytest.mark.parametrize("fork", ["os.fork", "hookless_fork"])
 
@@ -145,6 +146,27 @@ assert next(watch).key == b"w"
         check_runs(closing, fork, url)
 
 
+@linux_only("only /proc/locks tells that a child has the lock")
+def test_open_waits_for_a_child_that_has_a_readers_lock_only_until_its_exec(tmp_path):
+    program = """
+from marram.foundation.env.posix import PosixEnv
+marram.open(place).close()
+db = marram.open(place, read_only=True)
+waits, opens = os.pipe()
+pid = start(lambda: (os.read(waits, 1), os.execvp("true", ["true"])))
+db.close()
+wait = PosixEnv.wait
+PosixEnv.wait = lambda env, seconds: (os.write(opens, b"."), wait(env, seconds))
+try:
+    marram.open(place).close()
+finally:
+    os.write(opens, b".")
+join(pid)
+"""
+    check_runs(program, "os.fork", tmp_path / "db")
+
+
+@pytest.mark.slow
 @FORKS
 def test_the_lock_of_a_read_only_handle_lasts_while_any_process_can_read(tmp_path, fork):
     program = """

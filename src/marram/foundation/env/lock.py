@@ -36,6 +36,8 @@ _REUSE = (
     "use the handle that has it, or close that first. To repeat open(), as a notebook's cell "
     "does, give shared=True each time"
 )
+# A child that subprocess starts has this process's locks until its exec(), so wait a second.
+_EXEC_WAITS, _EXEC_WAIT_S = 100, 0.01
 _CHILD = (
     "a child that this process forked while it had the store open with read_only=True: end that "
     "child, or close the handle there too, or fork before you open the store"
@@ -72,6 +74,7 @@ class DirectoryLock:
         """
         path = f"{directory}/{LOCK}"
         before: DirectoryLock | None = None
+        waits = 0
         while True:
             # Look up a dropped handle before trying the lock, because its close() may finish right
             # after a failed attempt.
@@ -83,7 +86,10 @@ class DirectoryLock:
                 if isinstance(error, DirectoryBusy) and error.is_stopped:
                     raise stopped(directory, pid) from None
                 if isinstance(error, DirectoryBusy) and error.is_inherited:
-                    raise Locked(f"{directory} is in use by {_CHILD}", pid) from None
+                    if (waits := waits + 1) > _EXEC_WAITS:
+                        raise Locked(f"{directory} is in use by {_CHILD}", pid) from None
+                    env.wait(_EXEC_WAIT_S)
+                    continue
                 if pid != env.pid() or lost is None or lost is before or lost._leaving is None:
                     raise _locked(env, directory, pid) from None
                 before = lost
