@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+import marram
 from marram.errors import Reentered
 from marram.foundation.env.brief_lock import BriefLock, refuse_inside
 
@@ -24,6 +26,21 @@ def test_only_the_thread_that_holds_a_lock_is_refused() -> None:
         other.submit(refuse_inside).result()
     refuse_inside()
     assert not outer.locked()
+
+
+@pytest.mark.parametrize("engine", ["memory", "lsm"])
+@pytest.mark.parametrize("shared", [False, True])
+def test_what_a_program_has_dropped_is_released_also_inside_a_brief_lock(tmp_path, engine, shared):
+    with marram.open(tmp_path, engine=engine, shared=shared, durability="none") as db:
+        db.put_many({b"a": b"1", b"b": b"2"})
+        dropped = [db.snapshot(), db.transaction(), db.watch(), db.scan_chunks(chunk=1)]
+        next(dropped[-1])
+        dropped += [db.transaction(exclusive=True), dropped]
+        with BriefLock():
+            del dropped
+            gc.collect()
+        db.put(b"the write lock is free", b"1")
+        assert db.get(b"the write lock is free") == b"1"
 
 
 COLLECTS_EVERYWHERE = """

@@ -30,7 +30,7 @@ from marram.api.handles.readers import Batch as AnyBatch
 from marram.api.handles.readers import BatchTarget
 from marram.api.handles.scans import Pair
 from marram.api.handles.writes import KEEP_TTL, Limits, ReadsAndWrites, Write
-from marram.errors import Conflict
+from marram.errors import Conflict, Reentered
 from marram.foundation.coding.batch import DELETE, PUT, Batch, Change, delete, delete_range, put
 from marram.foundation.coding.entry import Stored, deadline_of, is_string, lasts_until, string_of
 from marram.foundation.env.api import Env
@@ -270,10 +270,13 @@ class HeldLock:
         self.lock.give_back(self.ticket)
 
     def __del__(self) -> None:
-        try:  # noqa: SIM105 - HOT: suppress() is interpreted
+        try:
             self.rollback()
         except AttributeError:  # a signal handler has raised in __init__()
             pass
+        except Reentered:
+            # The collector has interrupted a store's own work, so this thread must not wait.
+            self._env.start("marram-rollback", self.rollback)
 
     @shielded_if_pure
     def _newest(self) -> int:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
-from marram.errors import Closed, Moved, StoreFailed, StoreFull
+from marram.errors import Closed, Moved, Reentered, StoreFailed, StoreFull
 from marram.foundation.coding.batch import Batch, expire_delete
 from marram.foundation.coding.entry import entry_of, is_expired, is_string
 from marram.foundation.coding.live import is_gone
@@ -194,25 +194,31 @@ class StoreAccess:
         """
         return rows_of(pin, now_ms, self.lock, self.check_open, progress, self.env.pause)
 
-    @shielded_if_pure
     def release(self, snapshot: Pin) -> None:
         """Unpin a snapshot. This never blocks.
 
-        The garbage collector may call it anywhere, even in a section that has the lock. So if the
-        lock is taken, the next write unpins the snapshot.
+        The garbage collector may call it anywhere, even in a section that has the lock or a
+        BriefLock. The next write then unpins the snapshot, as it does if the lock is taken.
         """
         if self.closed is not None:
             # Closing the store has already released everything that the snapshot pinned.
             return
-        lock = self.lock
         self.writer.dropped.append(snapshot)
+        try:  # noqa: SIM105 - HOT: suppress() is interpreted
+            self._release_dropped()
+        except Reentered:
+            pass
+
+    @shielded_if_pure
+    def _release_dropped(self) -> None:
+        lock = self.lock
         if lock.is_mine():
             return
         try:
             if lock.acquire(blocking=False) and self.closed is None:
                 self.writer.release_dropped()
             elif self.has_moved:
-                # The store was handed over after the check above, so no write will empty `dropped`.
+                # The store was handed over meanwhile, so no write will empty `dropped`.
                 self.writer.dropped.clear()
         finally:
             if lock.is_mine():
