@@ -18,6 +18,7 @@ Threading: each object by one thread at a time.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Self
 
 from marram.api.embedded.conditional import changes_for
@@ -276,7 +277,8 @@ class HeldLock:
             pass
         except Reentered:
             # The collector has interrupted a store's own work, so this thread must not wait.
-            self._env.start("marram-rollback", self.rollback)
+            with suppress(RuntimeError):  # no thread can start, as at Python's exit
+                self._env.start("marram-rollback", self.rollback)
 
     @shielded_if_pure
     def _newest(self) -> int:

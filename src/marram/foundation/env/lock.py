@@ -1,8 +1,8 @@
 """The lock that gives a directory one owner (P5), and the contents of its LOCK file.
 
 acquire() fails at once while any other handle holds the directory, and the error names the owner.
-Handles that only read can share the lock. There is one case in which acquire() waits: a handle of
-this process was dropped without close(), and is being closed in the background (leave()).
+Handles that only read can share the lock. acquire() waits only for this process's own lock: while
+a dropped handle is being closed in the background (leave()), and for a second if a child has it.
 
 The holder must do all its I/O through the lock's `env`. So it keeps working in the directory that
 it locked, even if another directory is put at the same path.
