@@ -12,7 +12,8 @@ import pytest
 
 import marram
 from marram.errors import Reentered
-from marram.foundation.env.brief_lock import BriefLock, refuse_inside
+from marram.foundation.env.brief_lock import BriefLock
+from marram.foundation.native.brief import refuse_inside
 
 
 def test_only_the_thread_that_holds_a_lock_is_refused() -> None:

@@ -36,8 +36,8 @@ from marram.api.handles.bypasses import OPEN, check_write
 from marram.foundation.coding.position import Position
 from marram.foundation.env import uninterrupted
 from marram.foundation.env.api import Env
-from marram.foundation.env.brief_lock import refuse_inside
 from marram.foundation.env.uninterrupted import shielded
+from marram.foundation.native.brief import refuse_inside
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.store.store import Store
 

@@ -32,9 +32,9 @@ from threading import main_thread
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 from marram.compiled import state
-from marram.foundation.env.brief_lock import refuse_inside
 from marram.foundation.env.forks import in_child, notice_fork
 from marram.foundation.env.green import is_patched
+from marram.foundation.native.brief import refuse_inside
 from marram.foundation.native.stack import check_stack
 
 if TYPE_CHECKING:

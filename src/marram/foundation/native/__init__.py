@@ -6,6 +6,7 @@ read it first. Importers never need to know which of the two they got, and tests
 holds both to the same contract.
 
     guard.py     the store's reentrant lock
+    brief.py     a guard that refuses a thread which would wait for ever
     gate.py      where a thread sleeps until it is woken; a mutex
     fork_mark.py a mark that is set in the child of every fork
     stack.py     whether a call has room below the recursion limit
