@@ -62,6 +62,7 @@ MODULES: Final = (
     "marram.api.handles.operators",
     "marram.api.handles.pending",
     "marram.api.handles.writes",
+    "marram.api.memo.checks",
     "marram.commands.conditional",
     "marram.commands.counters",
     "marram.commands.elements",
