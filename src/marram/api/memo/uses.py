@@ -16,6 +16,7 @@ Threading: pure functions.
 from __future__ import annotations
 
 import dis
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from types import CodeType
@@ -78,7 +79,7 @@ class Uses(NamedTuple):
 @lru_cache(maxsize=4096)
 def uses_of(code: CodeType) -> Uses:
     """Return what a function's code does with its variables."""
-    ops = [op for op in dis.get_instructions(code) if op.opname not in PADDING]
+    ops = list(_instructions(code))
     reads: list[Use] = []
     logged: list[Use] = []
     changes: list[Use] = []
@@ -117,6 +118,17 @@ def uses_of(code: CodeType) -> Uses:
     )
 
 
+def _instructions(code: CodeType) -> Iterator[dis.Instruction]:
+    """Yield the instructions that have an effect. Python 3.13 fuses some pairs; this parts them."""
+    for op in dis.get_instructions(code):
+        if op.opname.count("_FAST") == 2:
+            kinds = re.findall("LOAD_FAST|STORE_FAST", op.opname)
+            for kind, name in zip(kinds, op.argval, strict=True):
+                yield op._replace(opname=kind, opcode=dis.opmap[kind], argval=name)
+        elif op.opname not in PADDING:
+            yield op
+
+
 def _variable(op: dis.Instruction) -> Use | None:
     """Return the variable whose value an instruction leaves on top of the stack."""
     if op.opname in ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"):
@@ -124,8 +136,7 @@ def _variable(op: dis.Instruction) -> Use | None:
     if op.opname.startswith("LOAD_") and op.opname.endswith("DEREF"):
         return Use(False, op.argval)
     if "LOAD_FAST" in op.opname:
-        # A fused instruction has two names.
-        return Use(False, op.argval if type(op.argval) is str else op.argval[-1])
+        return Use(False, op.argval)
     return None
 
 
@@ -220,7 +231,7 @@ def _lasting(changes: list[Use], code: CodeType, ops: Sequence[dis.Instruction])
     # After `options = dict(options)`, a change no longer reaches the argument.
     for op in ops:
         if op.opname.startswith(("STORE_FAST", "STORE_DEREF")):
-            parameters -= {op.argval} if type(op.argval) is str else {*op.argval}
+            parameters.discard(op.argval)
     for use in changes:
         if use.is_global or use.name in code.co_freevars or use.name in parameters:
             yield use
