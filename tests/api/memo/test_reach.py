@@ -68,6 +68,9 @@ EDITS = {
     "a dict": returning("max(RATES.values())", "RATES = {'de': $}"),
     "an item": returning("RATES['de']", "RATES = {'de': $}"),
     "get()": returning("RATES.get('de', 0)", "RATES = {'de': $}"),
+    "the key of +=": returning(
+        "helper(collections.Counter())", "KEY = $\ndef helper(n): n[KEY] += 1; return max(n)"
+    ),
     "a large dict": returning("max(RATES.values())", "RATES = dict.fromkeys(range(500), $)"),
     "a set": returning("max(RATES)", "RATES = {0, $}"),
     "a list of itself": returning("LOOP[0]", "LOOP = [$]; LOOP.append(LOOP)"),

@@ -183,8 +183,9 @@ def _subscript(ops: Sequence[dis.Instruction], start: int) -> int | None:
     depth = 0
     for at in range(start, len(ops)):
         op = ops[at]
-        # `value[key] += 1` begins by copying the value and the key.
-        is_augmented = (op.opname, op.arg) == ("COPY", 2)
+        # `value[key] += 1` begins by copying the value and the key. The second copy alone would
+        # make the key look like the value.
+        is_augmented = all((each.opname, each.arg) == ("COPY", 2) for each in ops[at : at + 2])
         if depth == 1 and (op.opname.endswith("_SUBSCR") or op.argrepr == "[]" or is_augmented):
             return at
         depth += dis.stack_effect(op.opcode, op.arg)
