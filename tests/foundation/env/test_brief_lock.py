@@ -29,6 +29,14 @@ def test_only_the_thread_that_holds_a_lock_is_refused() -> None:
     assert not outer.locked()
 
 
+def test_a_lock_that_a_fork_has_freed_refuses_nothing() -> None:
+    lock = BriefLock()
+    lock.__enter__()
+    lock.reset()
+    refuse_inside()
+    assert not lock.locked()
+
+
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
 @pytest.mark.parametrize("shared", [False, True])
 def test_what_a_program_has_dropped_is_released_also_inside_a_brief_lock(tmp_path, engine, shared):

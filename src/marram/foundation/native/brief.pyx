@@ -43,6 +43,11 @@ cdef class BriefGuard(Guard):
     def locked(self):
         return self._depth > 0
 
+    def reset(self):
+        global _held
+        _held -= self.is_mine()
+        Guard.reset(self)
+
 
 def refuse_inside():
     if _held:
