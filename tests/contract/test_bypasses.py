@@ -285,6 +285,8 @@ def test_on_refuses_the_block_of_another_store_or_keyspace(db, tmp_path, block, 
         opening = (marram.open_async if db._is_async else marram.open)(tmp_path, durability="none")
         async with Entered(opening) as store:
             other = store if where == "store" else db.keyspace(1)
+            # A back end without keyspaces raises here, before a job's lease could be left behind.
+            assert await done(other.count()) == 0
             job = await done(jobs.take(timeout=0))
 
             async def body(t):
