@@ -12,7 +12,7 @@ import subprocess
 import sys
 import threading
 from _thread import interrupt_main
-from contextlib import nullcontext, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from operator import call
 from pathlib import Path
 from types import FrameType
@@ -23,6 +23,7 @@ import pytest
 import marram
 from marram.api.codecs.declared import field_types
 from marram.api.codecs.differences import Part, differences
+from marram.api.handles.bypasses import Block
 from marram.api.recipes.leases import Lease
 from marram.compiled import state
 from tests.depth import deep
@@ -336,4 +337,33 @@ def test_a_lease_can_be_ended_again_wherever_a_handler_raised(tmp_path: Path) ->
             again.start()
             again.join(DEADLINE_S)
             assert not again.is_alive()
+    assert steps > 3
+
+
+@pytest.mark.parametrize("kind", ["transaction", "batch"])
+def test_a_block_leaves_nothing_wherever_a_handler_raises_at_its_start(
+    tmp_path: Path, kind: str
+) -> None:
+    steps = left = 0
+
+    def interrupt(frame: FrameType, event: str, _: object) -> None:
+        nonlocal left
+        if frame.f_globals["__name__"] == Block.__module__ and event != "c_call":
+            left -= 1
+            if not left:
+                raise InterruptedError
+
+    with marram.open(tmp_path / "data", durability="none") as db:
+        while not left:
+            steps += 1
+            left = steps
+            with suppress(InterruptedError), ExitStack() as stack:
+                stack.callback(sys.setprofile, None)
+                sys.setprofile(interrupt)
+                with getattr(db, kind)():
+                    sys.setprofile(None)
+            gc.collect()
+            db.put(b"beside", b"")
+            with getattr(db, kind)() as block:
+                block.put(b"inside", b"")
     assert steps > 3

@@ -66,8 +66,10 @@ class Block(BlockCaller):
         self._statement = statement if statement and statement() else None
         self._forks = fork_count()
         self._ref = ref(self, OPEN.discard)
-        _entered.set((self._ref, *filter(OPEN.__contains__, _entered.get())))
+        # This comes before a signal handler can raise: a dead reference has a hash only if it was
+        # hashed while it lived.
         OPEN.add(self._ref)
+        _entered.set((self._ref, *filter(OPEN.__contains__, _entered.get())))
 
     def end(self) -> None:
         """Let writes pass again; idempotent."""
