@@ -97,6 +97,20 @@ def test_a_copy_has_no_key_that_the_source_has_not_committed(net: Net) -> None:
     assert shard(net, "b").moves.arrival and not has(net, "b", "uncommitted")
 
 
+def test_a_copy_that_has_waited_for_its_commit_does_not_start_over(
+    net: Net, before: Before
+) -> None:
+    a, b, stop_commits = with_followers(net, "a")
+    stop_commits()
+    a("SET", "slow", "v")
+    b("CLUSTER", "TAKE", "0-16383")
+    net.advance(300)
+    before("restart", lambda: pytest.fail("the copy has started over"))
+    net.unsynced.clear()
+    net.advance(3000)
+    assert shard(net, "b").own == ALL_SLOTS and has(net, "b", "slow")
+
+
 def test_no_change_arrives_that_the_source_has_not_committed(net: Net) -> None:
     a, b, stop_commits = with_followers(net, "a")
     begin_slow_copy(net, a, b)

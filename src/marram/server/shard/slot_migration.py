@@ -338,7 +338,10 @@ class SlotImporter:
     def _apply(self, arrival: Arrival, onward: bytes, events: list[Event]) -> None:
         """Apply the changes that have arrived. Raises Error, ValueError."""
         shard = self._shard
-        if not self._after and events and events[0].kind == "delete_range":
+        is_copying = not self._after or self._after.startswith(b"copy")
+        # The replies are empty until the source has committed the snapshot that it copies.
+        is_first = is_copying and not self.rows
+        if is_first and events and events[0].kind == "delete_range":
             # Every copy begins with a range deletion, but there is nothing to delete here yet.
             del events[0]
         changes = _changes_of(events, arrival.slots, self._ahead_ms)
@@ -349,7 +352,7 @@ class SlotImporter:
             return
         position = b"" if onward.startswith(b"copy") else onward
         size = sum(len(event.key) + len(event.value or b"") for event in events)
-        if not self._after or self._after.startswith(b"copy"):
+        if is_copying:
             self._measure(arrival, size + len(events) * shard.store.engine.key_bytes)
         if self._is_measuring and position:
             self._measured = arrival.slots, self._copied_bytes
@@ -357,7 +360,7 @@ class SlotImporter:
             return
         # A copy that is complete in one reply is logged even if it is empty, because `may_cancel`
         # relies on that record once a leader of release 0.9 has dropped the promise.
-        is_whole_copy = position and not self._after
+        is_whole_copy = position and is_first
         if (events or is_whole_copy) and not self._is_measuring:
             shard.write_moved(changes, b"%d %b" % (arrival.number, position))
             self._written_at = shard.store.last
