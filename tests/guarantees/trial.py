@@ -20,6 +20,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from http.client import HTTPException
 from pathlib import Path
+from random import Random
 from typing import Any
 from unittest.mock import patch
 
@@ -30,6 +31,7 @@ from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.server.listeners.accepted_links import ReplicaLink
 from marram.server.listeners.links import Link, MemberLink, UpstreamLink
 from tests.api.client.faces import url_of
+from tests.depth import SEED
 from tests.e2e.cluster import until
 from tests.guarantees.cells import (
     AFTER,
@@ -63,11 +65,14 @@ from tests.guarantees.cells import (
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S, GatedEnv, Running
 from tests.server.test_replication import Servers
+from tests.slow_disks import LONGEST_SYNC_MS
 
 PATIENCE_S = DEADLINE_S / 2
 """How long a call waits for a position, and a handle for its server."""
 _HEAD_START_S = 0.02
 """A call that takes longer waits beside the next ones. No verdict depends on this time."""
+_SLOW_SHARE = 0.04
+"""The share of the syncs that are slow. Each of them delays the calls behind it."""
 _IN_DOUBT = re.compile(r"OUTCOMEUNKNOWN|OutcomeUnknown|outcome_unknown")
 
 
@@ -111,10 +116,14 @@ class Caller:
 
 
 class Machine(GatedEnv):
-    """A machine whose log syncs can wait or fail, and whose clock can stand still."""
+    """A machine whose log syncs can wait or fail, and whose clock can stand still.
 
-    def __init__(self) -> None:
+    random: chooses the syncs that are slow, and their times.
+    """
+
+    def __init__(self, random: Random) -> None:
         super().__init__()
+        self._random = random
         self.has_failed = False
         self._stands_at_ns = 0
 
@@ -129,6 +138,8 @@ class Machine(GatedEnv):
         return self._stands_at_ns or self._inner.monotonic_ns()
 
     def _wait(self) -> None:
+        if self._random.random() < _SLOW_SHARE:
+            time.sleep(self._random.randint(1, LONGEST_SYNC_MS) / 1000)
         super()._wait()
         if self.has_failed:
             raise OSError(5, "the disk has failed")
@@ -199,7 +210,8 @@ class Trial:
             **self._options,
             **options,
         }
-        running = self._servers.start(name, of, machine := Machine(), **options)
+        machine = Machine(Random(f"{SEED} {self.folder.name} {name}"))
+        running = self._servers.start(name, of, machine, **options)
         running.ca = options.get("tls_ca", "")
         self.stack.callback(machine.open_gate)
         self.stack.callback(machine.resume_clock)

@@ -98,7 +98,7 @@ class Copies:
         """In a last round without events, fill some copies by watches, as the manual does it."""
         if not self._has_own_feed():
             return
-        working = [writer.begin(threading.Event()) for writer in self._writers]
+        working = [writer.begin(self._plan.steps, threading.Event()) for writer in self._writers]
         filled = []
         for _ in range(_FILLED_COPIES):
             with self._recording() as states:

@@ -16,6 +16,7 @@ from contextlib import closing, suppress
 import marram
 from marram.cli.app import run as run_command
 from marram.lab.prove.machine import Machine
+from tests.slow_disks import slow_sync_ms
 from tests.stress.copies import Copies
 from tests.stress.lives import Lives
 from tests.stress.plan import LIVES, RETURNS
@@ -112,6 +113,16 @@ class Events:
         machine.set_slow(self._random.choice((2, 10, 80)))
         yield
         machine.set_slow(0)
+
+    def all_slow(self) -> Event:
+        """It begins before the writers, so the round's other event comes during a sync."""
+        machines = [machine for machine in self._system.machines if machine.pid]
+        for machine in machines:
+            machine.set_slow(slow_sync_ms(self._system.plan.seed))
+        yield
+        yield
+        for machine in machines:
+            machine.set_slow(0)
 
     def full(self) -> Event:
         yield

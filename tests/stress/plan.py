@@ -11,8 +11,10 @@ from dataclasses import dataclass, fields
 from random import Random
 from typing import TypeVar
 
+from tests.slow_disks import slow_sync_ms
 from tests.stress import knobs, options
 from tests.stress.operations import COLLECTIONS, OPERATIONS, REDIS_ONLY
+from tests.stress.seeds import OF_FAULTS
 
 T = TypeVar("T")
 
@@ -46,6 +48,7 @@ EVENTS = {
     "compact": _OWN - {"shards"},
     "verify": _OWN - {"shards"},
     "slow": _OWN,
+    "all slow": _OWN,
     "full": _LOCAL | {"server"},
     "fork": _OWN | {"postgres"},
     "reopen": _OWN,
@@ -167,6 +170,10 @@ class Plan:
         """Whether the events of a round happen before the writers begin, and not in the middle."""
         return self.random(f"idle {round_}").random() < 0.3
 
+    def steps_at(self, round_: int) -> int:
+        """Each writer's operations in a round. On slow disks few fill as much time."""
+        return 9 if "all slow" in self.rounds[round_] else self.steps
+
     def knobs(self) -> dict[str, int]:
         """The knobs that are shrunk: none, half or all."""
         share = self.random("knobs").choice((0.5, 1.0)) if self.is_shrunk else 0
@@ -284,6 +291,8 @@ def draw(seed: int) -> Plan:
         and not (name in ("rewind", "give up", *RETURNS) and "feed" in copies)  # it would go back
         and not (name == "failover" and ("bucket" in copies or "acks" not in traits))
     ]
+    ordinary = [name for name in events if name not in ("all slow", "script", *LIVES, *RETURNS)]
+    is_slow = "all slow" in events and slow_sync_ms(seed) and seed not in OF_FAULTS
     return Plan(
         seed,
         system,
@@ -294,9 +303,8 @@ def draw(seed: int) -> Plan:
         frozenset(faces),
         frozenset(operations),
         frozenset(copies),
-        _draw_rounds(
-            Random(f"{seed} rounds"), [e for e in events if e not in ("script", *LIVES, *RETURNS)]
-        )
+        _draw_rounds(Random(f"{seed} rounds"), ordinary)
+        + _draw_slow(Random(f"{seed} slow"), ordinary if is_slow else [])
         + _draw_moves(Random(f"{seed} moves"), events if "bucket" in copies else [])
         + _draw_script(Random(f"{seed} script"), events)
         + _draw_lives(Random(f"{seed} lives"), [name for name in events if name in LIVES])
@@ -323,6 +331,12 @@ def _draw_rounds(random: Random, events: list[str]) -> tuple[tuple[str, ...], ..
     return tuple(rounds)
 
 
+def _draw_slow(random: Random, events: list[str]) -> tuple[tuple[str, ...], ...]:
+    """A round whose event finds every disk slow."""
+    others = [name for name in events if name != "slow"]
+    return (("all slow", *random.choices(others, _weights(others))),) if others else ()
+
+
 def _draw_moves(random: Random, events: list[str]) -> tuple[tuple[str, ...], ...]:
     """A round with a move and a kill, which every shared directory with a bucket gets."""
     return (random.choice((("owner",), ("visit", "kill"))),) if "owner" in events else ()
@@ -332,7 +346,7 @@ def _draw_script(random: Random, events: list[str]) -> tuple[tuple[str, ...], ..
     """Perhaps a last round, whose event meets a busy server. That would refuse to be copied."""
     if "script" not in events or random.random() > 0.3:
         return ()
-    others = [name for name in events if name not in ("script", "hot dump", "hot rdb")]
+    others = [name for name in events if name not in ("all slow", "script", "hot dump", "hot rdb")]
     return (("script", *random.choices(others, _weights(others))),)
 
 

@@ -41,7 +41,7 @@ def run(plan: Plan, system: System) -> None:
     events = Events(system, writers, copies)
     copies.begin()
     for number, names in enumerate(plan.rounds):
-        _run_round(names, events, writers, plan.is_idle_at(number))
+        _run_round(names, events, writers, plan.steps_at(number), plan.is_idle_at(number))
         copies.after_round()
     copies.fill_beside_writers()
     for writer in writers:
@@ -58,19 +58,19 @@ def run(plan: Plan, system: System) -> None:
 
 
 def _run_round(
-    names: tuple[str, ...], events: Events, writers: list[Writer], is_idle: bool
+    names: tuple[str, ...], events: Events, writers: list[Writer], steps: int, is_idle: bool
 ) -> None:
     happening = [events.of(name) for name in names]
     for event in happening:
         next(event)
     halfway = threading.Event()
-    working = [] if is_idle else [writer.begin(halfway) for writer in writers]
+    working = [] if is_idle else [writer.begin(steps, halfway) for writer in writers]
     if working:
         halfway.wait()
     for name, event in zip(names, happening, strict=True):
         print(f"event: {name}", flush=True)
         next(event)
-    working = working or [writer.begin(halfway) for writer in writers]
+    working = working or [writer.begin(steps, halfway) for writer in writers]
     for future in wait(working, return_when=FIRST_EXCEPTION).done:
         future.result()
     for event in reversed(happening):

@@ -62,6 +62,7 @@ _COVERING = (
     331,
     352,
     419,
+    535,
 )
 """Each draws a feature, or a feature on a system, that no other seed of CI does."""
 

@@ -42,7 +42,9 @@ class System:
     def __init__(self, plan: Plan, folder: Path, shim: Path) -> None:
         self.plan, self.folder = plan, folder
         self.random = plan.random("system")
-        needs_shim = plan.events & {"power", "slow", "full"} or "slow start" in plan.traits
+        needs_shim = (
+            plan.events & {"power", "slow", "all slow", "full"} or "slow start" in plan.traits
+        )
         self.shim = shim if needs_shim else None
         self.program = Program(folder / "program")
         self.machines: list[Machine] = []

@@ -65,7 +65,7 @@ class Writer:
         self._possible = [self.state]  # what the store may hold now; guarded by _lock
         self._seen: list[State] | None = None  # all that it may have held during a copy; so too
 
-    def begin(self, halfway: threading.Event) -> Future[None]:
+    def begin(self, steps: int, halfway: threading.Event) -> Future[None]:
         """Do a round's operations on a thread. Set `halfway` once some are done, or at an error."""
         future: Future[None] = Future()
         names = sorted(self._plan.operations)
@@ -77,10 +77,8 @@ class Writer:
 
         def work() -> None:
             try:
-                for done, name in enumerate(
-                    self._random.choices(names, weights, k=self._plan.steps)
-                ):
-                    if done == self._plan.steps // 3:
+                for done, name in enumerate(self._random.choices(names, weights, k=steps)):
+                    if done == steps // 3:
                         halfway.set()
                     with self._turn:
                         self.operate(name)

@@ -49,6 +49,7 @@ from tests.cluster.replication.model_store import START
 from tests.cluster.replication.network import MS, Weather
 from tests.cluster.replication.shell import Node
 from tests.cluster.replication.world import Op, World
+from tests.slow_disks import slow_sync_ms
 
 PATIENCE_NS = 60 * MS
 GROUP_ID = b"g" * 16
@@ -475,7 +476,9 @@ def names_of(seed: int) -> tuple[str, ...]:
 
 def check_history(seed: int, engine: str | None = None, **options: Any) -> Counter[str]:
     """One history, named where it fails."""
-    world = ElectedWorld(seed, names=names_of(seed), engine=engine, **options)
+    world = ElectedWorld(
+        seed, names=names_of(seed), engine=engine, slow_sync_ms=slow_sync_ms(seed), **options
+    )
     try:
         world.run()
     except Exception as error:

@@ -1,8 +1,7 @@
 """The whole of replication, from seeds: what world.py says must hold, holds, whatever goes wrong.
 
-A failure names the seed and the store it ran on; see
-it alone with World(seed, engine).run(). Bugs that are planted here, by replacing a part, have to be
-found by the same histories.
+A failure names the seed and the store it ran on; see it alone with check_history(seed, engine).
+Bugs that are planted here, by replacing a part, have to be found by the same histories.
 """
 
 from __future__ import annotations
@@ -18,6 +17,7 @@ from marram.cluster.replication.replica import Follower
 from tests.cluster.replication.model_store import Frame, ModelStore, split
 from tests.cluster.replication.world import World
 from tests.depth import SEED, deep
+from tests.slow_disks import slow_sync_ms
 
 HISTORIES = deep(200)
 PARTS = 5
@@ -38,11 +38,11 @@ def engine_of(seed: int) -> str | None:
 
 
 def check_history(seed: int, engine: str | None, **planted: Any) -> Counter[str]:
-    world = World(seed, engine=engine, **planted)
+    world = World(seed, engine=engine, slow_sync_ms=slow_sync_ms(seed), **planted)
     try:
         world.run()
     except Exception as error:
-        raise AssertionError(f"World({seed}, engine={engine!r}): {error!r}") from error
+        raise AssertionError(f"check_history({seed}, {engine!r}): {error!r}") from error
     return world.counts
 
 

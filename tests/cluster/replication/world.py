@@ -72,9 +72,11 @@ class World:
         engine: str | None = None,
         replica_log_bytes: int | None = None,
         checks_epochs: bool = True,
+        slow_sync_ms: int = 0,
     ) -> None:
         self.seed = seed
         self.rng = rng = random.Random(seed)
+        self.slow_sync_ms = slow_sync_ms
         self.follower = follower
         self.feed = feed
         self.checks_epochs = checks_epochs
@@ -125,7 +127,12 @@ class World:
         return b"nonce-%010d" % self.fresh()
 
     def sync_ns(self) -> int:
-        return int(self.rng.random() * 3 * MS) + MS // 10
+        return int(self.rng.random() * 3 * MS) + MS // 10 + self._stall_ns()
+
+    def _stall_ns(self) -> int:
+        """On slow disks, one sync in ten takes much longer."""
+        most_ms = self.slow_sync_ms
+        return self.rng.randint(0, most_ms) * MS if most_ms and self.rng.random() < 0.1 else 0
 
     def open_store(self, node: Node) -> Any:
         if self.options.engine is None:

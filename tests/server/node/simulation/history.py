@@ -15,18 +15,20 @@ from tests.server.node.simulation.clients import KEYS
 from tests.server.node.simulation.deadlines import rows_of
 from tests.server.node.simulation.events import WEIGHTS, a_while, timeout_ms
 from tests.server.node.simulation.shard import Shard
+from tests.slow_disks import slow_sync_ms
 
 EVENTS = 16
 CONTRADICTIONS = ("duplicate_node", "member_expected", "writes_missing", "other_cluster")
 """The findings that need an operator's mistake. No crash, pause or partition may cause them."""
 _CALM_MS = 60_000
+_WITH_FAST_DISKS = (5895,)  # permanent seeds that would draw slow ones
 
 
 def check_history(seed: int, after_event: Callable[[Shard], None] = lambda _: None) -> Counter[str]:
     """Run a history, and return how often things have happened. A failure names the seed."""
     try:
         with Shard(seed) as shard:
-            _begin(shard)
+            _begin(shard, 0 if seed in _WITH_FAST_DISKS else slow_sync_ms(seed))
             # A history has only some kinds of event, so that those meet each other often.
             kinds = shard.rng.sample(list(WEIGHTS), shard.rng.randrange(4, len(WEIGHTS) + 1))
             for happen in shard.rng.choices(kinds, [WEIGHTS[kind] for kind in kinds], k=EVENTS):
@@ -43,7 +45,7 @@ def check_history(seed: int, after_event: Callable[[Shard], None] = lambda _: No
         raise AssertionError(f"{error!r}; its story: {again}") from error
 
 
-def _begin(shard: Shard) -> None:
+def _begin(shard: Shard, slow_ms: int) -> None:
     rng = shard.rng
     election_ms = rng.choice((300, 300, 1000))
     lease_ms = rng.choice((0, 0, election_ms // 2))
@@ -52,6 +54,7 @@ def _begin(shard: Shard) -> None:
         ({"checkpoint_log_bytes": 4096}, {"engine": "lsm", "memtable_bytes": 8192})
     ) | {"replica_log_bytes": rng.choice((1, 1 << 30))}
     delays_ms, syncs_ms = (rng.choice((1, election_ms // 30, election_ms // 8)) for _ in range(2))
+    syncs_ms = slow_ms or syncs_ms
     shard.network.delay_ms = lambda: 1 + int(delays_ms * rng.random() ** 2)
     shard.sync_ms = lambda: 1 + int(syncs_ms * rng.random() ** 2)
     shard.note(f"{shard.replication} {shard.options}, delays {delays_ms}, syncs {syncs_ms}")
