@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 import marram
-from marram.api.client import calls, tcp
+from marram.api.client import calls, refresh, tcp
 from marram.api.client.ack_levels import acked, checked_acks, reached
 from marram.api.client.aio_server import AsyncServerDB
 from marram.api.client.leader import Route
@@ -681,6 +681,36 @@ def test_the_position_after_a_write_is_never_a_replicas(
     monkeypatch.setattr(Timeouts, "lost", give_up_at_a_replica)
     with pytest.raises(marram.NotLeader, match="needs the primary"):
         position_of(writer)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["as before", "refusing reads", "replaced"])
+def test_a_handle_that_fell_back_to_a_replica_returns_to_the_primary(
+    pair, stale_first, connect, monkeypatch, tmp_path, how
+) -> None:
+    monkeypatch.setattr("marram.api.client.shards.RETURN_NS", 0)
+    monkeypatch.setattr("marram.api.client.refresh.RETURN_NS", 0)
+    searches = []
+    search = refresh.return_to_primary
+    monkeypatch.setattr(refresh, "return_to_primary", lambda *it: searches.append(search(*it)))
+    primary, replica, _ = pair
+    port = primary.address()[1]
+    db, reader = connect("{},{}:{}".format(url(primary), *replica.address())), connect(stale_first)
+    db.put(b"k", b"new")
+    primary.stop()
+    if how == "replaced":
+        with replica.connect() as client:
+            assert client.ask(b"REPLICAOF", b"NO", b"ONE") == OK
+            assert client.ask(b"REPLICAOF", b"127.0.0.1", b"%d" % free_port()) == OK
+    assert db.get(b"k") == b"v"
+    options = {"min_acks": 1} if how == "refusing reads" else {}
+    with serving(tmp_path / "p", resp_port=port, **options):
+        if how == "as before":
+            until(lambda: db.get(b"k") == b"new")
+        else:
+            enough = len(searches) + 2
+            until(lambda: db.get(b"k") == b"v" and len(searches) > enough)
+        assert reader.get(b"k") == b"v", "its URL begins with the replica"
 
 
 def test_a_handle_passes_a_replica_that_awaits_its_primarys_confirmation(

@@ -8,6 +8,10 @@ That thread also tries a handshake at each of the URL's aliases (aliases.py), un
 has answered there. So a failover does not wait for the name of a machine that was retired. Aliases
 are checked only after the shard has answered: during an outage, a healthy proxy fails too.
 
+A handle of several standalone servers reads at a replica once it has lost its primary. The same
+thread then looks for the primary each second, and turns the handle back to it. A handle whose URL
+begins with a replica has lost nothing, and reads there until it writes.
+
 A queue or a lock runs its operations at the server, with the command STEP. That command counts as
 use of the handle only if it has found work, such as a job. So an idle worker causes no handshakes.
 
@@ -19,22 +23,29 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from functools import partial
+from typing import Final
 
 from marram.api.client.connection import Connection
-from marram.api.client.leader import Topology, part_of
-from marram.api.client.shards import Shards
+from marram.api.client.leader import Topology, is_primary, part_of
+from marram.api.client.shards import RETURN_NS, Shards
 from marram.api.client.target import Target
 from marram.errors import Closed, Error
 from marram.foundation.env import posix_env
+from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.resp_client import encode_command
+
+# These commands show a server's role, whether it serves reads, and its epoch.
+_PROBE: Final = b"".join(map(encode_command, ([b"HELLO"], [b"EXISTS", b"marram"], [b"POSITION"])))
 
 
 def refresh_if_due(shards: Shards, key: bytes | None = None) -> None:
     """Ask this key's shard for the list of nodes, on a thread, unless that list is recent."""
     if shards.refresh_at_ns and posix_env().monotonic_ns() >= shards.refresh_at_ns:
         shards.put_off_refresh()
+        job = return_to_primary if shards.names_standalones else refresh
         # If no thread can be started, a later call tries again.
         with suppress(RuntimeError):
-            posix_env().start("marram-nodes", partial(refresh, shards, shards.route_of(key).target))
+            posix_env().start("marram-nodes", partial(job, shards, shards.route_of(key).target))
 
 
 def refresh(shards: Shards, node: Target) -> None:
@@ -51,6 +62,34 @@ def refresh(shards: Shards, node: Target) -> None:
         shards.note_alias(alias, None if found is None else found.member)
 
 
+def return_to_primary(shards: Shards, current: Target) -> None:
+    """Turn the handle from the server `current` to a primary that serves reads. This blocks."""
+    route, least_epoch = shards.home, 0
+    for target in (current, *route.others(current.address)):
+        shards.put_off_refresh()
+        try:
+            serves, epoch = _probe(shards, target)
+        except Error:
+            continue
+        if target is current:
+            # A primary of an earlier epoch than this replica's has been replaced.
+            least_epoch = epoch
+        # A call that has failed over meanwhile has newer knowledge.
+        if serves and epoch >= least_epoch and route.target is current:
+            route.target, route.has_strayed, shards.refresh_at_ns = target, False, 0
+            return
+    shards.refresh_at_ns = posix_env().monotonic_ns() + RETURN_NS
+
+
+def _probe(shards: Shards, target: Target) -> tuple[bool, int]:
+    """Return whether a server is a primary that serves reads, and its epoch, or else 0."""
+    with closing(_connect(shards, target)) as made:
+        hello, read, position = made.exchange(_PROBE, 3)
+    is_refused = isinstance(read, ErrorReply) and read.code != "NOPERM"
+    epoch = position[0] if isinstance(position, list) else 0
+    return is_primary(hello) and not is_refused, epoch if isinstance(epoch, int) else 0
+
+
 def learn_from(shards: Shards, targets: Iterable[Target]) -> Topology | None:
     """Update the slot map from the first of these nodes that answers; return its topology.
 
@@ -65,7 +104,11 @@ def learn_from(shards: Shards, targets: Iterable[Target]) -> Topology | None:
 
 
 def _topology_at(shards: Shards, target: Target) -> Topology | None:
+    with closing(_connect(shards, target)) as made:
+        return made.topology
+
+
+def _connect(shards: Shards, target: Target) -> Connection:
     if shards.is_closed:
         raise Closed("the connection was closed")
-    with closing(Connection(target, part_of(None), leads=False)) as made:
-        return made.topology
+    return Connection(target, part_of(None), leads=False)
