@@ -211,7 +211,8 @@ class ServerConfig:
     replica_of: str = option(
         "", "be a read-only replica of the server whose frame port is HOST:PORT, or of the one "
         "whose `backup_to` is this URL. none: be a primary, whatever this store was before. By "
-        "default a store keeps its role",
+        "default a store keeps its role. A later promote or follow outranks this value, also "
+        "after a restart",
     )
     cluster: str = option(
         "", "be a node of a cluster. new: found one with the data of this store. HOST:PORT: join "

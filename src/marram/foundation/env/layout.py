@@ -9,6 +9,7 @@
     tables/N.sst   sorted tables of the lsm engine (engines/sstable)
     tables/N.blob  its large values (engines/lsm/files/blob.py)
     role           the upstream that this replica follows, if any (server/replication/record.py)
+    overridden     a --replica-of that a change of role outranks (server/replication/role_option.py)
     written        marks a replica's log that may end in its own writes (own_writes.py)
     refused        marks a replica whose primary has lost writes (server/replication/kept_writes.py)
     member         this node's identity in its shard, and its vote (server/replication/record.py)
@@ -45,6 +46,7 @@ NEW_VERSION = "newVersion"
 NEW_LOG = "newLogfile"
 ROLE = "role"
 NEW_ROLE = "newRole"
+OVERRIDDEN = "overridden"
 WRITTEN = "written"
 REFUSED = "refused"
 MEMBER = "member"
@@ -82,6 +84,7 @@ _NAMES = frozenset(
         TABLES,
         ROLE,
         NEW_ROLE,
+        OVERRIDDEN,
         WRITTEN,
         REFUSED,
         MEMBER,

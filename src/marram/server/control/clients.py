@@ -16,9 +16,10 @@ from typing import Final
 from marram.commands.grammar import row
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container, unfitting
-from marram.foundation.protocol.replies import NO_REPLY, OK, Reply, Verbatim
+from marram.foundation.protocol.replies import NO_REPLY, OK, ErrorReply, Reply, Verbatim
 from marram.server.control import tracking
 from marram.server.control.context import Context
+from marram.server.node.deferred import UNBLOCKED, Answer
 from marram.server.node.session import Session
 
 _BAD_ID: Final = "ERR client-id should be greater than 0"
@@ -194,7 +195,8 @@ def _kill_filter(context: Context, args: Args) -> _Filter:
     return found
 
 
-def _pause(context: Context, args: Args) -> Reply:
+def _pause(context: Context, args: Args) -> Answer:
+    """CLIENT PAUSE: answered once the earlier writes are durable, and so in `history_mark`."""
     duration_ms = integer(args[2], "ERR timeout is not an integer or out of range")
     if duration_ms < 0:
         raise CommandError("ERR timeout is negative")
@@ -204,7 +206,22 @@ def _pause(context: Context, args: Args) -> Reply:
     if mode not in (b"ALL", b"WRITE"):
         raise CommandError("ERR CLIENT PAUSE mode must be WRITE or ALL")
     context.node.clients.pause(duration_ms, writes_only=mode == b"WRITE")
-    return OK
+    positions = context.node.store.positions
+    last = positions.last
+    if context.in_transaction:
+        # EXEC cannot wait, but its reply can.
+        context.depend_on(last)
+        return OK
+
+    def is_durable() -> bool:
+        # A replica's rollback may shorten the log meanwhile.
+        return positions.durable >= min(last, positions.last)
+
+    if is_durable():
+        return OK
+    return context.node.upkeep.wait_until(
+        is_durable, 0, lambda is_met: OK if is_met else ErrorReply(UNBLOCKED)
+    )
 
 
 def _unpause(context: Context, args: Args) -> Reply:
@@ -346,7 +363,8 @@ ROWS: Final[tuple[Command, ...]] = (
                 -3,
                 _ADMIN,
                 "timeout:integer [mode: WRITE|ALL]",
-                "Holds commands back for some milliseconds.",
+                "Holds commands back for some milliseconds; answers once earlier writes are "
+                "durable.",
                 since="3.0.0",
             ),
             _row(

@@ -170,6 +170,11 @@ class Clients:
         return self._is_paused or is_waiting or is_locked
 
     @property
+    def is_in_pause(self) -> bool:
+        """Whether CLIENT PAUSE holds the writes back."""
+        return self._is_paused
+
+    @property
     def stalled(self) -> bool:
         """Whether there is a write stall."""
         return self._stalled

@@ -14,6 +14,7 @@ ack_levels.py           the commit bound, and the waits for replicas
 room.py                 whether the memory and the replicas have room for a write
 waits.py                the commands that wait for replicas, or for a position
 record.py               the files in which role and vote survive a restart
+role_option.py          whether --replica-of still applies at a restart
 expected.py             whether a shard expects a member at this server's address
 secrets.py              a cache of the secrets derived from the password
 address.py              the addresses that a server announces

@@ -80,7 +80,7 @@ def why_removed(shard: bytes) -> str:
 
 def read_record(env: Env, directory: str) -> Record:
     """Read the file `role`; the empty Record if there is none. Raises Corruption, OSError."""
-    fields, _ = _read(env, f"{directory}/{ROLE}")
+    fields, _ = read_fields(env, f"{directory}/{ROLE}")
     if fields is None:
         return Record()
     upstream, deposed_by = fields.get("upstream"), fields.get("deposed_by")
@@ -117,7 +117,7 @@ def copied_from(env: Env, directory: str) -> bytes:
 
 def _read_member(env: Env, directory: str) -> tuple[Ballot | None, bool]:
     """The content of the file `member`, and whether it is the original and not a copy."""
-    fields, identity = _read(env, f"{directory}/{MEMBER}")
+    fields, identity = read_fields(env, f"{directory}/{MEMBER}")
     if fields is None:
         return None, False
     try:
@@ -153,8 +153,8 @@ def write_ballot(env: Env, directory: str, ballot: Ballot) -> None:
     put_in_place(env, directory, NEW_MEMBER, MEMBER)
 
 
-def _read(env: Env, path: str) -> tuple[dict[str, Any] | None, int]:
-    """A file's fields and its identity; None where there is no file."""
+def read_fields(env: Env, path: str) -> tuple[dict[str, Any] | None, int]:
+    """A file's fields, or None if it is missing, and its identity. Raises Corruption, OSError."""
     if not env.exists(path):
         return None, 0
     file = env.open(path)

@@ -24,6 +24,7 @@ from marram.server.node.pipeline import Pipeline
 from marram.server.node.work import Work
 from marram.server.replication.expected import Expectation
 from marram.server.replication.hooks import NoServer, ServerHooks
+from marram.server.replication.role_option import RoleOption
 from marram.server.replication.secrets import Secrets
 from marram.storage.log.tail import Frame
 from marram.storage.store.write.frames import batches_of, may_change_own_row
@@ -49,6 +50,7 @@ class ReplicationState:
         self.node_id: bytes = hashlib.sha256(where).digest()[:16]
         self.secrets: Secrets = Secrets(node.settings, Work(node.env, node.loop, "marram-secret"))
         self.expected: Expectation = Expectation(node)
+        self.option: RoleOption = RoleOption(store.env, store.directory)
         self.received_bytes = 0
         self.received_batches = 0
         self.diverged_files: list[str] = []

@@ -31,6 +31,7 @@ from marram.storage.interchange.rdb import payload_of
 
 # MIGRATE sends about this many bytes of values before it reads the target's replies.
 _PIECE_BYTES: Final = knob("node.migration.piece_bytes", 1 << 20)
+_PAUSE_POLL_S: Final = 0.01
 _NO_ANSWER: Final = "IOERR error or timeout {} target instance"
 
 
@@ -88,6 +89,10 @@ class Migration:
     def _sent(self, pin: Pin, outcome: tuple[list[bytes], str] | Exception) -> None:
         """Delete the keys that the target has received, and resend those that changed since."""
         store = self._node.store
+        if self._node.clients.is_in_pause and not self._move.copies:
+            # The deletion is a write, and none may follow the reply to CLIENT PAUSE.
+            self._node.loop.call_later(_PAUSE_POLL_S, partial(self._sent, pin, outcome))
+            return
         try:
             if isinstance(outcome, Exception):
                 self._end(ErrorReply(self._refusal(outcome)))
