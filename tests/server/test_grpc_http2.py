@@ -449,6 +449,25 @@ def test_at_maxclients_a_connection_replaces_the_oldest_without_a_login(start: S
                 assert client.call(h2.GET, message(KEY), LOGIN).status == 0
 
 
+def test_connections_of_grpc_and_resp_share_maxclients(
+    start: Start, caplog: pytest.LogCaptureFixture
+) -> None:
+    running = start(maxclients=2)
+    with connect(running) as member, connect(running) as stranger, ExitStack() as stack:
+        member.call(h2.GET, message(KEY), LOGIN)
+        resp = stack.enter_context(running.connect())
+        resp.ask(b"AUTH", b"sesame")
+        stranger.wait(lambda: stranger.is_closed)
+        with running.connect("grpc") as one_more, running.connect() as another:
+            assert one_more.rest() == b""
+            assert b"max number of clients" in another.rest()
+        assert [each.getMessage() for each in caplog.records].count("connection refused") == 2
+        assert running.server.node.traffic.rejected_connections == 2
+        resp.ask(b"CONFIG", b"SET", b"maxclients", b"3")
+        with connect(running) as newest:
+            assert newest.call(h2.GET, message(KEY), LOGIN).status == 0
+
+
 @pytest.mark.parametrize("password", ["sesame", ""])
 def test_only_a_connection_without_a_login_is_limited_in_time(start: Start, password: str) -> None:
     running = start(password=password, handshake_timeout_s=100, tcp_keepalive_s=0)

@@ -28,6 +28,7 @@ from marram.foundation.env.current import system
 from marram.foundation.env.heap import tune_heap
 from marram.foundation.env.installation import pip_command
 from marram.foundation.env.layout import TABLES
+from marram.foundation.env.limits import max_descriptors
 from marram.foundation.native.freeing import BACKLOG
 from marram.foundation.options import AUTO
 from marram.server import banner, logs, systemd
@@ -36,6 +37,7 @@ from marram.server.config import ServerConfig
 from marram.server.logs import event
 from marram.server.node.settings import UNAUTHENTICATED_MAX
 from marram.server.reload import Reloader, warn_of_padded_passwords
+from marram.server.sockets.budget import BUDGET
 from marram.storage.engines.choice import LSM
 
 _logger = logging.getLogger("marram.server")
@@ -43,6 +45,7 @@ _logger = logging.getLogger("marram.server")
 _GC_THRESHOLDS: Final = (10_000, 50, 20)
 # This many descriptors are left for the store, the loop and the standard streams.
 _SPARE_FILES: Final = 64
+_ACCEPTS_A_TURN: Final = 4
 
 LOOP_HANDLES_SIGNALS: Final = hasattr(signal, "SIGHUP")
 """Whether add_signal_handler() works, which needs the signals of POSIX."""
@@ -68,6 +71,7 @@ def serve(config: ServerConfig, live: Life | None = None) -> int:
             config.check_exposure()
             warn_of_padded_passwords(config)
             config = _raise_file_limit(config)
+            BUDGET.most = _descriptors_for_connections(config)
             tune_heap()
             with asyncio.Runner(loop_factory=_loop_factory(config.loop)) as runner:
                 return runner.run((live or _main)(config))
@@ -172,16 +176,30 @@ def _complain(error: Exception, code: int) -> int:
     return code
 
 
+class _SelectorLoop(asyncio.SelectorEventLoop):
+    """asyncio's loop, but it accepts only a few connections in a turn, as uvloop does.
+
+    asyncio accepts a whole backlog before a listener can refuse any of it, so a crowd would take
+    all descriptors for a few turns.
+    """
+
+    async def create_server(self, *args: Any, backlog: int = 100, **options: Any) -> asyncio.Server:
+        """See asyncio's. It needs `sock`. asyncio takes `backlog` for both numbers."""
+        server = await super().create_server(*args, backlog=_ACCEPTS_A_TURN, **options)
+        options["sock"].listen(backlog)
+        return server
+
+
 def _loop_factory(name: str) -> Callable[[], asyncio.AbstractEventLoop]:
     # Avoid Windows' default proactor loop, which would race with while_busy.py for the sockets.
     if name == "asyncio":
-        return asyncio.SelectorEventLoop
+        return _SelectorLoop
     try:
         import uvloop
     except ImportError:
         if name == "uvloop":
             raise StartFailed(f"uvloop is not installed: {pip_command('uvloop')}") from None
-        return asyncio.SelectorEventLoop
+        return _SelectorLoop
     return uvloop.new_event_loop
 
 
@@ -228,6 +246,16 @@ def _raise_file_limit(config: ServerConfig) -> ServerConfig:
         max_open_tables=lowered.max_open_tables,
     )
     return lowered
+
+
+def _descriptors_for_connections(config: ServerConfig) -> int | None:
+    """Return what the store leaves of the limit on open files (rule one-descriptor-budget)."""
+    if system.SOCKETS_MAX is not None:
+        # On such a system, sockets don't count as open files.
+        return None
+    limit = max_descriptors()
+    tables = config.max_open_tables if _may_have_tables(config) else 0
+    return limit - min(_SPARE_FILES, limit // 4) - tables
 
 
 def _may_have_tables(config: ServerConfig) -> bool:

@@ -89,8 +89,9 @@ from marram.server.logs import event
 from marram.server.node.deferred import Deferred
 from marram.server.node.session import Buffers, Session
 from marram.server.node.settings import OutputLimit
+from marram.server.sockets.budget import AT_MAXCLIENTS, BUDGET, log_refusal
 from marram.server.sockets.socket_info import address_of, cork, is_connected
-from marram.server.sockets.transport import Transport
+from marram.server.sockets.transport import SocketInfo, Transport
 
 _logger = logging.getLogger("marram.server")
 
@@ -147,7 +148,11 @@ GATHER_BYTES: Final = knob("listeners.connection.gather_bytes", 64 << 10)
 
 
 class ConnectionRegistry:
-    """All RESP and frame connections of a server, their counters, and what they share."""
+    """All RESP and frame connections of a server, their counters, and what they share.
+
+    gRPC's connections count towards maxclients too. Their listener sets `count_others`, and
+    `evict_other`, which is its evict_unauthenticated().
+    """
 
     def __init__(
         self,
@@ -163,6 +168,8 @@ class ConnectionRegistry:
         self.connections: set[Connection] = set()
         self.unauthenticated: dict[Connection, None] = {}
         """Connections that began without a login, oldest first. Some may have logged in since."""
+        self.count_others: Callable[[], int] = int
+        self.evict_other: Callable[[], bool] = bool
         self.accepted = 0
         self.last_pid = 0  # the process id of the last client on a Unix socket
         self.pid_changes = 0  # how often `last_pid` has changed
@@ -175,6 +182,23 @@ class ConnectionRegistry:
         self._ticks = 0
         # The connections whose send_sure() is due. While there are any, _send_sure() is scheduled.
         self._holding_sure: list[Connection] = []
+
+    def excess(self) -> int:
+        """Return by how many the connections exceed maxclients; negative while there is room."""
+        return len(self.connections) + self.count_others() - self.node.settings.maxclients
+
+    def admit(self, transport: SocketInfo, reserve: int = 0) -> bool:
+        """Make room for a new connection, or count and log its refusal. Return whether it may stay.
+
+        reserve: how many connections of its kind are accepted beyond maxclients.
+        """
+        if BUDGET.admit(transport):
+            excess = self.excess()
+            if excess < 0 or self.evict_unauthenticated() or self.evict_other() or excess < reserve:
+                return True
+            log_refusal(transport, AT_MAXCLIENTS)
+        self.node.traffic.rejected_connections += 1
+        return False
 
     def evict_unauthenticated(self) -> bool:
         """Close the oldest connection that has not logged in; return False if all have."""
@@ -355,12 +379,11 @@ class Connection(PendingReplies):
         self.transport = transport
         registry = self._registry
         registry.accepted += 1
-        excess = len(registry.connections) - self._node.settings.maxclients
-        is_full = excess >= 0 and not registry.evict_unauthenticated() and excess >= self._reserve()
-        if registry.closing or is_full:
-            self._traffic.rejected_connections += 1
+        if registry.closing or not registry.admit(transport, self._reserve()):
             self.stalled = CLOSING
-            if not registry.closing:
+            if registry.closing:
+                self._traffic.rejected_connections += 1
+            else:
                 self.transport.write(self._too_many())
             self.transport.close()
             return

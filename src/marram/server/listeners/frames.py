@@ -31,6 +31,7 @@ from marram.foundation.protocol.resp import RespLimits
 from marram.server.listeners.accepted_links import take_over
 from marram.server.listeners.connection import LOG_FAILED, ConnectionRegistry
 from marram.server.listeners.resp import RespConnection
+from marram.server.sockets.budget import AT_MAXCLIENTS, log_refusal
 from marram.server.sockets.paced import Paced, adopt
 from marram.server.sockets.socket_info import cork
 
@@ -129,7 +130,8 @@ class FrameConnection(RespConnection):
             return
         if todo and not self._has_requests:
             self._has_requests = True
-            if len(self._registry.connections) > self._node.settings.maxclients:
+            if self._registry.excess() > 0:
+                log_refusal(self.transport, AT_MAXCLIENTS)
                 self._traffic.rejected_connections += 1
                 self.transport.write(TOO_MANY)
                 self.close_after_error()

@@ -781,6 +781,9 @@ class EpollListener:
                 connection.connection_made(transport)
             except Exception as error:
                 self._report(transport, error)
+            if transport.is_closing():
+                # A refused client keeps its descriptor until the next turn, so accept no more now.
+                return
 
     def _pause_accepting(self, error: OSError) -> None:
         """Stop accepting for _RETRY_S, because the process is out of descriptors or memory."""

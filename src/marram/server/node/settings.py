@@ -102,7 +102,7 @@ class Settings:
 
     # fmt: off
     maxclients: int = option(
-        10_000, "how many RESP and framed connections may be open at once",
+        10_000, "how many RESP, framed and gRPC connections may be open at once",
         minimum=1, maximum=10**6, redis="maxclients", changeable=True, redis_bounds=(1, 2**32 - 1),
     )
     timeout_s: int = option(

@@ -9,7 +9,6 @@ Threading: the event loop's thread.
 
 from __future__ import annotations
 
-import os
 import select
 import socket
 from collections.abc import Callable
@@ -22,7 +21,6 @@ from marram.server.sockets.transport import SocketInfo
 
 # macOS has no POLLRDHUP, but reports a half-close as POLLHUP.
 _HALF_CLOSED: Final = getattr(select, "POLLRDHUP", 0)
-_LAST_DESCRIPTORS: Final = 32
 
 
 def is_connected(transport: SocketInfo) -> bool:
@@ -59,18 +57,6 @@ def _shows_no_end(sock: socket.socket) -> bool:
             return bool(copy.recv(1, socket.MSG_PEEK))
     except OSError:
         return False
-
-
-def took_last_descriptor(transport: SocketInfo) -> bool:
-    """Whether the process was nearly out of descriptors when it accepted this connection.
-
-    The socket's number shows that, because POSIX gives a new socket the lowest free one.
-    """
-    sock = transport.get_extra_info("socket")
-    limit = os.sysconf("SC_OPEN_MAX") if hasattr(os, "sysconf") else 0
-    # A very low limit has fewer descriptors to spare.
-    spare = min(_LAST_DESCRIPTORS, limit // _LAST_DESCRIPTORS)
-    return sock is not None and 0 < limit - spare <= sock.fileno()
 
 
 def cork(transport: SocketInfo, *, is_on: bool = True) -> None:

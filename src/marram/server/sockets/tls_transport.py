@@ -35,7 +35,8 @@ from marram.foundation.knobs import knob
 from marram.foundation.protocol.frames import encode_error
 from marram.foundation.protocol.resp import RequestParser
 from marram.server.logs import event
-from marram.server.sockets.socket_info import address_of, took_last_descriptor
+from marram.server.sockets.budget import BUDGET
+from marram.server.sockets.socket_info import address_of
 from marram.server.tls import reason_of
 
 _logger = logging.getLogger("marram.server")
@@ -85,8 +86,7 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         self._handshake_timer = asyncio.get_running_loop().call_later(HANDSHAKE_S, self.abort)
         # The limits on clients apply only after the handshake, so a storm of new connections could
         # otherwise take the descriptors that the store needs.
-        if took_last_descriptor(self._plain):
-            self._log_refusal("too few file descriptors are left for another handshake")
+        if not BUDGET.admit(self._plain):
             self.abort()
 
     def data_received(self, data: bytes) -> None:
@@ -290,6 +290,9 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
 
 def _linger(sock: socket.socket) -> None:
     """Close the sending side now, and the rest once the peer has sent anything, or at a timeout."""
+    if not BUDGET.take(sock):
+        sock.close()
+        return
 
     async def read_once() -> None:
         with suppress(OSError):  # this includes the timeout

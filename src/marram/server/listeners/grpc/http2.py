@@ -37,6 +37,7 @@ from marram.server import logs
 from marram.server.config import ServerConfig
 from marram.server.listeners.grpc.wire import METADATA_BYTES
 from marram.server.sockets.socket_info import address_of
+from marram.server.sockets.transport import SocketInfo
 
 _logger = logging.getLogger("marram.server")
 
@@ -85,8 +86,8 @@ _UNREADABLE: Final = "its metadata exceed 64 KiB, or its client breaks a rule of
 class Owner(Protocol):
     """What a Connection needs of its listener."""
 
-    def connection_made(self, connection: Connection) -> None:
-        """A client has connected."""
+    def connection_made(self, connection: Connection, transport: SocketInfo) -> None:
+        """A client has connected. The owner aborts the connection if there are too many."""
 
     def connection_lost(self, connection: Connection) -> None:
         """The socket is closed, and so are all streams."""
@@ -321,7 +322,7 @@ class Connection(asyncio.Protocol):
         )
         self.h2.set_local_window_size(_WINDOW_BYTES)
         self.flush_soon()
-        self._owner.connection_made(self)
+        self._owner.connection_made(self, transport)
 
     def data_received(self, data: bytes) -> None:
         """See asyncio.Protocol."""

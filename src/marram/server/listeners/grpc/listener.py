@@ -1,6 +1,7 @@
 """The gRPC listener: accepts connections, gives their requests to the services, and stops.
 
-At maxclients connections, a new one replaces the oldest that has no login.
+Its connections count towards maxclients, with those of RESP and the framed protocol. At that limit,
+a new connection replaces one that has no login, and is closed if there is none.
 
 A stop sends GOAWAY, so a client knows which calls were not run, and may send those elsewhere.
 Running calls get shutdown_timeout_s to finish. Health watches get NOT_SERVING, and then end.
@@ -17,15 +18,14 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
-from marram.server.assembly import Node
-from marram.server.commit import Committer
-from marram.server.config import ServerConfig
 from marram.server.listeners.calls import Calls
+from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.listeners.grpc.http2 import Backlog, Connection
 from marram.server.listeners.grpc.key_values import SERVICE, KeyValues, stopping
 from marram.server.listeners.grpc.rpc import Rpc, RunningRpcs
 from marram.server.listeners.grpc.standard import HEALTH, Health, Reflection
 from marram.server.sockets.tls_transport import TlsTransport
+from marram.server.sockets.transport import SocketInfo
 from marram.server.tls import Tls
 
 _STOP_POLL_S: Final = 0.01
@@ -40,13 +40,10 @@ class GrpcListener:
     _server: asyncio.Server  # set by start()
 
     def __init__(
-        self,
-        node: Node,
-        committer: Committer,
-        config: ServerConfig,
-        ready: Callable[[], str | None],
-        tls: Tls | None,
+        self, clients: ConnectionRegistry, ready: Callable[[], str | None], tls: Tls | None
     ) -> None:
+        node, committer, config = clients.node, clients.committer, clients.config
+        self._clients = clients
         self._backlog = Backlog(committer.is_turn_over)
         self._config = config
         self._ready = ready
@@ -65,6 +62,8 @@ class GrpcListener:
         # The connections that began without a login, oldest first. Some may have logged in since.
         self._anonymous: OrderedDict[Connection, None] = OrderedDict()
         self._is_stopping = False
+        clients.count_others = self._connections.__len__
+        clients.evict_other = self._evict_anonymous
 
     async def start(self, sock: socket.socket) -> None:
         """Accept connections on a listening socket."""
@@ -99,15 +98,23 @@ class GrpcListener:
         connection = Connection(self, self._backlog, self._config)
         return connection if self._tls is None else TlsTransport(self._tls.http2, connection)
 
-    # -- as the Owner of its connections -----------------------------------------------------------
-
-    def connection_made(self, connection: Connection) -> None:
-        """See http2.Owner."""
-        while len(self._connections) >= self._config.maxclients and self._anonymous:
+    def _evict_anonymous(self) -> bool:
+        """Close the oldest connection that has no login; return False if all have one."""
+        while self._anonymous:
             oldest, _ = self._anonymous.popitem(last=False)
             if not oldest.has_login:
                 oldest.abort()
-                break
+                self._connections.discard(oldest)
+                return True
+        return False
+
+    # -- as the Owner of its connections -----------------------------------------------------------
+
+    def connection_made(self, connection: Connection, transport: SocketInfo) -> None:
+        """See http2.Owner."""
+        if not self._clients.admit(transport):
+            connection.abort()
+            return
         self._connections.add(connection)
         self._anonymous[connection] = None
         # A TLS handshake may end after the stop has begun.

@@ -49,6 +49,7 @@ from marram.foundation.env.tcp import set_options
 from marram.server.config import ServerConfig
 from marram.server.listeners.wrong_port import refusal_of_link
 from marram.server.logs import event
+from marram.server.sockets.budget import BUDGET, log_refusal
 from marram.server.sockets.socket_info import is_connected
 from marram.server.sockets.tls_transport import TlsTransport
 from marram.server.tls import Tls
@@ -211,7 +212,10 @@ class _Connection(HttpToolsProtocol):
         self._is_surplus = len(self.connections) > self.max_connections and not self._make_room()
         if self._is_surplus:
             self.request_timeout_s = 1
-        if self._is_surplus and len(self.connections) > self.max_connections + _PROBES_MAX:
+        if not BUDGET.admit(transport):
+            transport.abort()
+        elif self._is_surplus and len(self.connections) > self.max_connections + _PROBES_MAX:
+            log_refusal(transport, "the server is at its --http-max-connections")
             self._refusal = _TOO_MANY
             self.send_400_response("")
 
