@@ -125,8 +125,12 @@ def test_each_malformed_request_gets_its_status_and_the_connection_goes_on(start
             response = client.call(path, body, LOGIN | more)
             assert (response.status, response.headers[b":status"]) == (status, b"200"), (body, more)
             assert response.headers[b"grpc-accept-encoding"] == b"identity,deflate,gzip"
-        for more, code in ({"content-type": "text/plain"}, b"415"), ({":method": "PUT"}, b"405"):
-            assert client.call(h2.GET, message(KEY), more).headers[b":status"] == code
+        for more, code in (
+            ({"content-type": "text/plain"}, b"415"),
+            ({"content-type": "application/grpc-web+proto"}, b"415"),
+            ({":method": "PUT"}, b"405"),
+        ):
+            assert client.call(h2.PUT, message(KEY), LOGIN | more).headers[b":status"] == code
 
 
 def test_headers_that_http2_refuses_are_explained_in_the_log(
@@ -145,6 +149,23 @@ def test_headers_that_http2_refuses_are_explained_in_the_log(
         caplog.clear()
         assert send_until_closed(running, iter(flood))
         until(lambda: "64 KiB" in reasons(), "the reason to be logged")
+
+
+def test_the_cancellation_of_an_unsent_call_is_logged_with_its_remedy(
+    start: Start, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert send_until_closed(start(), iter([frame(h2.RST_STREAM, 0, 1, CANCEL)]))
+    assert "1.72 or newer" in str([getattr(each, "marram_fields", "") for each in caplog.records])
+
+
+def test_a_scan_does_not_hold_up_the_other_calls_of_its_connection(start: Start) -> None:
+    # The stream's window is large, so the two calls compete for the connection's.
+    with connect(start(), window_bytes=1 << 30) as client:
+        client.call(h2.PUT, put_of(b"long", bytes(5 << 20)), LOGIN)
+        scan = client.start(h2.SCAN, message(b""), LOGIN)
+        client.wait(lambda: scan.body)
+        assert client.call(h2.GET, message(KEY), LOGIN).status == 0
+        assert len(scan.body) < 1 << 20
 
 
 def test_a_message_may_span_frames(start: Start) -> None:
@@ -211,11 +232,12 @@ def test_a_client_that_reads_only_after_it_has_written_can_send_a_whole_window(
         client.call(h2.GET, message(KEY), LOGIN)
         (connection,) = listener_of(running.server)._connections
         running.call(lambda _: connection.pause_writing())
-        put = client.start(h2.PUT, put_of(b"k", bytes(http2._WINDOW_BYTES - 1000)), LOGIN)
-        until(lambda: running.server.store.last, "the write to be applied")
+        request = put_of(b"k", bytes(http2.REQUEST_WINDOW_BYTES - 1000))
+        count = http2._WINDOW_BYTES // http2.REQUEST_WINDOW_BYTES
+        puts = [client.start(h2.PUT, request, LOGIN) for _ in range(count)]
+        until(lambda: running.server.store.last == count, "the writes to be applied")
         running.call(lambda _: connection.resume_writing())
-        client.wait(lambda: put.is_closed)
-        assert put.status == 0
+        client.wait(lambda: all(put.status == 0 for put in puts))
 
 
 def test_the_server_ends_a_call_at_its_deadline_in_every_state(start: Start) -> None:
@@ -276,8 +298,9 @@ def test_a_stop_names_the_last_call_and_answers_it(start: Start, loop: str) -> N
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports a socket's unsent bytes")
-def test_a_stop_delivers_a_reply_that_is_still_in_the_sockets_buffer(
-    start: Start, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("closer", ["server", "client"])
+def test_a_graceful_close_delivers_a_reply_that_is_still_in_the_sockets_buffer(
+    start: Start, monkeypatch: pytest.MonkeyPatch, closer: str
 ) -> None:
     # On a busy machine this client may pause for so long that it would count as gone.
     monkeypatch.setattr("marram.foundation.env.tcp._LATELY_MS", 1000 * DEADLINE_S)
@@ -290,8 +313,13 @@ def test_a_stop_delivers_a_reply_that_is_still_in_the_sockets_buffer(
         client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
         response = client.start(h2.GET, message(KEY), LOGIN)
         client.wait(lambda: response.headers)
-        running.call(Server.request_stop)
-        until(lambda: listener_of(running.server)._is_stopping, "the stop to begin")
+        if closer == "server":
+            running.call(Server.request_stop)
+            until(lambda: listener_of(running.server)._is_stopping, "the stop to begin")
+        else:
+            (connection,) = listener_of(running.server)._connections
+            client.socket.sendall(frame(h2.GOAWAY, 0, 0, bytes(8)))
+            until(lambda: connection._lingers or connection._is_over, "GOAWAY to arrive")
         # The client sends WINDOW_UPDATE as it reads, which a closed socket would answer by a reset.
         client.wait(lambda: response.is_closed)
         assert response.status == 0

@@ -2,7 +2,8 @@
 
 It runs CHANGES in a loop. The first CHANGES does not block, so that an invalid request is refused
 before anything was sent. Each further one runs only when the caller has consumed the previous
-reply, so a slow client costs the memory of one reply.
+reply, so a slow client costs the memory of one reply. gRPC has many feeds on one connection, so it
+also passes a ReplyRoom, which limits their replies together.
 
 Not here: the format of events on the wire (http/watch.py, grpc/key_values.py).
 Threading: the event loop's thread.
@@ -10,16 +11,33 @@ Threading: the event loop's thread.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from typing import Final, NamedTuple
+from collections.abc import AsyncIterator, Iterable, Sequence
+from typing import Final, NamedTuple, Protocol
 
 from marram.foundation.coding.event import Event, from_fields
 from marram.foundation.knobs import knob
 from marram.server.listeners.calls import Call, Calls
+from marram.storage.store.read.feed import ANSWER_BYTES
 
 # An idle feed yields this often, as a keep-alive.
 _BLOCK_MS: Final = 10_000
 _COUNT: Final = knob("listeners.feed.count", 500)
+# An entry or an event takes about this much memory besides its key and value.
+_ITEM_BYTES: Final = 100
+
+
+class ReplyRoom(Protocol):
+    """The memory that a call shares with the other calls of its connection."""
+
+    @property
+    def spare_bytes(self) -> int:
+        """How much the call should read at once."""
+
+    def keep(self, size_bytes: int) -> bool:
+        """Count the call with size_bytes from now on. Returns False if there is no room."""
+
+    async def wait_for_room(self, size_bytes: int) -> None:
+        """Reserve about size_bytes, so that the next keep() succeeds."""
 
 
 class Changes(NamedTuple):
@@ -30,7 +48,13 @@ class Changes(NamedTuple):
 
 
 async def read_changes(
-    calls: Calls, call: Call, prefix: bytes, after: str, *, snapshot: bool
+    calls: Calls,
+    call: Call,
+    prefix: bytes,
+    after: str,
+    *,
+    snapshot: bool,
+    room: ReplyRoom | None = None,
 ) -> AsyncIterator[Changes]:
     """Yield the changes after the position `after` ("" for from now on) until the server stops.
 
@@ -39,17 +63,43 @@ async def read_changes(
     Raises Refused.
     """
     cursor = after.encode() if after or snapshot else b"$"
-    options = [b"PREFIX", prefix, b"COUNT", b"%d" % _COUNT]
+    options, count = [b"PREFIX", prefix], _COUNT
     if snapshot:
         options.append(b"SNAPSHOT")
     # The first CHANGES has no BLOCK option, and runs even if the server is stopping.
     block: list[bytes] = []
     while not (block and calls.is_stopping):
-        (reply,) = await call.execute([b"CHANGES", cursor, *options, *block])
+        if room is not None and cursor.startswith(b"copy"):
+            # A piece of a copy can't be read twice, so it needs its room beforehand.
+            await room.wait_for_room(ANSWER_BYTES)
+        (reply,) = await call.execute(
+            [b"CHANGES", cursor, *options, b"COUNT", b"%d" % count, *block]
+        )
+        if room is not None and isinstance(reply, list):
+            items, size_bytes = len(reply[1]) // 6, size_of(reply[1][2::6], reply[1][3::6])
+            count = min(items_for(room.spare_bytes, items, size_bytes), _COUNT)
+            if not room.keep(size_bytes):
+                reply.clear()
+                await room.wait_for_room(size_bytes)
+                continue
         await calls.wait_committed(call, reply)
         cursor, flat = reply
         if flat:
             await calls.wait_for_turn()
         block = [b"BLOCK", b"%d" % _BLOCK_MS]
         position = "" if cursor.startswith(b"copy") else cursor.decode()
-        yield Changes(position, from_fields(flat))
+        changes = Changes(position, from_fields(flat))
+        flat.clear()
+        yield changes
+        if room is not None:
+            room.keep(0)
+
+
+def size_of(keys: Sequence[bytes], values: Iterable[bytes | None]) -> int:
+    """Return about how much memory the entries or events with these keys and values take."""
+    return _ITEM_BYTES * len(keys) + sum(map(len, keys)) + sum(map(len, filter(None, values)))
+
+
+def items_for(room_bytes: int, items: int, size_bytes: int) -> int:
+    """Return how many items fit into room_bytes, if `items` have taken size_bytes; at least 1."""
+    return max(1, room_bytes * items // size_bytes if items else room_bytes // _ITEM_BYTES)

@@ -8,7 +8,10 @@ in, and events and bytes come out. This module moves those bytes, and limits wha
 * A connection with a login is parsed until the turn's time is over (rule turns-end-in-time), and
   then waits in the Backlog. One without always waits there, and gets one slice at a time.
 * Output is sent once a turn, so responses that are ready together share one write.
-* Request bytes are accepted as fast as they come, so a Stream must limit what it keeps.
+* Responses take turns, so a long one holds up no other.
+* A client may send REQUEST_WINDOW_BYTES on each stream. A Stream that expects more calls expect(),
+  which lets the client go on once the connection has room for it (room.py). Long replies need room
+  too. If a call waits for room, and for _STUCK_S none that has room gets on, those are reset.
 * Every Stream gets closed() in the end, and must send nothing afterwards.
 
 A connection *has a login* from its first call with a valid one, or, if the server needs none, from
@@ -35,6 +38,7 @@ from marram.foundation.env.tcp import delivery
 from marram.foundation.knobs import knob
 from marram.server import logs
 from marram.server.config import ServerConfig
+from marram.server.listeners.grpc.room import Room
 from marram.server.listeners.grpc.wire import METADATA_BYTES
 from marram.server.sockets.socket_info import address_of
 from marram.server.sockets.transport import SocketInfo
@@ -49,8 +53,13 @@ _ANONYMOUS_SLICE_BYTES: Final = 4096
 _WRITE_BYTES: Final = knob("listeners.grpc.write_bytes", 256 << 10)
 # Stream.drain() waits while more than this is unsent.
 _QUEUE_BYTES: Final = knob("listeners.grpc.queue_bytes", 64 << 10)
-# The receive window of a connection, and of each of its streams.
+# The receive window of a connection, and of each stream that has room for a long request.
 _WINDOW_BYTES: Final = 4 << 20
+REQUEST_WINDOW_BYTES: Final = 128 << 10
+"""The receive window of any other stream. A longer request costs its client one more round trip."""
+# A reply up to this length needs no room.
+_SHORT_REPLY_BYTES: Final = knob("listeners.grpc.short_reply_bytes", 32 << 10)
+_STUCK_S: Final = 10
 # While a client does not read its responses, up to this many more of its bytes are read. That must
 # cover its window and its headers: Node's gRPC client reads only when its write is complete, so
 # both sides would otherwise wait for ever.
@@ -75,12 +84,19 @@ _LIMITS: Final = ngh2.Configuration(
     max_inbound_header_list_size=64 << 10,
     max_inbound_header_count=2048,
 )
+# By default libnghttp2 sends all of the oldest response first (RFC 9218).
+_IN_TURNS: Final = ngh2.Priority(incremental=True)
 # libnghttp2 refuses these requests itself, and can't tell their clients why. So the log does.
 _MALFORMED: Final = (
     "HTTP/2 forbids its metadata: look for a value that begins or ends with a space, "
     "or a name such as connection, keep-alive or upgrade"
 )
 _UNREADABLE: Final = "its metadata exceed 64 KiB, or its client breaks a rule of HTTP/2"
+_OLD_CLIENT: Final = "its client has cancelled a call that it had not sent; use gRPC 1.72 or newer"
+_STUCK: Final = (
+    f"its client has neither read nor sent on it for {_STUCK_S} s, while other calls of its "
+    "connection waited for the memory that it kept; read or cancel every call"
+)
 
 
 class Owner(Protocol):
@@ -136,7 +152,7 @@ class Stream:
         self.has_request_ended = False
         self.has_head = False
         self.is_finished = False  # nothing more may be sent
-        self._number = number
+        self.number = number
         self._h2 = connection.h2
 
     def opened(self, headers: Headers) -> None:
@@ -151,22 +167,48 @@ class Stream:
     def give_way(self) -> None:
         """The stream must end now, because its connection has had no login for too long."""
 
+    def expect(self, size_bytes: int) -> None:
+        """Let the client send a long request, as soon as the connection has room for it."""
+        self._set_window(0)
+        self.connection.requests.queue(self.number, size_bytes, self._open_window)
+
+    def _open_window(self) -> None:
+        self._set_window(_WINDOW_BYTES)
+        self.connection.flush_soon()
+
+    def _set_window(self, size_bytes: int) -> None:
+        # The stream or its connection may be closed, while the event is still to be handled.
+        with suppress(ngh2.NGH2Error):
+            self._h2.set_local_window_size(size_bytes, stream_id=self.number)
+
+    def waits_for_client(self) -> bool:
+        """Whether the client has yet to send the rest of the request, or to read this stream."""
+        if not self.has_request_ended:
+            return True
+        h2, number = self._h2, self.number
+        try:
+            return h2.queued_body_size(number) > 0 >= h2.stream_remote_window_size(number)
+        except ngh2.NGH2Error:
+            # The stream is closed already, and the event for that is still to be handled.
+            return False
+
     def send_head(self, headers: Headers) -> None:
         """Begin the response."""
         self.has_head = True
-        self._h2.send_response(self._number, headers)
+        self._h2.set_stream_priority(self.number, _IN_TURNS, ignore_client_signal=True)
+        self._h2.send_response(self.number, headers)
         self.connection.flush_soon()
 
     def send_data(self, *pieces: bytes) -> None:
         """Queue bytes of the response, after send_head()."""
         for piece in pieces:
-            self._h2.send_data(self._number, piece)
+            self._h2.send_data(self.number, piece)
         self.connection.flush_soon()
 
     async def drain(self) -> None:
         """Wait until the client has taken most of the queued bytes."""
-        if self._h2.queued_body_size(self._number) > _QUEUE_BYTES:
-            future = self.connection.draining[self._number] = self.connection.loop.create_future()
+        if self._h2.queued_body_size(self.number) > _QUEUE_BYTES:
+            future = self.connection.draining[self.number] = self.connection.loop.create_future()
             await future
 
     def finish(self, head: Headers, trailers: Headers) -> None:
@@ -176,9 +218,9 @@ class Stream:
         self.is_finished = True
         try:
             if self.has_head:
-                self._h2.send_trailers(self._number, trailers)
+                self._h2.send_trailers(self.number, trailers)
             else:
-                self._h2.send_response(self._number, [*head, *trailers], end_stream=True)
+                self._h2.send_response(self.number, [*head, *trailers], end_stream=True)
         except ngh2.NGH2Error:
             # A later frame in the input that was just parsed has closed the stream. The event for
             # that is still to be handled.
@@ -191,7 +233,7 @@ class Stream:
         """Whether the client's windows are too small for the queued bytes, and so for trailers."""
         if not self.has_head:
             return False
-        h2, number = self._h2, self._number
+        h2, number = self._h2, self.number
         try:
             return (
                 h2.queued_body_size(number) >= h2.stream_remote_window_size(number)
@@ -201,13 +243,12 @@ class Stream:
             # The stream is closed already, and the event for that is still to be handled.
             return False
 
-    def reset(self, *, is_complete: bool = False) -> None:
-        """End the stream now, and drop all that is unsent. is_complete: nothing is unsent."""
+    def reset(self, code: int = ngh2.ErrorCode.CANCEL) -> None:
+        """End the stream now, and drop all that is unsent."""
         self.is_finished = True
-        code = ngh2.ErrorCode.NO_ERROR if is_complete else ngh2.ErrorCode.CANCEL
         # The stream may be closed already, while the event for that is still to be handled.
         with suppress(ngh2.NGH2Error):
-            self._h2.reset_stream(self._number, code)
+            self._h2.reset_stream(self.number, code)
         self.connection.answered_early.discard(self)
         self.connection.flush_soon()
 
@@ -216,6 +257,7 @@ class Connection(asyncio.Protocol):
     """One client's connection.
 
     ends: the client's address and the local one.
+    requests, replies: the room for long messages. A stream's shares end when it is closed.
     h2, draining, answered_early, flush_soon(): for Stream only.
     """
 
@@ -227,6 +269,8 @@ class Connection(asyncio.Protocol):
         self.loop = asyncio.get_running_loop()
         self.has_login = False
         self.h2 = ngh2.Connection(ngh2.Role.SERVER, _LIMITS)
+        self.requests = Room(REQUEST_WINDOW_BYTES)
+        self.replies = Room(_SHORT_REPLY_BYTES)
         self.draining: dict[int, asyncio.Future[None]] = {}
         self.answered_early: set[Stream] = set()  # finished before their request had ended
         self._owner = owner
@@ -261,8 +305,7 @@ class Connection(asyncio.Protocol):
         if overdue_s > _GRACE_S + _LINGER_S or (answer_s and self._quiet_s > ping_s + answer_s):
             self.abort()
         elif self._is_over:
-            is_owed_bytes = self.has_login and self._transport.get_write_buffer_size()
-            if self._quiet_s > _LINGER_S and not is_owed_bytes:
+            if self._quiet_s > _LINGER_S and not (self.has_login and self._is_sending()):
                 self.abort()
         elif overdue_s == 1:
             self.go_away()
@@ -277,6 +320,10 @@ class Connection(asyncio.Protocol):
             # its client has vanished.
             self.h2.ping()
             self.flush_soon()
+        for room in self.requests, self.replies:
+            room.stuck_s = room.stuck_s + 1 if room.is_wanted and self._can_send() else 0
+            if room.stuck_s > _STUCK_S:
+                self._end_stuck_streams(room)
 
     def count_offence(self) -> None:
         """Count a request that has cost work for nothing, unless the connection has a login."""
@@ -294,10 +341,7 @@ class Connection(asyncio.Protocol):
             return
         self._is_going_away = True
         # The end of a long response may still be in a buffer, although its stream is closed.
-        self._lingers = (
-            bool(self._streams or self._transport.get_write_buffer_size())
-            or delivery(self._transport.get_extra_info("socket")).is_flowing
-        )
+        self._lingers = self._lingers or bool(self._streams) or self._is_sending()
         self.h2.send_goaway()
         self.flush_soon()
 
@@ -316,8 +360,9 @@ class Connection(asyncio.Protocol):
         self.h2.initiate_connection(
             {
                 ngh2.Setting.MAX_CONCURRENT_STREAMS: self._config.http_max_connections,
-                ngh2.Setting.INITIAL_WINDOW_SIZE: _WINDOW_BYTES,
+                ngh2.Setting.INITIAL_WINDOW_SIZE: REQUEST_WINDOW_BYTES,
                 ngh2.Setting.MAX_HEADER_LIST_SIZE: METADATA_BYTES,
+                ngh2.Setting.NO_RFC7540_PRIORITIES: 1,  # for set_stream_priority()
             }
         )
         self.h2.set_local_window_size(_WINDOW_BYTES)
@@ -423,14 +468,25 @@ class Connection(asyncio.Protocol):
                 self._close_stream(event.stream_id)
             elif isinstance(event, ngh2.TrailersReceived):
                 self._deliver(event.stream_id, b"", is_last=True)
-            elif isinstance(event, ngh2.StreamReset):
-                self.count_offence()
-            elif isinstance(event, ngh2.SettingsReceived):
-                self.has_login = self.has_login or not self._owner.needs_login()
-            elif isinstance(event, ngh2.ConnectionClosed):
-                if event.error_code == ngh2.ErrorCode.COMPRESSION_ERROR:
-                    self._log("gRPC connection dropped", _UNREADABLE)
-                self._close()
+            else:
+                self._handle_control(event)
+
+    def _handle_control(self, event: ngh2.Event) -> None:
+        if isinstance(event, ngh2.WindowUpdated):
+            self.replies.note_progress(event.stream_id)
+        elif isinstance(event, ngh2.StreamReset):
+            self.count_offence()
+        elif isinstance(event, ngh2.SettingsReceived):
+            self.has_login = self.has_login or not self._owner.needs_login()
+        elif isinstance(event, ngh2.GoAwayReceived):
+            # The client closes gracefully, so it still waits for the replies on their way.
+            self._lingers = True
+        elif isinstance(event, ngh2.ConnectionClosed):
+            if event.error_code == ngh2.ErrorCode.COMPRESSION_ERROR:
+                self._log("gRPC connection dropped", _UNREADABLE)
+            elif event.debug_data == b"RST_STREAM: stream in idle":
+                self._log("gRPC connection dropped", _OLD_CLIENT)
+            self._close()
 
     def _log(self, name: str, reason: str) -> None:
         logs.event(_logger, logging.WARNING, name, client=self.ends[0], reason=reason)
@@ -438,6 +494,8 @@ class Connection(asyncio.Protocol):
     def _deliver(self, number: int, data: bytes, *, is_last: bool) -> None:
         if (stream := self._streams.get(number)) is not None:
             stream.has_request_ended = is_last
+            if self.requests.shares:
+                self.requests.note_progress(number)
             if not stream.is_finished:
                 stream.received(data)
 
@@ -472,7 +530,7 @@ class Connection(asyncio.Protocol):
             # nginx after it has reused the connection, which causes a 502.
             for stream in list(self.answered_early):
                 if not (stream.has_request_ended or stream.is_blocked()):
-                    stream.reset(is_complete=True)
+                    stream.reset(ngh2.ErrorCode.NO_ERROR)
             data += self.h2.data_to_send(_WRITE_BYTES)
         if data:
             self._transport.write(data)
@@ -483,7 +541,30 @@ class Connection(asyncio.Protocol):
                 if not future.done():
                     future.set_result(None)
 
+    def _can_send(self) -> bool:
+        """Whether the client reads the connection. If not, it may just have paused as a whole."""
+        return not (self._is_over or self._is_full) and self.h2.remote_window_size > 0
+
+    def _is_sending(self) -> bool:
+        """Whether bytes are still on their way, in the transport's buffer or in the kernel's."""
+        transport = self._transport
+        if transport.get_write_buffer_size():
+            return True
+        return (
+            not transport.is_closing() and delivery(transport.get_extra_info("socket")).is_flowing
+        )
+
     # -- the end -----------------------------------------------------------------------------------
+
+    def _end_stuck_streams(self, room: Room) -> None:
+        """Reset the streams that keep room and wait for their client, until no call needs room."""
+        for number in list(room.shares):
+            stream = self._streams[number]
+            if room.is_wanted and stream.waits_for_client():
+                self._log("gRPC call ended", _STUCK)
+                # gRPC's clients report this code as RESOURCE_EXHAUSTED.
+                stream.reset(ngh2.ErrorCode.ENHANCE_YOUR_CALM)
+                self._close_stream(number)
 
     def _close_stream(self, number: int) -> None:
         # libnghttp2 also reports the streams whose headers it has refused itself.
@@ -492,6 +573,9 @@ class Connection(asyncio.Protocol):
             self.draining.pop(number, None)
             self.answered_early.discard(stream)
             stream.closed()
+            if self.requests.shares or self.replies.shares:
+                self.requests.release(number)
+                self.replies.release(number)
 
     def _close(self) -> None:
         self._end()

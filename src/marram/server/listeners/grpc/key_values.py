@@ -6,6 +6,8 @@
 * A request's metadata are HTTP's headers (ack_headers.py), and `authorization`.
 * Scan reads from a consistent snapshot, and only as fast as the client receives. Its initial
   metadata say if other shards may have keys of the range.
+* Get, Scan and Watch take room for what they have read before they wait for its commit, so the
+  replies that a leader holds for a heartbeat count too (room.py).
 * Watch sends its initial metadata, with the position, once the feed has begun. Every write from
   then on will be delivered.
 
@@ -19,7 +21,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import check_key, check_value
@@ -34,8 +36,9 @@ from marram.server.control.snapshots import NO_SNAPSHOT
 from marram.server.listeners import operations
 from marram.server.listeners.ack_headers import read_ack_headers, read_position
 from marram.server.listeners.calls import Call, Calls
-from marram.server.listeners.feed import read_changes
+from marram.server.listeners.feed import items_for, read_changes, size_of
 from marram.server.listeners.grpc.rpc import Access, Method, Rpc
+from marram.server.listeners.grpc.wire import has_more_fields
 from marram.server.listeners.refused import Refused, bad_request
 from marram.storage.store.store import Store
 
@@ -45,6 +48,10 @@ _CHUNK: Final = knob("listeners.grpc.chunk", 1000)
 # A batch with at most this many checks and changes costs about as much as a Put, so it need not
 # queue behind the steps of all feeds and scans.
 _SHORT_BATCH: Final = 8
+# The fields of a longer batch are counted before it is parsed, since each two bytes may become an
+# object. Fields that this release does not know count too, so a few more are allowed.
+_COUNTED_BYTES: Final = 1 << 20
+_FIELDS_MAX: Final = operations.OPS_MAX + 100
 
 
 class KeyValues:
@@ -65,13 +72,25 @@ class KeyValues:
         request = await rpc.receive(messages.GetRequest.FromString)
         with await self._open(rpc, at_least=request.at_least) as call:
             key = self._key(request.key)
-            found = await call.execute([b"GET", key], [b"PEXPIRETIME", key])
-            # If a command was deferred, a write may have come between GET and PEXPIRETIME, so read
-            # both again.
-            while call.has_waited:
-                call.has_waited = False
-                found = await call.execute([b"GET", key], [b"PEXPIRETIME", key])
-            value, deadline_ms = found
+            room = rpc.connection.replies
+            while True:
+                if room.deferred_reads:
+                    # Deferred reads all get their values at once, as at the end of a pause.
+                    await room.wait(rpc.number)
+                room.deferred_reads += 1
+                try:
+                    value, deadline_ms = await call.execute([b"GET", key], [b"PEXPIRETIME", key])
+                finally:
+                    room.deferred_reads -= 1
+                size_bytes = len(value) if type(value) is bytes else 0
+                if call.has_waited:
+                    # A write may have come between GET and PEXPIRETIME, so read both again.
+                    call.has_waited = False
+                elif room.take(rpc.number, size_bytes):
+                    break
+                else:
+                    del value
+                    await room.wait(rpc.number, size_bytes)
             await self._calls.wait_committed(call, value)
             # The user's ACL may allow GET but deny PEXPIRETIME.
             self._calls.raise_for(deadline_ms)
@@ -113,31 +132,31 @@ class KeyValues:
             await self._calls.wait_committed(call, opened)
             if others is not None:
                 rpc.send_metadata({"x-marram-other-shards": ",".join(others)})
-            left = request.limit or sys.maxsize
+            left, count = request.limit or sys.maxsize, _CHUNK
             while left and (stop is None or start < stop):
                 args = [b"SNAPSHOT", b"SCAN", b"%d" % opened[0], start, stop or b""]
-                args += [b"LIMIT", b"%d" % min(left, _CHUNK), b"DEADLINES"]
-                await self._calls.wait_for_turn()
-                (reply,) = await call.execute([*args, b"REV"] if request.reverse else args)
-                if isinstance(reply, ErrorReply) and reply.text == NO_SNAPSHOT:
-                    raise Refused(503, "ended", "the scan took longer than a snapshot is kept")
-                await self._calls.wait_committed(call, reply)
+                args += [b"LIMIT", b"%d" % min(left, count), b"DEADLINES"]
+                cursor, rows = await self._read_entries(rpc, call, args, reverse=request.reverse)
                 # Wait for a turn again, because one heartbeat may have ended the waits of many
                 # scans at once.
                 await self._calls.wait_for_turn()
-                cursor, rows = reply
+                sent, size_bytes = len(rows) // 3, _size_of(rows)
                 for at in range(0, len(rows), 3):
-                    key, value, deadline_ms = rows[at : at + 3]
-                    rpc.send(messages.Entry(key=key, value=value, deadline_ms=deadline_ms))
+                    rpc.send(
+                        messages.Entry(key=rows[at], value=rows[at + 1], deadline_ms=rows[at + 2])
+                    )
                     await rpc.drain()
+                rows.clear()
+                rpc.keep(0)
                 if cursor is None:
                     break
-                left -= len(rows) // 3
+                left -= sent
+                count = min(items_for(rpc.spare_bytes, sent, size_bytes), _CHUNK)
                 start, stop = (start, cursor) if request.reverse else (cursor, stop)
 
     async def Batch(self, rpc: Rpc) -> None:
         """Check and change several keys atomically."""
-        request = await rpc.receive(messages.BatchRequest.FromString)
+        request = await rpc.receive(_parse_batch)
         if len(request.checks) + len(request.changes) > _SHORT_BATCH:
             await self._calls.wait_for_turn()
         with await self._open(rpc, writes=True) as call:
@@ -159,15 +178,18 @@ class KeyValues:
             except ValueError as error:
                 raise bad_request(str(error)) from None
             feed = read_changes(
-                self._calls, call, request.prefix, request.after, snapshot=request.snapshot
+                self._calls,
+                call,
+                request.prefix,
+                request.after,
+                snapshot=request.snapshot,
+                room=rpc,
             )
             async for changes in feed:
                 if not rpc.has_head:
                     begin = request.after if changes.events else changes.position
                     rpc.send_metadata({"x-marram-position": begin})
-                for event in changes.events:
-                    rpc.send(_event(event))
-                    await rpc.drain()
+                await _send_events(rpc, changes.events)
                 # Let other clients run. A feed that is behind never blocks, and drain() waits only
                 # if many keys match.
                 await asyncio.sleep(0)
@@ -189,8 +211,6 @@ class KeyValues:
         return operations.Put(self._key(request.key), value, request.ttl_ms or None)
 
     def _operations(self, request: messages.BatchRequest) -> Iterator[operations.Operation]:
-        if len(request.checks) + len(request.changes) > operations.OPS_MAX:
-            raise bad_request(f"a batch must have at most {operations.OPS_MAX} checks and changes")
         for check in request.checks:
             kind = check.WhichOneof("expected")
             if kind is None:
@@ -224,6 +244,28 @@ class KeyValues:
         peer, local = rpc.connection.ends
         return self._calls.open(peer, peer, local, ack_headers, rpc.user)
 
+    async def _read_entries(
+        self, rpc: Rpc, call: Call, args: list[bytes], *, reverse: bool
+    ) -> tuple[bytes | None, list[Any]]:
+        """Run SNAPSHOT SCAN, and return as much of its committed reply as there is room for."""
+        while True:
+            await self._calls.wait_for_turn()
+            (reply,) = await call.execute([*args, b"REV"] if reverse else args)
+            if isinstance(reply, ErrorReply):
+                if reply.text == NO_SNAPSHOT:
+                    raise Refused(503, "ended", "the scan took longer than a snapshot is kept")
+                await self._calls.wait_committed(call, reply)
+            cursor, rows = reply
+            size_bytes, spare_bytes = _size_of(rows), rpc.spare_bytes
+            while size_bytes > spare_bytes and len(rows) > 3:
+                del rows[3 * items_for(spare_bytes, len(rows) // 3, size_bytes) :]
+                cursor, size_bytes = rows[-3] if reverse else rows[-3] + b"\0", _size_of(rows)
+            if rpc.keep(size_bytes):
+                await self._calls.wait_committed(call, reply)
+                return cursor, rows
+            rows.clear()
+            await rpc.wait_for_room(size_bytes)
+
     def _position(self, sequence: int) -> str:
         return str(self._store.position_at(sequence))
 
@@ -231,6 +273,28 @@ class KeyValues:
 def stopping() -> Refused:
     """Return the error with which a stop ends a stream."""
     return Refused(503, "stopping", "the server is stopping")
+
+
+def _parse_batch(data: bytes) -> messages.BatchRequest:
+    """Parse a batch. Raises Refused if it has too many operations, and DecodeError."""
+    if len(data) <= _COUNTED_BYTES or not has_more_fields(data, _FIELDS_MAX):
+        request = messages.BatchRequest.FromString(data)
+        if len(request.checks) + len(request.changes) <= operations.OPS_MAX:
+            return request
+    raise bad_request(f"a batch must have at most {operations.OPS_MAX} checks and changes")
+
+
+def _size_of(rows: list[Any]) -> int:
+    """Return about how much memory the entries of a scan take."""
+    return size_of(rows[::3], rows[1::3])
+
+
+async def _send_events(rpc: Rpc, events: list[Event]) -> None:
+    """Send events as fast as the client reads them, and free them: the next ones may take long."""
+    for event in events:
+        rpc.send(_event(event))
+        await rpc.drain()
+    events.clear()
 
 
 def _event(event: Event) -> messages.Event:

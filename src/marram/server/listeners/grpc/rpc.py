@@ -13,6 +13,10 @@ The login is checked at the headers, so a client without one can make the server
 A call without a login gives way to a newer one if the limit is reached, so that idle calls can't
 lock other clients out. It also gives way when its connection's time for a login is over.
 
+A long request arrives only once its connection has room for it, and a handler takes room before it
+keeps a long reply (room.py). A handler that gets none drops what it has read, waits, and reads
+again.
+
 Not here: which method a path names (listener.py), and the limits of a connection (http2.py).
 Threading: the event loop's thread.
 """
@@ -33,7 +37,8 @@ from marram.foundation.knobs import knob
 from marram.server.config import ServerConfig
 from marram.server.listeners.calls import Calls
 from marram.server.listeners.grpc import wire
-from marram.server.listeners.grpc.http2 import Connection, Headers, Stream
+from marram.server.listeners.grpc.http2 import REQUEST_WINDOW_BYTES, Connection, Headers, Stream
+from marram.server.listeners.grpc.room import LARGEST_SHARE_BYTES
 from marram.server.listeners.grpc.wire import Failure, Status
 from marram.server.listeners.refused import Refused
 from marram.server.node.access.rights import User
@@ -45,7 +50,7 @@ T = TypeVar("T")
 ANONYMOUS_REFLECTIONS: Final = 128
 """How many reflection streams may be open without a login."""
 # The size limit of a reflection request. A reply repeats its request, so this limits replies too.
-_ANONYMOUS_MESSAGE_BYTES: Final = 16 << 10
+_REFLECTION_BYTES: Final = 16 << 10
 # At most this many handlers begin in one turn of the loop (rule turns-end-in-time).
 _STARTS_A_TURN: Final = knob("listeners.grpc.starts_a_turn", 128)
 # Decompression gives way to the loop after about this many bytes.
@@ -108,6 +113,7 @@ class Rpc(Stream):
         self._running = running
         self._reader: wire.MessageReader | None = None  # None if the request's bytes are ignored
         self._is_started = False
+        self._is_long = False  # the request needs room
         self._task: asyncio.Task[None] | None = None  # while the handler runs
         self._timer: asyncio.TimerHandle | None = None
         self._more: asyncio.Future[None] | None = None  # what receive_next() waits for
@@ -116,14 +122,16 @@ class Rpc(Stream):
 
     async def receive(self, parse: Callable[[bytes], T]) -> T:
         """Return the request of a method that takes exactly one. Raises Failure."""
-        request = await self.receive_next(parse)
+        request = await self.receive_next(parse, is_last=True)
         if request is None:
             raise Failure(Status.UNIMPLEMENTED, "the request must have a message")
-        self._reader = None
         return request
 
-    async def receive_next(self, parse: Callable[[bytes], T]) -> T | None:
-        """Return the next message; None after the last. Raises Failure."""
+    async def receive_next(self, parse: Callable[[bytes], T], *, is_last: bool = False) -> T | None:
+        """Return the next message; None after the last. Raises Failure.
+
+        is_last: ignore all that follows this message.
+        """
         reader = self._reader
         assert reader is not None
         while (taken := reader.take()) is None:
@@ -134,10 +142,25 @@ class Rpc(Stream):
             self._more = self.connection.loop.create_future()
             await self._more
         data, is_compressed = taken
+        if is_last:
+            self._reader = None
         try:
             return parse(await self._inflate(reader, data) if is_compressed else data)
         except DecodeError as error:
             raise Failure(Status.INTERNAL, f"the message is malformed: {error}") from None
+
+    @property
+    def spare_bytes(self) -> int:
+        """See feed.ReplyRoom."""
+        return self.connection.replies.spare_bytes
+
+    def keep(self, size_bytes: int) -> bool:
+        """See feed.ReplyRoom."""
+        return self.connection.replies.take(self.number, size_bytes)
+
+    async def wait_for_room(self, size_bytes: int) -> None:
+        """See feed.ReplyRoom."""
+        await self.connection.replies.wait(self.number, size_bytes)
 
     def send_metadata(self, metadata: Mapping[str, str]) -> None:
         """Send the initial metadata, before the first reply."""
@@ -162,12 +185,12 @@ class Rpc(Stream):
                 self.connection.count_offence()
             self._fail(error)
             return
-        if self.user is not None:
+        if self.method.access is Access.REFLECTION:
+            self._reader = wire.MessageReader(_REFLECTION_BYTES, request.encoding)
+        elif self.user is not None:
             self.metadata = request.metadata
             max_bytes = self._running.config.http_max_body_bytes
             self._reader = wire.MessageReader(max_bytes, request.encoding)
-        elif self.method.access is Access.REFLECTION:
-            self._reader = wire.MessageReader(_ANONYMOUS_MESSAGE_BYTES, request.encoding)
         else:
             self._start()
         if request.timeout_s is not None:
@@ -187,6 +210,11 @@ class Rpc(Stream):
                 self._start()
             elif self._more is not None and not self._more.done():
                 self._more.set_result(None)
+        elif not self._is_long and self._reader.announced_bytes > REQUEST_WINDOW_BYTES:
+            self._is_long = True
+            # A compressed message may expand to any length.
+            is_plain = not self._reader.is_compressed
+            self.expect(self._reader.announced_bytes if is_plain else LARGEST_SHARE_BYTES)
 
     def closed(self) -> None:
         """Cancel the handler if it still runs, and free the call's place."""
@@ -246,12 +274,24 @@ class Rpc(Stream):
         self.finish(failure.head, failure.trailers)
 
     async def _inflate(self, reader: wire.MessageReader, data: bytes) -> bytes:
+        room = self.connection.requests
+        while (message := await self._inflate_in_room(reader, data)) is None:
+            await room.wait(self.number)
+        room.take(self.number, len(message))
+        return message
+
+    async def _inflate_in_room(self, reader: wire.MessageReader, data: bytes) -> bytes | None:
+        """Return the decompressed message; None if it is long, and the connection has no room."""
+        room, size_bytes = self.connection.requests, 0
         # A few bytes can expand to the largest allowed message, so each connection decompresses
         # only one message at a time.
         async with self._running.inflating.setdefault(self.connection, asyncio.Lock()):
             pieces, turn_bytes = [], 0
             for piece in reader.inflate(data):
                 pieces.append(piece)
+                size_bytes += len(piece)
+                if size_bytes > room.short_bytes and not room.reserve(self.number):
+                    return None
                 # Input that expands to nothing takes time too, so each step counts.
                 turn_bytes += max(len(piece), _INFLATE_BYTES_A_TURN // 256)
                 if turn_bytes > _INFLATE_BYTES_A_TURN:

@@ -36,7 +36,13 @@ _BACKLOG_BYTES: Final = 64 << 10
 _INFLATE_STEP_BYTES: Final = 1024
 # zlib's `wbits` for each grpc-encoding.
 _WINDOW_BITS: Final = {b"deflate": zlib.MAX_WBITS, b"gzip": 16 + zlib.MAX_WBITS}
+# gRPC-Web's type begins like gRPC's, but its clients would find no status in our responses.
+_CONTENT_TYPE: Final = re.compile(rb"application/grpc($|[+;])")
 _TIMEOUT: Final = re.compile(rb"([0-9]{1,10})([HMSmun])")  # some clients exceed gRPC's 8 digits
+# These are protobuf's wire types. The two others begin and end a group, and have no bytes.
+_VARINT: Final = 0
+_LENGTH_DELIMITED: Final = 2
+_FIXED_BYTES: Final = {1: 8, 5: 4}
 _UNITS_S: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 # Percent-encoding may triple a text, and clients accept 8 KiB of trailers.
 _TEXT_BYTES: Final = 2000
@@ -132,7 +138,8 @@ def read_request(headers: Iterable[tuple[bytes, bytes]]) -> Request:
             fields[name] = value
     if size > METADATA_BYTES:
         raise MetadataTooLarge(size)
-    if not fields.get(b"content-type", b"").startswith(b"application/grpc"):
+    content_type = fields.get(b"content-type", b"")
+    if content_type != b"application/grpc" and not _CONTENT_TYPE.match(content_type):
         text = "this port serves gRPC: the content-type must be application/grpc"
         raise Failure(Status.INTERNAL, text, http_status=415)
     if fields.get(b":method") != b"POST":
@@ -162,24 +169,67 @@ def prefix_of(message: bytes) -> bytes:
     return _PREFIX.pack(0, len(message))
 
 
+def has_more_fields(message: bytes, most: int) -> bool:
+    """Whether a protobuf message has more than `most` fields. Each repetition counts as one.
+
+    It builds no object, and stops at the limit. A malformed message is left to its parser.
+    """
+    at, end = 0, len(message)
+    try:
+        for _ in range(most):
+            # HOT: most fields of a long message have a tag of one byte, and a length of one byte.
+            if message[at] & 0x87 == _LENGTH_DELIMITED and (size := message[at + 1]) < 0x80:
+                at += size + 2
+                continue
+            tag, at = _read_varint(message, at)
+            if tag & 7 in (_VARINT, _LENGTH_DELIMITED):
+                size, at = _read_varint(message, at)
+                at += size if tag & 7 == _LENGTH_DELIMITED else 0
+            else:
+                at += _FIXED_BYTES.get(tag & 7, 0)
+    except IndexError:
+        return False
+    return at < end
+
+
+def _read_varint(data: bytes, at: int) -> tuple[int, int]:
+    """Return a varint's value, and where it ends. Raises IndexError if it has no end."""
+    value = 0
+    for shift in range(0, 70, 7):
+        byte = data[at]
+        value |= (byte & 0x7F) << shift
+        at += 1
+        if byte < 0x80:
+            return value, at
+    raise IndexError("a varint must have at most 10 bytes")
+
+
 class MessageReader:
     """Splits a request's bytes into messages.
 
     A message above max_bytes is refused by its prefix, before its bytes arrive. A compressed one is
     refused as soon as it has expanded beyond max_bytes.
+
+    announced_bytes: the length of the message at the front, once its prefix has arrived.
     """
 
-    __slots__ = ("_buffer", "_encoding", "_max_bytes")
+    __slots__ = ("_buffer", "_encoding", "_max_bytes", "announced_bytes")
 
     def __init__(self, max_bytes: int, encoding: bytes) -> None:
         self._max_bytes = max_bytes
         self._encoding = encoding
         self._buffer = bytearray()
+        self.announced_bytes = 0
 
     @property
     def is_empty(self) -> bool:
         """Whether every byte so far was part of a message that has been taken."""
         return not self._buffer
+
+    @property
+    def is_compressed(self) -> bool:
+        """Whether the message at the front is compressed."""
+        return self._buffer[:1] == b"\1"
 
     def feed(self, data: bytes) -> bool:
         """Add bytes, and return whether a message is complete. Raises Failure."""
@@ -231,6 +281,7 @@ class MessageReader:
             raise Failure(Status.INTERNAL, f"a message's first byte must be 0 or 1, not {flag}")
         if size > self._max_bytes:
             raise self._too_large(f"the message has {size}")
+        self.announced_bytes = size
         end: int = _PREFIX.size + size
         return end if end <= len(self._buffer) else 0
 
