@@ -278,7 +278,7 @@ def stopping() -> Refused:
 def _parse_batch(data: bytes) -> messages.BatchRequest:
     """Parse a batch. Raises Refused if it has too many operations, and DecodeError."""
     if len(data) <= _COUNTED_BYTES or not has_more_fields(data, _FIELDS_MAX):
-        request = messages.BatchRequest.FromString(data)
+        request: messages.BatchRequest = messages.BatchRequest.FromString(data)
         if len(request.checks) + len(request.changes) <= operations.OPS_MAX:
             return request
     raise bad_request(f"a batch must have at most {operations.OPS_MAX} checks and changes")
