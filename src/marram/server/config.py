@@ -249,7 +249,7 @@ class ServerConfig:
     restore_from: str = _DECLARED_ELSEWHERE
     backup_key_file: str = _DECLARED_ELSEWHERE
     backup_every: int = _DECLARED_ELSEWHERE
-    min_acks: int = _DECLARED_ELSEWHERE
+    min_acks: int | str = _DECLARED_ELSEWHERE
     max_replicas: int = _DECLARED_ELSEWHERE
     election_timeout_ms: int = _DECLARED_ELSEWHERE
     read_lease_ms: int = _DECLARED_ELSEWHERE
@@ -334,8 +334,13 @@ class ServerConfig:
             raise InvalidArgument(
                 "cluster needs a frame_port: the nodes connect to each other there"
             )
-        if self.min_acks or self.replica_of:
+        if self.needs_replicas or self.replica_of:
             raise InvalidArgument("cluster can't be combined with min_acks or replica_of")
+
+    @property
+    def needs_replicas(self) -> bool:
+        """Whether writes are refused without replicas."""
+        return self.min_acks not in (AUTO, 0)
 
     def store_options(self) -> Options:
         """Return the options of the store. Raises InvalidArgument."""
@@ -349,6 +354,7 @@ class ServerConfig:
         replication = ReplicationSettings(
             **self._values_for(ReplicationSettings),
             password=primary_password.encode(),
+            is_min_acks_auto=self.min_acks == AUTO,
         )
         pubsub_output = OutputLimit(
             self.pubsub_output_limit_bytes, self.pubsub_output_soft_bytes, self.pubsub_output_soft_s
@@ -502,7 +508,7 @@ def convert(declared: Declaration, value: Any, source: str) -> Any:
         return value.lower()
     if choices:
         raise refusal(f"one of {', '.join(choices)}{_suggestion(value, choices)}")
-    if declared.is_number and value != OFF:
+    if not isinstance(value, str):
         if not value >= declared.minimum:  # this also refuses nan
             raise refusal(f"at least {declared.minimum:g}")
         if value > declared.server_maximum:

@@ -252,6 +252,11 @@ class Metrics:
         )
         yield _gauge("min_acks", "Replicas that every write has to reach.", figures["min_acks"])
         yield _gauge(
+            "awaited_replicas",
+            "Replicas that a primary's writes wait for now; by default 1 while any keeps up.",
+            figures["awaited_replicas"],
+        )
+        yield _gauge(
             "acknowledging_replicas",
             "Replicas that are connected and acknowledge.",
             part.levels.replicas,

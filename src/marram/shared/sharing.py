@@ -422,6 +422,7 @@ class Sharing(OwnerConnector, Resource):
                 "history_mark": "{}-{}-{:08x}".format(*store.history.newest()),
                 "deposed_by_epoch": 0,
                 "min_acks": 0,
+                "awaited_replicas": 0,
                 "min_acks_good_replicas": 0,
                 "full_syncs_given": 0,
                 "writes_refused": "",

@@ -12,6 +12,7 @@ Log shipping, between a replica and its upstream (docs/internals/replication.md)
     agreement.py        the search for the position at which two histories diverge
     flow.py             flow control: a window, and a rate limit for full syncs
     acks.py             when a write has reached its ack level, and so is committed
+    keeping_up.py       which replicas keep up, so that by default writes wait for one of them
     lag.py              how far a replica is behind
     catching_up.py      when a replica has caught up, and whether it gains on its upstream
 

@@ -6,6 +6,8 @@ number of replicas: with WAIT, or with a write that asks for its own ack level.
 
 * The bound never passes a position that fewer than `need` replicas have acknowledged at the level.
   It never moves back: a replica that has disconnected still had the data when it acknowledged.
+* Without `need`, the bound can wait for any one replica instead (await_any()). That wait may be
+  given up, so nothing is refused for it (rule wait-while-one-keeps-up).
 * A write with its own ack level is *held*: the bound stays below it until that level is met or the
   wait times out.
 * Each connected replica counts once. Replicas of replicas don't count.
@@ -87,6 +89,8 @@ class AckRules:
         self.since = since
         self._me = me
         self._voters = voters
+        self.awaits_any: bool = False
+        """Whether a write waits for one replica for now, although `need` is 0."""
         self.is_bounded: bool = self._needs_others()
         """Whether a write needs another node before it is committed."""
         # Each replica's acknowledged (received, durable) sequence numbers, by node id.
@@ -130,6 +134,15 @@ class AckRules:
         self.is_bounded = self._needs_others()
         self._count()
 
+    def await_any(self, awaits_any: bool, committed: int) -> None:
+        """Begin or stop waiting for one replica. `committed` is the position committed so far."""
+        self.awaits_any = awaits_any
+        self.set_voters(self._voters, committed)
+
+    def positions(self) -> dict[bytes, int]:
+        """The newest batch that each connected replica has at `level`, by node id."""
+        return {replica: both[self.level - 1] for replica, both in self._positions.items()}
+
     # -- the bound ---------------------------------------------------------------------------------
 
     @property
@@ -141,6 +154,11 @@ class AckRules:
             return bound
         return held - 1 if bound is None else min(bound, held - 1)
 
+    def unheld(self, sequence: int) -> int:
+        """Return `sequence`, or the position before the first held write if that is lower."""
+        held = self._first(self._held)
+        return sequence if held is None else min(sequence, held - 1)
+
     @property
     def is_known(self) -> bool:
         """Whether `since` has reached the level that every write needs.
@@ -148,12 +166,12 @@ class AckRules:
         Until then a primary with an ack level, or the leader of a shard, answers no reads: its log
         may end in batches that never reached their level.
         """
-        return not self.is_bounded or self._reached >= self.since
+        return not self.is_bounded or self.awaits_any or self._reached >= self.since
 
     @property
     def awaits_disks(self) -> bool:
         """Whether the server's ack level or a pending wait requires Level.ON_DISK."""
-        if self.need and self.level is Level.ON_DISK:
+        if (self.need or self.awaits_any) and self.level is Level.ON_DISK:
             return True
         return any(heap and level is Level.ON_DISK for (_, level), heap in self._asked.items())
 
@@ -231,7 +249,7 @@ class AckRules:
     # -- private -----------------------------------------------------------------------------------
 
     def _needs_others(self) -> bool:
-        return self.need > 0 or reached({self._me: 1}, *self._voters) == 0
+        return self.need > 0 or self.awaits_any or reached({self._me: 1}, *self._voters) == 0
 
     def _count(self) -> None:
         """Advance `_reached` to the newest position that meets the required ack level."""
@@ -241,8 +259,8 @@ class AckRules:
             on_disk = {member: durable for member, (_, durable) in self._positions.items()}
             newest = reached({**on_disk, self._me: EVERYTHING}, *self._voters)
         else:
-            newest = self._reached_by(self.need, self.level)
-        if newest >= self.since:
+            newest = self._reached_by(self.need or 1, self.level)
+        if newest >= self.since or self.awaits_any:
             self._reached = max(self._reached, newest)
 
     def _reached_by(self, count: int, level: Level) -> int:

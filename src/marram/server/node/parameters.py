@@ -507,7 +507,8 @@ def _redis_format(declared: Declaration) -> _Format:
         return _SWITCH
     if declared.syntax is TEXT:
         return _choice(*declared.choices) if declared.choices else _TEXT
-    assert isinstance(declared.default, int), "CONFIG has no format for this type of option"
+    default = declared.to_field(declared.default)
+    assert isinstance(default, int), "CONFIG has no format for this type of option"
     least, most = declared.redis_bounds or (int(declared.minimum), int(declared.maximum))
     if not declared.changeable:
         # Widen the bounds, so that a different number is refused as immutable, not as out of

@@ -17,7 +17,16 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from marram.foundation.env.paths import absolute
-from marram.foundation.options import DURATION, INT32_MAX, INT64_MAX, MIB, option
+from marram.foundation.options import (
+    AUTO,
+    DURATION,
+    INT32_MAX,
+    INT64_MAX,
+    INTEGER,
+    MIB,
+    Syntax,
+    option,
+)
 from marram.foundation.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from marram.server.node.access.passwords import Password
 
@@ -44,6 +53,13 @@ NO_LIMIT: Final = OutputLimit()
 PUBSUB_LIMIT: Final = OutputLimit(32 * MIB, 8 * MIB, 60)
 
 
+_ACKS: Final = Syntax(
+    '"auto" or an integer',
+    lambda text: AUTO if text.lower() == AUTO else INTEGER.read(text),
+    lambda value: value == AUTO or INTEGER.accepts(value),
+)
+
+
 def _absolute(path: str) -> str:
     return absolute(path) if path else ""
 
@@ -53,12 +69,15 @@ class ReplicationSettings:
     """How a node replicates.
 
     password: what this node presents to its upstream; b"" for none.
+    is_min_acks_auto: whether a `min_acks` of 0 stands for the option's value "auto".
     """
 
     # fmt: off
     min_acks: int = option(
-        0, "how many replicas must have a write before it is acknowledged or can be read",
-        maximum=1000, redis="min-replicas-to-write min-slaves-to-write",
+        AUTO, "how many replicas must have a write before it is acknowledged or can be read. auto: "
+        "with `durability` sync, one as long as any replica keeps up, and otherwise none",
+        syntax=_ACKS, maximum=1000, redis="min-replicas-to-write min-slaves-to-write",
+        to_field=lambda count: 0 if count == AUTO else count,
     )
     ack_on_disk: bool = option(
         "disk", "when a replica counts for `min_acks`: once it has applied the write (received), "
@@ -94,6 +113,7 @@ class ReplicationSettings:
     # fmt: on
 
     password: bytes = field(default=b"", repr=False)
+    is_min_acks_auto: bool = True
 
 
 @dataclass(slots=True)

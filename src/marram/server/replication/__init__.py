@@ -11,6 +11,7 @@ kept_writes.py          which batches a replica keeps if its primary has lost th
 bucket_link.py          the link to a primary's backups, at a replica
 push.py                 when new batches are sent to which replica
 ack_levels.py           the commit bound, and the waits for replicas
+far_replicas.py         the warning that writes wait long for a replica
 room.py                 whether the memory and the replicas have room for a write
 waits.py                the commands that wait for replicas, or for a position
 record.py               the files in which role and vote survive a restart

@@ -1,14 +1,16 @@
 """Ack levels on a node: the store's commit bound, and the clients that wait for replicas.
 
 AckLevels connects AckRules to the store and the event loop. It passes acknowledgements to the
-rules, sets the store's bound to theirs, and calls back each wait with its Verdict.
+rules, sets the store's bound to theirs, and calls back each wait with its Verdict. With the default
+level, it also has the rules wait for one replica while any keeps up (rule wait-while-one-keeps-up).
 
 * After every change of the rules, the ended waits are called back and the store's bound is updated,
   before anything else runs.
 * A write with its own ack level is held before it is made (hold_after()), so that no commit group
   can commit it in between.
 
-Not here: when a level is reached (replication/acks.py); the commands that wait (waits.py).
+Not here: when a level is reached (replication/acks.py); which replicas keep up
+(replication/keeping_up.py); the commands that wait (waits.py).
 Threading: the thread that owns the node.
 """
 
@@ -17,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from marram.cluster.replication.acks import AckRules, Level, Verdict
+from marram.cluster.replication.keeping_up import KeepingUp
 from marram.foundation.env.api import Env
 from marram.server.node.loop import Loop, Timer
 from marram.storage.store.store import Store
@@ -34,6 +37,10 @@ class AckLevels:
         self.rules: AckRules = AckRules()
         self.is_on: bool = False
         """Whether this node decides what is committed: it is the primary."""
+        self.has_awaited_any: bool = False
+        """Whether the default level has waited for a replica during this leadership."""
+        # This is None unless the node is a primary with the default level.
+        self._keeping_up: KeepingUp | None = None
         self._store = store
         self._env = env
         self._loop = loop
@@ -52,11 +59,33 @@ class AckLevels:
         """How many connected replicas acknowledge."""
         return self.rules.count(0, Level.RECEIVED)
 
+    @property
+    def is_alone(self) -> bool:
+        """Whether the default level waits for no replica, although this primary has had one."""
+        if self._keeping_up is None or self.rules.awaits_any:
+            return False
+        return self.has_awaited_any or self.replicas > 0
+
+    @property
+    def committed_for_replicas(self) -> int:
+        """The newest batch that a primary's replicas may show."""
+        store, rules = self._store, self.rules
+        if rules.awaits_any:
+            # A replica that has a batch is the one replica that the batch waits for. If it had to
+            # wait for our word, it could not show its newest writes once we are down.
+            return rules.unheld(store.positions.durable)
+        bound = rules.bound
+        return store.committed if bound is None else min(store.committed, bound)
+
     # -- leadership --------------------------------------------------------------------------------
 
-    def begin(self, rules: AckRules) -> None:
-        """This node is the primary, and commits by these rules."""
+    def begin(self, rules: AckRules, *, is_auto: bool) -> None:
+        """This node is the primary, and commits by these rules.
+
+        is_auto: whether rule wait-while-one-keeps-up applies too.
+        """
         self._end()
+        self._keeping_up = KeepingUp(self._store.last) if is_auto else None
         self.rules = rules
         self.is_on = True
         self._apply()
@@ -67,7 +96,12 @@ class AckLevels:
         self.rules = AckRules()
         self.is_on = False
 
+    def stop(self) -> None:
+        """The server stops. Closing its links must not commit the writes that wait for them."""
+        self._keeping_up = None
+
     def _end(self) -> None:
+        self._keeping_up, self.has_awaited_any = None, False
         verdicts = self.rules.end()
         self.rules = AckRules()
         self._call_back(verdicts)
@@ -80,6 +114,10 @@ class AckLevels:
             verdicts = self.rules.acked(replica, received, durable)
             if verdicts or self.rules.is_bounded:
                 self._after(verdicts)
+            keeping_up = self._keeping_up
+            if keeping_up is not None and replica not in keeping_up.replicas:
+                keeping_up.acked(replica, self.rules.positions()[replica])
+                self._await_any(keeping_up)
 
     def change_voters(self, voters: tuple[frozenset[bytes], ...]) -> None:
         """The shard's voters have changed."""
@@ -89,6 +127,28 @@ class AckLevels:
     def left(self, replica: bytes) -> None:
         """A replica has disconnected."""
         self.rules.left(replica)
+        if self._keeping_up is not None:
+            self._keeping_up.left(replica)
+            self._await_any(self._keeping_up)
+
+    def tick(self) -> None:
+        """Check which replicas keep up. Call it every 100 ms."""
+        if self._keeping_up is not None:
+            self._keeping_up.tick(self._store.positions.durable, self.rules.positions())
+            self._await_any(self._keeping_up)
+
+    def drop_behind(self, sequence: int) -> None:
+        """A batch is about to time out: the default level must stop waiting for it."""
+        if self._keeping_up is not None:
+            self._keeping_up.drop_behind(sequence, self.rules.positions())
+            self._await_any(self._keeping_up)
+
+    def _await_any(self, keeping_up: KeepingUp) -> None:
+        awaits_any = bool(keeping_up.replicas)
+        if awaits_any != self.rules.awaits_any:
+            self.has_awaited_any = True
+            self.rules.await_any(awaits_any, self._store.committed)
+            self._apply()
 
     # -- waits -------------------------------------------------------------------------------------
 
@@ -156,9 +216,9 @@ class AckLevels:
             self._timer.cancel()
         self._timer_ns = due_ns
         left_ns = max(0, due_ns - self._env.monotonic_ns())
-        self._timer = self._loop.call_later(left_ns / 1e9, self._tick)
+        self._timer = self._loop.call_later(left_ns / 1e9, self._time_out)
 
-    def _tick(self) -> None:
+    def _time_out(self) -> None:
         self._timer = None
         self._after(self.rules.tick(self._env.monotonic_ns()))
         self._arm()

@@ -81,6 +81,7 @@ def fields(replication: Replication) -> dict[str, Any]:
         "epoch": store.epoch,
         "deposed_by_epoch": replication.deposed_by,
         "min_acks": values["min_acks"],
+        "awaited_replicas": values["awaited_replicas"],
         "min_acks_good_replicas": replication.levels.replicas,
         "full_syncs_given": replication.full_syncs,
         "writes_refused": _line(replication.write_refusal),
@@ -91,11 +92,13 @@ def fields(replication: Replication) -> dict[str, Any]:
 
 def stats(replication: Replication) -> dict[str, Any]:
     """The state of replication as nested values, for stats and metrics."""
+    rules = replication.levels.rules
     found: dict[str, Any] = {
         "role": "replica" if replication.is_replica else "primary",
         "history_mark": str(replication.node.store.history.newest()),
         "deposed_by": replication.deposed_by,
         "min_acks": replication.node.settings.replication.min_acks,
+        "awaited_replicas": rules.need or int(rules.awaits_any),
         "full_syncs_given": replication.full_syncs,
         "received_batches": replication.received_batches,
         "received_bytes": replication.received_bytes,

@@ -152,6 +152,13 @@ def _of_primary(replication: ServerRole) -> Iterator[Problem]:
         yield Problem("too_few_replicas", "too few replicas have room for new data", advice)
     elif replication.is_overdue:
         yield Problem("too_few_replicas", "too few replicas get the writes in time", CHECK_LINKS)
+    elif replication.levels.is_alone:
+        yield Note(
+            "no_replica_keeps_up",
+            "no replica keeps up, so writes are acknowledged when only this primary has them",
+            "Check the replicas, their disks and the links to them: writes wait again once one "
+            "has kept up for a while. --min-acks 1 refuses such writes instead",
+        )
 
 
 def _advice_for_replica(replication: ServerRole) -> str:
