@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import contextlib
 import random
+import shutil
 import subprocess
 import sys
 import threading
@@ -282,7 +283,7 @@ class Rounds:
 
 @pytest.mark.slow
 @pytest.mark.timeout(1500)
-@pytest.mark.parametrize("name", ["async, lsm", "one of two on disk, memory"])
+@pytest.mark.parametrize("name", ["default, lsm", "one of two on disk, memory"])
 def test_rounds_of_faults_lose_nothing_and_end_in_equal_servers(tmp_path: Path, name: str) -> None:
     has_level = name.startswith("one")
     rng = random.Random(f"{SEED} {name}")
@@ -330,3 +331,40 @@ def test_what_was_acknowledged_is_on_the_survivor(
         for client in clients:
             assert client.acknowledged > 0
             client.check(cluster.servers[best])
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1500)
+def test_with_default_options_a_destroyed_primary_loses_no_acknowledged_write(
+    tmp_path: Path,
+) -> None:
+    """Each round's survivor is the next round's primary, and gets a new replica."""
+    rng = random.Random(SEED)
+    clients = [Client(number) for number in range(CLIENTS)]
+    with Cluster(tmp_path) as cluster:
+        cluster.start("0")
+        for number in range(1, deep(30) + 1):
+            lost, primary = cluster.primary, cluster.servers[cluster.primary]
+            cluster.start(str(number), lost)
+            until(lambda lost=lost: cluster.info(lost)["awaited_replicas"] == "1", "the replica")
+            enough = threading.Event()
+            threads = [
+                threading.Thread(target=each.run, args=(primary, enough))
+                for each in clients[: rng.choice((1, CLIENTS))]
+            ]
+            for thread in threads:
+                thread.start()
+            assert enough.wait(30)
+            threads[0].join(rng.random() / 4)
+            # In every other round the last batches are still on their way when the disk is lost.
+            with cluster.held(lost) if number % 2 else contextlib.nullcontext():
+                threads[0].join(rng.random() / 10)
+                primary.kill()
+                shutil.rmtree(tmp_path / lost)
+                del cluster.servers[lost]
+                survivor = cluster.servers[cluster.fail_over(lost)]
+            for thread in threads:
+                thread.join(60)
+            print(f"round {number}: {sum(each.fresh for each in clients)} acknowledged")
+            for client in clients:
+                client.check(survivor)
