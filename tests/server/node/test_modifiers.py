@@ -112,7 +112,7 @@ def net() -> Net:
     first = net.world("a").client()
     first("RPUSH", "stored", *ELEMENTS)
     first("SAVE")
-    net.restart("a").client()("RPUSH", "live", *ELEMENTS)
+    net.restart("a", min_acks=0).client()("RPUSH", "live", *ELEMENTS)
     return net
 
 

@@ -127,7 +127,7 @@ def test_with_min_acks_also_the_replicas_beyond_them_get_each_write_at_once(net:
 
 
 def test_writes_that_wait_for_no_replica_are_sent_together_after_a_pause(net: Net) -> None:
-    primary, replica = net.world("a"), net.world("b", of="a")
+    primary, replica = net.world("a", min_acks=0), net.world("b", of="a")
     net.advance(550)
     first = write(net, primary)
     syncs = replica.store.positions.group_count
