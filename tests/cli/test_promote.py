@@ -30,7 +30,7 @@ def test_promote_and_follow_change_the_roles(cli: Cli, tmp_path: Path) -> None:
             refused = cli("put", "--connect", at, "k", "w")
             assert refused.code == 1
             assert "this is a replica" in refused.error
-            reported = json.loads(cli.ok("promote", "--connect", at, "--json"))
+            reported = json.loads(cli.ok("promote", "--connect", at, "--json", "--force"))
             assert reported == {"ok": True, "epoch": 2, "sequence": 2}
             assert cli.ok("promote", "--connect", at) == "OK (primary from position 2-2 on)\n"
             cli.ok("put", "--connect", at, "k", "w")
@@ -47,6 +47,7 @@ def test_promote_succeeds_before_the_new_primary_has_its_replicas(cli: Cli, tmp_
             at = "{}:{}".format(*new.address())
             client.ask(b"SET", b"k", b"v")
             assert client.ask(b"WAITAOF", b"1", b"1", b"20000") == [1, 1]
+            old.stop()
             for _ in range(2):
                 assert cli.ok("promote", "--connect", at) == "OK (primary from position 2-2 on)\n"
             assert "not known to have reached" in cli("get", "--connect", at, "k").error

@@ -27,7 +27,9 @@ PROCEDURES = {
     "The directory begins a new epoch, and the writes that it lacks are lost.",
     "marram cluster replace": "Follow [the runbook](runbooks.md#replace-a-node). "
     "The shard has all its voters throughout.",
-    "marram promote": "Follow [the steps of a promotion](replication.md#promotion), because writes "
+    "marram promote": "If its primary answers, this is a "
+    "[planned switchover](replication.md#a-planned-switchover), which loses no write. Otherwise "
+    "follow [the steps of a promotion](replication.md#promotion), because writes "
     "that this replica lacks are lost. On a primary this command changes nothing, with two "
     "exceptions. If it was deposed, it accepts writes again. If it refuses a replica for having "
     "writes that it has lost itself, that replica rolls them back.",

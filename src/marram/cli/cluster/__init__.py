@@ -12,6 +12,7 @@ A shard is one Raft group. The JSON of CLUSTER STATUS calls it a group, and its 
     local_cluster.py   runs a cluster as child processes on this machine
     local_server.py    one of these processes, which ends with its parent
     promote.py         promote and follow: manual failover
+    switchover.py      the steps by which promote replaces a primary that still works
     diverged.py        lists, shows and replays writes that were rolled back
 
 Threading: the main thread.

@@ -1,6 +1,7 @@
 """The commands promote and follow: manual failover between a primary and its replicas.
 
-Owns their arguments and output. Not here: the change of role, which the server does (REPLICAOF).
+Owns their arguments and output. Not here: the steps of a planned switchover (switchover.py), and
+the change of role, which the server does (REPLICAOF).
 
 Threading: the main thread.
 """
@@ -16,24 +17,46 @@ from marram.errors import Error
 @click.command()
 @server_options
 @json_option
-def promote(location: Location, as_json: bool) -> None:
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Leave the old primary alone, even if it answers. Writes that only it has are lost.",
+)
+def promote(location: Location, as_json: bool, force: bool) -> None:
     """Make a replica the primary.
 
-    The replica starts a new epoch and accepts writes. Every server that knows the new epoch refuses
-    the old primary; point that at the new one with `marram follow`. On a primary this command
-    changes nothing, with two exceptions. If it was deposed, it accepts writes again. If it refuses
-    a replica for having writes that it has lost itself, that replica rolls them back.
+    If its primary answers, this is a planned switchover, which loses no write. The primary pauses
+    its writes until the replica has them all. Then it and its other replicas follow the new
+    primary. The command logs in to all of them in the same way. If it fails, repeat it.
 
-    Writes that the old primary acknowledged and this replica lacks are lost to readers; the old
-    primary saves them to a diverged-*.log file when it follows. So promote the replica with the
-    newest history_mark (INFO replication), by epoch and then sequence. See docs/replication.md.
+    Otherwise only the replica changes: it starts a new epoch and accepts writes. Point the other
+    servers at it with `marram follow`. Writes that the old primary acknowledged and this replica
+    lacks are lost to readers; the old primary saves them to a diverged-*.log file when it follows.
+    So promote the replica with the newest history_mark (INFO replication), by epoch and then
+    sequence. See docs/replication.md.
+
+    On a primary this command changes nothing, with two exceptions. If it was deposed, it accepts
+    writes again. If it refuses a replica for having writes that it has lost itself, that replica
+    rolls them back.
     """
-    with location.connect() as server:
-        position = server.promote()
-    if as_json:
-        print_json({"ok": True, "epoch": position.epoch, "sequence": position.sequence})
+    from marram.api.client.schemes import is_foreign
+    from marram.cli.cluster.switchover import switch_over
+
+    is_alone = force or is_foreign(location.address or "")
+    outcome = None if is_alone else switch_over(location.target())
+    if outcome is None:
+        with location.connect() as server:
+            position = server.promote()
     else:
-        click.echo(f"OK (primary from position {position} on)")
+        position = outcome.position
+        for warning in outcome.warnings:
+            click.echo(f"Warning: {warning}", err=True)
+    if as_json:
+        former = {} if outcome is None else {"switched_from": outcome.former}
+        print_json({"ok": True, "epoch": position.epoch, "sequence": position.sequence, **former})
+    else:
+        how = "" if outcome is None else f", after a switchover from {outcome.former}"
+        click.echo(f"OK (primary from position {position} on{how})")
 
 
 @click.command()

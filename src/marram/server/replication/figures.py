@@ -40,6 +40,7 @@ def fields(replication: Replication) -> dict[str, Any]:
     found: dict[str, Any] = {"role": "slave" if replication.is_replica else "master"}
     upstream = values.get("upstream")
     if upstream is not None:
+        link = replication.upstream_connection
         found |= {
             "master_host": upstream["host"],
             "master_port": upstream["port"],
@@ -49,6 +50,7 @@ def fields(replication: Replication) -> dict[str, Any]:
             "slave_repl_offset": store.positions.durable,
             "slave_read_only": 1,
             "primary_address": " ".join(f"{n}={at}" for n, at in replication.primary.items()),
+            "links_to_primary": 0 if link is None else len(link.follower.route),
             "link_state": upstream["state"],
             "link_trouble": _line(upstream["trouble"]),
             "lag_positions": upstream["lag_positions"],
@@ -77,6 +79,7 @@ def fields(replication: Replication) -> dict[str, Any]:
         "repl_backlog_size": history["limit_bytes"],
         "repl_backlog_first_byte_offset": history["oldest_sequence"],
         "repl_backlog_histlen": store.positions.durable - history["oldest_sequence"],
+        "own_address": replication.address,
         "history_mark": values["history_mark"],
         "epoch": store.epoch,
         "deposed_by_epoch": replication.deposed_by,
