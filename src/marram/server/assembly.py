@@ -110,8 +110,9 @@ class Node(Pipeline):
         """commands: the command table (server/control/table.py).
 
         make_context: makes the first argument of its control handlers (control/context.py).
-        cluster: "new" to found a shard; "host:port" to join one; "" for what the file `member`
-        says; None to be in no cluster, whatever that says. other_shard: see Membership.
+        cluster: "new" to found a shard; "host:port", or a list of them, to join one; "" for what
+        the file `member` says; None to be in no cluster, whatever that says. other_shard: see
+        Membership.
         Raises Corruption, OSError for that file.
         """
         Pipeline.__init__(self, store, settings, env, loop, Rows(commands))

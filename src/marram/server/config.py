@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from marram import compiled
 from marram.errors import InvalidArgument
 from marram.foundation.coding.text import BYTE_ORDER_MARK, encoding_of, utf8_of
-from marram.foundation.env.host_port import checked_address
+from marram.foundation.env.host_port import checked_address, join_address
 from marram.foundation.env.paths import expand_home, is_url, refuse_address
 from marram.foundation.options import (
     AUTO,
@@ -215,12 +215,15 @@ class ServerConfig:
         "after a restart",
     )
     cluster: str = option(
-        "", "be a node of a cluster. new: found one with the data of this store. HOST:PORT: join "
-        "the shard of the node with that frame port. A node stays one without this option",
+        "", "be a node of a cluster. HOST,HOST,HOST: join the shard of these nodes; if they are in "
+        "none, and all have this list, they found a cluster together. A HOST without :PORT has "
+        "this node's frame port. HOST:PORT: join the shard of the node with that frame port. new: "
+        "found a cluster alone, with the data of this store. A node stays one without this option",
     )
     shard: str = option(
-        "", "new: found a new shard in the cluster that `cluster` names, instead of joining an "
-        "existing shard. It has no slots until some are moved to it", choices=("", "new"),
+        "", "be a node of a further shard in the cluster that `cluster` names. HOST,HOST,HOST: the "
+        "nodes of that shard, which found it together. new: found it alone. It has no slots until "
+        "some are moved to it",
     )
     announce: str = option(
         "", "the address at which clients and other servers reach this one, if it is not `host`",
@@ -260,6 +263,7 @@ class ServerConfig:
             object.__setattr__(self, each.name, convert(each, getattr(self, each.name), each.name))
         for name in ("host", "announce", "cluster", "replica_of"):  # an address has no blanks
             object.__setattr__(self, name, getattr(self, name).strip())
+        object.__setattr__(self, "shard", "new" if self.shard.lower() == "new" else self.shard)
         for name in ("dir", "host", "announce"):
             if is_url(getattr(self, name)):
                 raise InvalidArgument(f"{name} can't be a URL")
@@ -313,19 +317,16 @@ class ServerConfig:
         if self.read_lease_ms * 2 > self.election_timeout_ms:
             raise InvalidArgument("read_lease_ms must be at most half of election_timeout_ms")
         if self.shard and self.cluster in ("", "new"):
-            raise InvalidArgument("--shard new needs --cluster HOST:PORT, a node of another shard")
+            raise InvalidArgument("--shard needs --cluster HOST:PORT, a node of another shard")
+        if self.shard not in ("", "new") and "," not in self.shard:
+            raise InvalidArgument(f"shard must be new or a list of nodes, not {_shown(self.shard)}")
         if self.shard and self.cluster_mode == "disabled":
             raise InvalidArgument(
-                "--shard new needs --cluster-mode compatible on all nodes of the cluster, because "
+                "--shard needs --cluster-mode compatible on all nodes of the cluster, because "
                 "only Redis Cluster's clients reach several shards"
             )
         if not self.cluster:
             return
-        if self.cluster != "new":
-            try:
-                checked_address(self.cluster)
-            except InvalidArgument as error:
-                raise InvalidArgument(f"cluster: {error}; it must be HOST:PORT or new") from None
         if self.durability != "sync":
             raise InvalidArgument(
                 "cluster needs durability sync: a node's votes depend on the log on its disk"
@@ -336,6 +337,31 @@ class ServerConfig:
             )
         if self.needs_replicas or self.replica_of:
             raise InvalidArgument("cluster can't be combined with min_acks or replica_of")
+        self.contacts()
+
+    def contacts(self) -> tuple[str, str]:
+        """Return the contact of this node's shard, and that of the cluster which the shard joins.
+
+        Each is "", "new", or "host:port" of nodes with commas between. Raises InvalidArgument.
+        """
+        cluster = self._nodes_in("cluster", self.cluster)
+        return (self._nodes_in("shard", self.shard), cluster) if self.shard else (cluster, "")
+
+    def _nodes_in(self, name: str, value: str) -> str:
+        if value in ("", "new"):
+            return value
+        entries = [each.strip() for each in value.split(",")]
+        # A single address must have its port, or a misspelt `new` would be taken for a host.
+        port = int(self.frame_port) if len(entries) > 1 else 0
+        try:
+            nodes = [join_address(*checked_address(each, port)) for each in entries]
+        except InvalidArgument as error:
+            raise InvalidArgument(
+                f"{name}: {error}; it must be HOST:PORT, a list of nodes, or new"
+            ) from None
+        if "new" in entries or len({each.lower() for each in nodes}) < len(nodes):
+            raise InvalidArgument(f"{name} must list each node once, and no `new`: {_shown(value)}")
+        return ",".join(nodes)
 
     @property
     def needs_replicas(self) -> bool:

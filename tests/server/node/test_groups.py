@@ -233,7 +233,7 @@ def test_a_server_that_cannot_join_has_an_id_and_says_why(net: Net) -> None:
     net.advance(2000)
     assert client("CLUSTER", "MYID") == membership(net, "b").node_id.hex().encode() + b"0" * 8
     (problem,) = json.loads(client("CLUSTER", "STATUS"))["problems"]
-    assert problem.startswith("this server has not joined its shard yet: FOREIGN_STORE: ")
+    assert problem.startswith("this server has not joined its shard yet: its directory has an")
 
 
 @pytest.mark.slow

@@ -15,7 +15,8 @@ persist-epoch-before-ack (replica.py). If the write fails, it is repeated once p
 
 Rule up-to-date-log: a member votes only for a candidate whose log is at least as new as its own, by
 the epoch and then the sequence number of the newest batch. So a leader has every batch that a
-majority had on disk. A member with an empty store neither votes nor campaigns.
+majority had on disk. A member with an empty store does not campaign. It may have lost its log, so
+it votes only if it is known never to have had one, like the first voters of a new shard.
 
 Rule pre-vote: after a timeout, a member raises its epoch only if a majority says that it could win.
 Asking changes no epoch and no vote, so a member that returns from a partition disturbs nothing.
@@ -225,6 +226,8 @@ class Election:
 
         The shell sets this flag.
         """
+        self.is_new: bool = False
+        """Whether an empty store means that this member never had a log. The shell sets it."""
         self._me = me
         # The sets of voters that each need a majority; see quorum.reached().
         self._sets: tuple[Collection[bytes], ...] = ()
@@ -421,10 +424,11 @@ class Election:
         has_leader = (
             self.role is Role.LEADER or now_ns - self._heard_ns < self._options.timeout_ns
         ) and not request.is_transfer
-        # The candidate's log must be at least as new as ours, and an empty store never votes (rule
-        # up-to-date-log).
-        is_up_to_date = request.tip >= tip != _NO_HISTORY
-        if request.is_pre_vote or has_leader or tip == _NO_HISTORY:
+        # The candidate's log must be at least as new as ours, and a member that has lost its log
+        # never votes (rule up-to-date-log).
+        has_lost_log = tip == _NO_HISTORY and not self.is_new
+        is_up_to_date = request.tip >= tip and not has_lost_log
+        if request.is_pre_vote or has_leader or has_lost_log:
             # In these cases the member only answers, and changes neither its epoch nor its vote.
             is_granted = (
                 request.is_pre_vote

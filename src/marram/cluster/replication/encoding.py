@@ -195,6 +195,16 @@ _LAYOUTS: Final = (
     _Layout(76, member_messages.Health, has_room=FLAG, trouble=TEXT),  # since version 2
     _Layout(77, member_messages.Duplicate, is_refused=FLAG, address=TEXT),
     _Layout(78, member_messages.Expected, node_id=ID),
+    _Layout(
+        79,
+        member_messages.Waiting,
+        has_shard=FLAG,
+        is_ready=FLAG,
+        store_id=ID,
+        tip=TIP,
+        nodes=LONG_BYTES,
+        address=TEXT,
+    ),
 )
 _BY_CLASS: Final = {layout.make: layout for layout in _LAYOUTS}
 _BY_KIND: Final = {layout.kind: layout for layout in _LAYOUTS}

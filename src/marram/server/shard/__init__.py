@@ -5,6 +5,8 @@ A shard that elects its leader (docs/internals/raft.md):
     member_replication.py   the node's role: replication, as an election changes it
     membership.py           Membership: carries out what the election decides
     member.py               the state that it shares with its parts
+    founding.py             how a shard begins, on one node or on a list of nodes
+    joining.py              where a new node may ask to become a member
     leadership.py           the state of a leader, which a step down drops
     transfer.py             how a leader hands over
     election_log.py         the leaders so far, and why each was replaced
@@ -27,7 +29,7 @@ A shard that elects its leader (docs/internals/raft.md):
 Several shards (docs/internals/sharding.md):
 
     own_slots.py            the slots served here, and the rows that record them
-    shard.py                Shard: founding one, and describing it
+    shard.py                Shard: its first rows, and describing it
     shard_leader.py         a leader's gossip, and giving slots away
     shard_connections.py    requests between shards
     slot_migration.py       importing slots, and deleting the keys left behind

@@ -58,7 +58,8 @@ class AddressBook:
     def failure_of(self, member: bytes) -> Failure | None:
         """Why the last attempt to connect to a member failed; None if it did not."""
         failures, peers = self._mesh.failures, self._mesh.peers
-        if not failures:
+        # A node dials its own address if that is in its list.
+        if not failures or member == self._state.node_id:
             return None
         connected = [peer.address for peer in peers if peer.node_id == member and peer.address]
         addresses = connected or sorted(self.to_try(member))

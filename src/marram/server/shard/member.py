@@ -51,10 +51,12 @@ class MemberState:
     def __init__(self, replication: ServerRole, ballot: Ballot | None, contact: str) -> None:
         """ballot: the content of the file `member`; None if this node is not a member yet.
 
-        contact: "host:port" of a member of the shard to join; "new" to found one; or "".
+        contact: "host:port" of a member of the shard to join; several of them with commas between,
+            which may also found it (founding.py); "new" to found one alone; or "".
         """
         self.replication = replication
         self.contact = contact
+        self.contacts: tuple[str, ...] = () if contact in ("", NEW) else tuple(contact.split(","))
         node, env = replication.node, replication.node.env
         self.is_new: bool = ballot is None
         if ballot is None:
@@ -82,6 +84,7 @@ class MemberState:
             return int.from_bytes(env.random_bytes(4), "little") / (1 << 32)
 
         self.election: Election = Election(self.node_id, epoch, vote, options, random, self._now())
+        self.election.is_new = not ballot.has_joined
 
     @property
     def epoch(self) -> int:
@@ -95,7 +98,7 @@ class MemberState:
 
     @property
     def is_joining(self) -> bool:
-        """Whether this node asks to become a member."""
+        """Whether this node is to become a member."""
         is_member = self.node_id in self.roster.members.all_nodes
         return bool(self.contact) and not is_member and not self.is_removed
 

@@ -24,7 +24,6 @@ class Outsider:
     """Implements Identity and PeerEvents (peers.py) for a server without a shard."""
 
     shard_id = NO_SHARD
-    is_joining = False
 
     def __init__(self, replication: ServerRole) -> None:
         self.replication = replication

@@ -32,6 +32,7 @@ from marram.server.replication.problems import CHECK_LINKS, of_replica, of_serve
 from marram.server.replication.record import HOW_TO_REJOIN, removal
 from marram.server.shard.health import AWAIT_FOLLOWER, NO_MAJORITY, NOT_FOLLOWING
 from marram.server.shard.membership import Membership
+from marram.server.shard.mesh import Failure
 from marram.server.shard.shard import HOW_TO_ALLOW_SHARDS
 from marram.version import HOW_TO_UPGRADE
 
@@ -81,21 +82,32 @@ def find_problems(membership: Membership, own: Iterable[Problem]) -> Iterator[Pr
 
 def _not_joined(membership: Membership) -> Problem:
     link = membership.replication.upstream_connection
-    failure = membership.mesh.failures.get(membership.contact)
+    contact, failure = _failure_at(membership, membership.contacts)
+    obstacle = membership.founding.obstacle or membership.joining.obstacle
     why = f"no leader has admitted it by way of {membership.contact}"
     advice = "Check that --cluster names the frame port of a node, and that its shard has a leader"
     if link is not None:
         why = link.follower.trouble or "it is still copying the shard's data"
         advice = "It needs an empty directory, and time for the copy"
     elif failure is not None and failure.mismatch is not None:
-        why, advice = f"{membership.contact} {failure.why}", _MISMATCHES[failure.mismatch][1]
-    elif failure is not None:
+        why, advice = f"{contact} {failure.why}", _MISMATCHES[failure.mismatch][1]
+    elif obstacle is not None:
+        why, advice = obstacle
+    elif failure is not None and not membership.joining.shards:
         why = failure.why
     last_resort = ""
-    if link is None and not (failure and failure.mismatch) and membership.roster.members.all_nodes:
+    is_explained = link or obstacle or (failure and failure.mismatch)
+    if not is_explained and membership.roster.members.all_nodes:
         last_resort = "If most of its nodes were moved, see `marram cluster recover --help`"
     text = f"this server has not joined its shard yet: {why}"
     return Problem("not_joined", text, advice, membership.node_id, last_resort=last_resort)
+
+
+def _failure_at(membership: Membership, contacts: Iterable[str]) -> tuple[str, Failure | None]:
+    """A contact that cannot be reached, and why. One that runs, but does not match, comes first."""
+    failures = membership.mesh.failures
+    failed = [(at, failures[at]) for at in contacts if at in failures]
+    return min(failed, key=lambda each: each[1].mismatch is None, default=("", None))
 
 
 def _of_disks(membership: Membership) -> Iterator[Problem]:
@@ -120,10 +132,11 @@ def _of_disks(membership: Membership) -> Iterator[Problem]:
 def _of_contact(membership: Membership) -> Iterator[Problem]:
     """Yield a note if --cluster points to another cluster. A member ignores that option."""
     shard, roster = membership.shard, membership.roster
-    contact = shard.connections.contact or membership.contact
-    met = membership.mesh.shards_met.get(contact, NO_SHARD)
     known = {NO_SHARD, roster.shard_id, *roster.replaced, *shard.slot_map.ids}
-    if met not in known and not shard.slot_map.is_blank:
+    contacts = (*shard.connections.contacts, *membership.contacts)
+    met_at = {membership.mesh.shards_met.get(at, NO_SHARD): at for at in contacts}
+    if (unknown := met_at.keys() - known) and not shard.slot_map.is_blank:
+        contact = met_at[met := min(unknown)]
         yield Note(
             "other_cluster",
             f"{membership.name_of(membership.node_id)} ignores its --cluster {contact}, which "
@@ -354,7 +367,7 @@ def _of_shard(membership: Membership) -> Iterator[Problem]:
         )
         yield Problem("not_joined", text, HOW_TO_ALLOW_SHARDS)
     elif shard.joins_others and shard.slot_map.is_blank:
-        failure = membership.mesh.failures.get(shard.connections.contact)
+        _, failure = _failure_at(membership, shard.connections.contacts)
         why = "no other shard has answered" if failure is None else failure.why
         advice = "Check the password, and that --cluster names the frame port of a running node"
         if failure is not None and failure.mismatch is not None:

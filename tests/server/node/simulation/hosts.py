@@ -39,7 +39,7 @@ _CONFIG = ServerConfig()
 class Host:
     """A machine. What it is told here, it is told at each start.
 
-    cluster: its --cluster: "new", the name of a host, or "". options: of its store.
+    cluster: its --cluster: "new", names of hosts with commas between, or "". options: of its store.
     replication: its ReplicationSettings. server: None while none runs.
     beside: with `--shard new`, the host that its --cluster names; `cluster` is then "new".
     """
@@ -216,7 +216,8 @@ class Server:
         self._wakes_ms: set[int] = set()  # when the loop is going to be run
         self._tasks: set[object] = set()  # the background tasks that have their time
         contact, beside = (
-            at if at in ("", "new") else f"{at}:{FRAME_PORT}" for at in (host.cluster, host.beside)
+            at if at in ("", "new") else ",".join(f"{name}:{FRAME_PORT}" for name in at.split(","))
+            for at in (host.cluster, host.beside)
         )
         settings = Settings(replication=ReplicationSettings(**host.replication))
         if password := settings.replication.password:
