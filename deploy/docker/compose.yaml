@@ -19,6 +19,8 @@ x-node: &node
   environment:
     - MARRAM_PASSWORD
     - MARRAM_ALLOWED_HOSTS=proxy
+    # These nodes found the cluster together. One that has lost its volume joins the others again.
+    - MARRAM_CLUSTER=node1,node2,node3
     # Recommended for a new cluster. Clients for Redis Cluster cannot connect then. Before you change
     # the mode of an existing cluster, read docs/cluster-clients.md.
     # - MARRAM_CLUSTER_MODE=disabled
@@ -39,21 +41,18 @@ services:
   node1:
     <<: *node
     hostname: node1
-    # If data1 is lost, replace new by node2:7381, or node1 would found an empty cluster.
-    command: [serve, --cluster, new, --announce, node1]
+    command: [serve, --announce, node1]
     volumes: ["data1:/data"]
   node2:
     <<: *node
     hostname: node2
-    command: [serve, --cluster, "node1:7381", --announce, node2]
+    command: [serve, --announce, node2]
     volumes: ["data2:/data"]
-    depends_on: {node1: {condition: service_healthy}}
   node3:
     <<: *node
     hostname: node3
-    command: [serve, --cluster, "node1:7381", --announce, node3]
+    command: [serve, --announce, node3]
     volumes: ["data3:/data"]
-    depends_on: {node1: {condition: service_healthy}}
 
 volumes:
   data1:

@@ -68,38 +68,7 @@ spec:
         - name: marram
           image: marram:latest
           imagePullPolicy: IfNotPresent
-          # The others join marram-0, which founds the cluster only if both say that they are in none.
-          # If it has lost its volume it joins them, because a second cluster would be another store.
-          # After a lost volume, `marram cluster status` says how to remove the old node.
-          command:
-            - /bin/sh
-            - -c
-            - |
-              trap 'exit 0' TERM
-              while [ -n "$MAINTENANCE" ]; do sleep 1; done  # the directory is free for kubectl exec
-              domain=marram.$NAMESPACE.svc
-              resp=${MARRAM_RESP_PORT:-7379} frame=${MARRAM_FRAME_PORT:-7381}
-              ca=${MARRAM_TLS_CA:-$MARRAM_TLS_CLIENT_CA}
-              tls=${MARRAM_TLS_CERT:+?cert=$MARRAM_TLS_CERT&key=$MARRAM_TLS_KEY${ca:+&ca=$ca}}
-              cluster=marram-0.$domain:$frame
-              if [ "$POD" = marram-0 ]; then
-                cluster=marram-1.$domain:$frame
-                until grep -qs '"joined": true' "$MARRAM_DIR/member"; do
-                  silent=
-                  for peer in ${PEERS-marram-1 marram-2}; do
-                    other=$peer.$domain
-                    case `marram cluster status --json --connect "marram${tls:+s}://$other:$resp$tls"` in
-                      *'"members": []'*) ;;
-                      *'"members"'*) cluster=$other:$frame; break 2 ;;
-                      *) silent=$peer ;;
-                    esac
-                  done
-                  if [ -z "$silent" ]; then cluster=new; break; fi
-                  echo "waiting for $silent, which may have the data. For a single pod, set PEERS to ''" >&2
-                  sleep 1
-                done
-              fi
-              exec marram serve --cluster "$cluster" --announce "$POD.$domain"
+          command: [marram, serve]
           env:
             - {name: MARRAM_PASSWORD_FILE, value: /run/marram/password}  # it changes without a restart
             - {name: MARRAM_DIR, value: /data/store}
@@ -112,6 +81,13 @@ spec:
             - name: NAMESPACE
               valueFrom:
                 fieldRef: {fieldPath: metadata.namespace}
+            # These pods found the cluster together, once all three run and none is in a cluster.
+            # Further pods, and a pod that has lost its volume, join it. For one replica, write: new
+            - name: MARRAM_CLUSTER
+              value: >-
+                marram-0.marram.$(NAMESPACE).svc, marram-1.marram.$(NAMESPACE).svc,
+                marram-2.marram.$(NAMESPACE).svc
+            - {name: MARRAM_ANNOUNCE, value: "$(POD).marram.$(NAMESPACE).svc"}
             - name: MARRAM_ALLOWED_HOSTS  # for HTTP; the announced name and addresses always pass
               value: >-
                 marram, marram.$(NAMESPACE), marram.$(NAMESPACE).svc, marram.$(NAMESPACE).svc.cluster.local,

@@ -66,10 +66,10 @@ def test_a_cluster_is_restored_after_a_mistake_and_recovered_from_one_volume(net
 def test_a_single_pod_serves_and_can_become_three(net):
     operator = Operator(net)
     operator.run("kubectl create secret generic marram --from-literal=password=secret")
-    alone = """s/replicas: 3/replicas: 1/; s/^ *env:$/&\\n            - {name: PEERS, value: ""}/"""
-    operator.run(f"sed '{alone}' deploy/kubernetes/marram.yaml | kubectl apply -f -")
+    operator.run("sed 's/replicas: 3/replicas: 1/' deploy/kubernetes/marram.yaml > one.yaml")
+    operator.run("sed '/MARRAM_CLUSTER$/{n;s/>-/new/;n;N;d}' one.yaml | kubectl apply -f -")
     operator.run("kubectl rollout status statefulset/marram")
     assert operator.marram("put key kept") == "OK"
-    for change in "set env statefulset/marram PEERS-", "scale statefulset marram --replicas 3":
+    for change in "apply -f one.yaml", "scale statefulset marram --replicas 3":
         operator.run(f"kubectl {change} && kubectl rollout status statefulset/marram")
         assert operator.marram("get key") == "kept"

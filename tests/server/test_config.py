@@ -360,6 +360,23 @@ def test_options_that_would_break_a_clusters_guarantees_are_refused() -> None:
             ServerConfig(cluster="new", **options)
 
 
+def test_a_list_of_nodes_has_this_nodes_frame_port_unless_it_names_another() -> None:
+    config = ServerConfig(cluster="a, b:1,[::1]", frame_port=9)
+    assert config.contacts() == ("a:9,b:1,[::1]:9", "")
+    assert ServerConfig(cluster="a:1", shard="b,c").contacts() == ("b:7381,c:7381", "a:1")
+    assert ServerConfig(cluster="a,b", shard="NEW").contacts() == ("new", "a:7381,b:7381")
+    for options, why in [
+        ({"cluster": "a"}, "'a' is not HOST:PORT"),
+        ({"cluster": "a,"}, "'' is not HOST:PORT"),
+        ({"cluster": "a,b", "frame_port": 0}, "'a' is not HOST:PORT"),
+        ({"cluster": "a,b,A:7381"}, "each node once"),
+        ({"cluster": "new,a,b"}, "no `new`"),
+        ({"cluster": "a:1", "shard": "b:1"}, "shard must be new or a list"),
+    ]:
+        with pytest.raises(InvalidArgument, match=why):
+            ServerConfig(**options)
+
+
 def test_a_second_shard_cannot_be_started_with_the_cluster_mode_disabled() -> None:
     with pytest.raises(InvalidArgument, match="needs --cluster-mode compatible"):
         ServerConfig(cluster="other:7381", shard="new", cluster_mode="disabled")

@@ -1,94 +1,99 @@
-"""The start script of deploy/kubernetes/marram.yaml never founds a second cluster."""
+"""The pods of deploy/kubernetes/marram.yaml found one cluster, and never a second one."""
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
-import textwrap
+import re
+import shutil
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+from marram.foundation.protocol.replies import OK
+from marram.foundation.protocol.resp_client import encode_command
+from marram.server.config import OFF, ServerConfig, load
+from tests.polling import until
 from tests.ports import free_port
-from tests.server.serving import DEADLINE_S, serving
+from tests.server.serving import Running
 from tests.server.test_tls import Office
 
 MANIFEST = (Path(__file__).parents[2] / "deploy/kubernetes/marram.yaml").read_text()
-DOMAIN = "marram.storage.svc"
-
-# The script asks real servers. It prints the flags that would start its own, or that it waits.
-STAND_INS = r"""
-marram() {
-    "$PYTHON" -m marram $(echo "$@" | sed -E "
-        s,//marram-1[^?]*,//127.0.0.1:$FIRST,
-        s,//marram-2[^?]*,//127.0.0.1:$SECOND,")
-}
-sleep() { echo waits; exit; }
-"""
 
 
-def flags_of(pod: str, directory: Path, first: int, second: int, **options: str) -> str:
-    """What a pod gives to `marram serve`, if marram-1 and marram-2 have these RESP ports."""
-    script = textwrap.dedent(MANIFEST.partition("- |\n")[2].partition("          env:\n")[0])
-    environ = {
-        **os.environ,
-        **{f"MARRAM_{name.upper()}": value for name, value in options.items()},
-        "PYTHON": sys.executable,
-        "FIRST": str(first),
-        "SECOND": str(second),
-        "POD": pod,
-        "NAMESPACE": "storage",
-        "MARRAM_DIR": str(directory),
+def variables_of(pod: int) -> dict[str, str]:
+    """The variables by which a pod in the namespace `storage` finds the others."""
+    found = {
+        "MARRAM_CLUSTER": re.findall(r"MARRAM_CLUSTER\n +value: >-\n((?: {16}.+\n)+)", MANIFEST)[0],
+        "MARRAM_ANNOUNCE": re.findall(r'MARRAM_ANNOUNCE, value: "(.+)"', MANIFEST)[0],
     }
-    return subprocess.check_output(
-        ["sh", "-c", STAND_INS + script.replace("exec marram serve", "echo")],
-        env=environ,
-        text=True,
-        timeout=4 * DEADLINE_S,
-    ).strip()
+    return {
+        name: " ".join(text.split())
+        .replace("$(POD)", f"marram-{pod}")
+        .replace("$(NAMESPACE)", "storage")
+        for name, text in found.items()
+    }
+
+
+def config_of(pod: int, directory: Path, **options: object) -> ServerConfig:
+    """A pod's options, with a loopback address in place of each pod's name."""
+    variables = {
+        name: re.sub(r"marram-(\d)\.marram\.storage\.svc", r"127.0.0.1\1", text)
+        for name, text in variables_of(pod).items()
+    }
+    own = {"dir": str(directory / str(pod)), "host": variables["MARRAM_ANNOUNCE"]}
+    return load({"resp_port": 0, "http_port": OFF, "grpc_port": OFF, **own, **options}, variables)
+
+
+def problems_of(pod: Running) -> str:
+    return pod.call(lambda server: " ".join(map(str, server.node.replication.problems.present())))
+
+
+def ask(pod: Running, *words: bytes) -> object:
+    with pod.connect() as client:
+        client.send(encode_command([b"AUTH", b"secret"]) + encode_command(words))
+        assert client.reply() == OK
+        return client.reply()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_tls", [False, True])
-def test_the_first_pod_founds_a_cluster_only_if_both_others_are_in_none(
+def test_a_pod_that_has_lost_its_volume_waits_for_the_others_and_joins_them(
     tmp_path: Path, has_tls: bool
 ) -> None:
-    office, down = Office(tmp_path), free_port()
-    own = office.issue("server")
-    tls = {"tls_cert": own["cert"], "tls_key": own["key"], "tls_client_ca": office.ca}
-    tls = tls if has_tls else {}
+    office = Office(tmp_path)
+    own = office.issue("server", "127.0.0.1", "127.0.0.10", "127.0.0.11", "127.0.0.12")
+    tls = {"tls_cert": own["cert"], "tls_key": own["key"], "tls_ca": office.ca} if has_tls else {}
+    options = {"frame_port": free_port(), "password": "secret", **tls}
 
-    def cluster_of(first: int, second: int, directory: Path = tmp_path) -> str:
-        flags = flags_of("marram-0", directory, first, second, **tls)
-        return flags.removeprefix("--cluster ").split()[0]
+    def start(stack: ExitStack, number: int) -> Running:
+        pod = stack.enter_context(Running(config_of(number, tmp_path, **options)))
+        pod.ca = office.ca if has_tls else ""
+        return pod
 
-    with (
-        serving(tmp_path / "a", frame_port=0, cluster=f"127.0.0.1:{down}", **tls) as joining,
-        serving(tmp_path / "b", frame_port=0, cluster="new", **tls) as founder,
-    ):
-        waiting, member = joining.address()[1], founder.address()[1]
-        assert cluster_of(waiting, waiting) == "new"
-        assert cluster_of(waiting, down) == "waits"
-        assert cluster_of(down, member) == f"marram-2.{DOMAIN}:7381"
-        has_not_joined = tmp_path / "a" / "data"
-        assert (has_not_joined / "member").exists()
-        assert cluster_of(waiting, member, has_not_joined) == f"marram-2.{DOMAIN}:7381"
-    assert cluster_of(down, down, tmp_path / "b" / "data") == f"marram-1.{DOMAIN}:7381"
+    def leader_of(pods: list[Running]) -> Running:
+        def leads(pod: Running) -> bool:
+            return pod.call(lambda server: server.node.replication.is_leading)
+
+        return until(lambda: next(filter(leads, pods), None), "a leader", pause_s=0.05)
+
+    with ExitStack() as stack:
+        pods = [start(stack, number) for number in (2, 0, 1)]
+        assert ask(leader_of(pods), b"SET", b"key", b"kept") == OK
+        until(lambda: not any(map(problems_of, pods)), "all to have joined", pause_s=0.05)
+    shutil.rmtree(tmp_path / "0")
+    with ExitStack() as stack:
+        wiped = start(stack, 0)
+        until(lambda: "it waits for 127.0.0.11:" in problems_of(wiped), pause_s=0.05)
+        pods = [wiped, start(stack, 1), start(stack, 2)]
+        until(lambda: wiped.call(lambda server: server.store.last), "its copy", pause_s=0.05)
+        assert ask(leader_of(pods), b"GET", b"key") == b"kept"
 
 
-def test_a_pod_uses_its_ports_and_names_that_every_namespace_resolves(tmp_path: Path) -> None:
-    flags = flags_of("marram-2", tmp_path, 0, 0, frame_port="9001")
-    assert flags == f"--cluster marram-0.{DOMAIN}:9001 --announce marram-2.{DOMAIN}"
-
-
-def test_a_pod_without_peers_founds_and_one_in_maintenance_waits(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("PEERS", "")
-    assert flags_of("marram-0", tmp_path, 0, 0).startswith("--cluster new ")
-    monkeypatch.setenv("MAINTENANCE", "yes")
-    assert flags_of("marram-0", tmp_path, 0, 0) == "waits"
+def test_a_pod_uses_its_frame_port_and_names_that_every_namespace_resolves() -> None:
+    config = load({}, variables_of(2) | {"MARRAM_FRAME_PORT": "9001"})
+    names = [f"marram-{number}.marram.storage.svc" for number in range(3)]
+    assert config.contacts() == (",".join(f"{name}:9001" for name in names), "")
+    assert config.announce == names[2]
 
 
 def test_the_pods_start_together_because_none_is_ready_alone() -> None:
