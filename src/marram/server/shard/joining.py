@@ -104,7 +104,10 @@ class Joining:
 
     def _recorded(self, error: Exception | None) -> None:
         self._is_recording, self.has_id = False, error is None
-        if error is not None:
+        if error is None:
+            for address in filter(self.asks_at, self.shards.values()):
+                self._mesh.meet_again(address, self._store.env.monotonic_ns())
+        else:
             self._refusal = Obstacle(
                 f"it cannot write the file `member`: {error}", "Check its disk"
             )
