@@ -138,8 +138,8 @@ def _replica_of(trial: Trial, primary: Running, name: str = "replica", **options
 
 
 def _pair(trial: Trial, **options: Any) -> tuple[Running, Running]:
-    """A primary and its replica, which both have the data."""
-    primary = trial.serve("primary", **options)
+    """A primary and its replica, which both have the data. Writes wait only for `min_acks`."""
+    primary = trial.serve("primary", **{"min_acks": 0} | options)
     replica = _replica_of(trial, primary, **options | {"min_acks": 0})
     until(lambda: info(primary)["min_acks_good_replicas"] == "1", "the replica to count")
     trial.fill(primary)
@@ -506,9 +506,19 @@ def writes_that_are_repeated_after_a_restart(trial: Trial) -> None:
     trial.end(replica)
 
 
+@situation(NO_CLUSTER, served(WRITES, number=12), served(READS))
+def a_primary_whose_replica_falls_silent(trial: Trial) -> None:
+    """With the default ack level, the calls are delayed, and none fails."""
+    primary, replica = _pair(trial, min_acks="auto")
+    trial.connect(primary)
+    with trial.cut_off(replica):
+        trial.call()
+    trial.end(primary)
+
+
 @situation(NO_CLUSTER, NO_NOTIFICATIONS, refused(WRITES), served(READS))
 def a_replica(trial: Trial) -> None:
-    primary, replica = _pair(trial)
+    primary, replica = _pair(trial, min_acks="auto")
     trial.connect(replica)
     trial.change(primary)
     caught_up(primary, replica)

@@ -405,3 +405,15 @@ def test_a_choice_may_be_in_capitals_and_an_empty_number_is_not_given(toml) -> N
     environ = {"MARRAM_LOG_LEVEL": "DEBUG", "MARRAM_MAX_BYTES": ""}
     config = load({}, environ, toml("max_bytes = 4096"))
     assert (config.log_level, config.max_bytes) == ("debug", 4096)
+
+
+@pytest.mark.parametrize(
+    ("given", "count", "is_auto"),
+    [(None, 0, True), ("Auto", 0, True), ("0", 0, False), (2, 2, False)],
+)
+def test_min_acks_is_auto_or_a_number(given: str | int | None, count: int, is_auto: bool) -> None:
+    replication = load({"min_acks": given}, {}, None).node_settings(None, "").replication
+    assert (replication.min_acks, replication.is_min_acks_auto) == (count, is_auto)
+    for wrong in ("-1", "1001", "all", True):
+        with pytest.raises(InvalidArgument, match="--min-acks must be"):
+            load({"min_acks": wrong}, {}, None)
