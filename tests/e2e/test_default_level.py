@@ -30,8 +30,8 @@ def test_every_protocol_and_a_sharing_program_wait_for_a_frozen_replica_and_then
             ThreadPoolExecutor(5) as pool,
         ):
             url = f"http://127.0.0.1:{ports['http']}/v1/kv/http"
-            headers = {"Content-Type": "application/octet-stream"}
-            request = urllib.request.Request(url, b"v", headers, method="PUT")
+            headers = {"Content-Type": "application/json"}
+            request = urllib.request.Request(url, b'{"value": ""}', headers, method="PUT")
             stub = marram_pb2_grpc.KVStub(channel)
             writes: list[Callable[[], object]] = [
                 lambda: program.put(b"program", b"v"),
