@@ -11,6 +11,7 @@ import signal
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -285,3 +286,30 @@ def test_a_primary_that_has_lost_writes_is_not_waited_for(
     until(lambda: info(new)["link_trouble"].startswith("DIVERGED"))
     assert site.promote(new).text.endswith(" on)\n")
     assert ask(new, "GET lost") == b"x"
+
+
+@pytest.mark.parametrize(
+    ("announced", "dialled", "seen", "host"),
+    [
+        ("db2", "127.0.0.1", "10.0.0.2", "db2"),
+        ("0.0.0.0", "db2", "10.0.0.9", "db2"),
+        ("0.0.0.0", "localhost", "10.0.0.2", "10.0.0.2"),
+        ("127.0.0.1", "127.0.0.1", "10.0.0.1", "127.0.0.1"),
+        ("127.0.0.1", "127.0.0.1", "10.0.0.2", None),
+    ],
+)
+def test_the_old_primary_gets_a_host_that_it_can_reach(
+    announced: str, dialled: str, seen: str, host: str | None
+) -> None:
+    """seen: this machine's address, as the old primary at 10.0.0.1 sees it."""
+    new: Any = SimpleNamespace(
+        address=f"{dialled}:7379",
+        target=SimpleNamespace(host=dialled),
+        info=lambda: {"own_address": f"resp={announced}:7379"},
+    )
+    old: Any = SimpleNamespace(address="10.0.0.1:7379", hosts=lambda: (seen, "10.0.0.1"))
+    if host is None:
+        with pytest.raises(marram.InvalidArgument, match="another --host"):
+            switchover._host_of(new, old)
+    else:
+        assert switchover._host_of(new, old) == host

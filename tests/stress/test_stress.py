@@ -30,7 +30,7 @@ _REPORT = "it changes nothing"
 COMMANDS_LEFT_OUT = {
     **dict.fromkeys(("get", "put", "delete", "scan", "shell", "checkpoint", "compact"), _ONE_KEY),
     **dict.fromkeys(("stats", "doctor", "version"), _REPORT),
-    "promote": "it sends REPLICAOF, which the event failover does",
+    "promote": "test_switchovers.py runs it, and the event failover sends REPLICAOF",
     "follow": "it sends REPLICAOF; the event failover restarts the old primary as a replica",
     "diverged": "its writes were never acknowledged, so no model has them",
     "run": "it only sets variables for another program",
