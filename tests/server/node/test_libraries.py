@@ -200,3 +200,14 @@ def test_a_backup_has_the_libraries() -> None:
     assert copy.engine.spaces[OWN_KEYSPACE].get(b"functions") == client("FUNCTION", "DUMP")
     copy.close()
     world.close()
+
+
+def test_server_is_valkeys_name_for_redis() -> None:
+    world = World()
+    client = world.client()
+    assert client("EVAL", "return server.call('set', 'k', 'v')", 0) == OK
+    code = "server.register_function('look', function() return server.call('get', 'k') end)"
+    assert client("FUNCTION", "LOAD", f"#!lua name=valkey\n{code}") == b"valkey"
+    assert client("FCALL", "look", 0) == b"v"
+    assert "readonly" in client.error("EVAL", "server.call = nil", 0)
+    world.close()

@@ -294,6 +294,7 @@ end
 function redis.breakpoint() return false end
 function redis.debug() end
 own.redis = lock(redis)
+own.server = own.redis -- Valkey's name for it
 
 -- bit, struct, cjson, cmsgpack --------------------------------------------------------------------
 
@@ -418,7 +419,8 @@ for _, name in ipairs{'log', 'LOG_DEBUG', 'LOG_VERBOSE', 'LOG_NOTICE', 'LOG_WARN
                       'REDIS_VERSION', 'REDIS_VERSION_NUM'} do
   at_load[name] = redis[name]
 end
-at_load = setmetatable({redis = lock(setmetatable(at_load, missing))}, missing)
+at_load = lock(setmetatable(at_load, missing))
+at_load = setmetatable({redis = at_load, server = at_load}, missing)
 
 local seen_by_library = setmetatable({}, {
   __index = function(_, name) return scope[name] end, __newindex = keep_out, __metatable = nothing,
