@@ -13,6 +13,7 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -20,12 +21,13 @@ trustme = pytest.importorskip("trustme")
 
 import marram  # noqa: E402
 from marram.errors import InvalidArgument  # noqa: E402
+from marram.foundation.env import posix_env  # noqa: E402
 from marram.foundation.protocol.frames import FrameReplyParser, Op, encode_request  # noqa: E402
 from marram.server.app import Server  # noqa: E402
 from marram.server.config import ServerConfig  # noqa: E402
 from marram.server.tls import Files, Tls  # noqa: E402
 from tests.e2e.cluster import until  # noqa: E402
-from tests.server.serving import Running, serving  # noqa: E402
+from tests.server.serving import Client, Running, serving  # noqa: E402
 
 
 class Office:
@@ -345,3 +347,28 @@ def test_a_client_that_leaves_a_watch_causes_no_warning(
             while client.recv(4096):  # until the server has closed, too
                 pass
     assert "eof_received" not in caplog.text
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+def test_an_expired_certificate_resumes_no_session(
+    office: Office, running: Running, version: ssl.TLSVersion, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    context = ssl.create_default_context(cafile=office.ca)
+    context.load_cert_chain(*office.issue("client").values())
+    context.minimum_version = context.maximum_version = version
+
+    def resumes(client: Client, session: ssl.SSLSession | None) -> bool:
+        client.socket = context.wrap_socket(
+            client.socket, server_hostname="127.0.0.1", session=session
+        )
+        assert client.ask(b"PING").text == "PONG"
+        return bool(client.socket.session_reused)
+
+    with running.connect() as first, running.connect() as valid, running.connect() as expired:
+        resumes(first, None)
+        if resumes(valid, first.socket.session):
+            assert version is ssl.TLSVersion.TLSv1_2
+            later = SimpleNamespace(wall_ms=lambda: posix_env().wall_ms() + 2 * 86_400_000)
+            monkeypatch.setattr("marram.server.tls.posix_env", lambda: later)
+            with pytest.raises((ConnectionError, ssl.SSLError)):
+                resumes(expired, first.socket.session)

@@ -22,6 +22,7 @@ import ssl
 from typing import Final, NamedTuple
 
 from marram.errors import InvalidArgument
+from marram.foundation.env import posix_env
 from marram.server.logs import event
 
 _logger = logging.getLogger("marram.server")
@@ -116,6 +117,9 @@ def _listener_context(files: Files) -> ssl.SSLContext:
     if files.client_ca:
         context.load_verify_locations(files.client_ca)
         context.verify_mode = ssl.CERT_REQUIRED
+        # OpenSSL checks no certificate when a session is resumed, and in TLS 1.3 each resumption
+        # renews the ticket. TLS 1.2's sessions can't be turned off, so has_expired() checks those.
+        context.num_tickets = 0
     return context
 
 
@@ -152,6 +156,14 @@ def _read(path: str) -> bytes:
             "saved as ASCII or UTF-8, not as UTF-16"
         )
     return data
+
+
+def has_expired(connection: ssl.SSLObject) -> bool:
+    """Whether a client has resumed a session whose certificate has expired since."""
+    certificate = connection.getpeercert() if connection.session_reused else None
+    if not certificate:
+        return False
+    return ssl.cert_time_to_seconds(str(certificate["notAfter"])) * 1000 < posix_env().wall_ms()
 
 
 def reason_of(error: OSError) -> str:

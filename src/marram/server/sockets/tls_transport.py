@@ -37,7 +37,7 @@ from marram.foundation.protocol.resp import RequestParser
 from marram.server.logs import event
 from marram.server.sockets.budget import BUDGET
 from marram.server.sockets.socket_info import address_of
-from marram.server.tls import reason_of
+from marram.server.tls import has_expired, reason_of
 
 _logger = logging.getLogger("marram.server")
 
@@ -218,6 +218,9 @@ class TlsTransport(asyncio.Protocol, asyncio.Transport):
         except ssl.SSLError as error:
             self._refuse(reason_of(error))
         else:
+            if has_expired(self._tls):
+                self._refuse("the client's certificate is not trusted: certificate has expired")
+                return
             self._handshake_timer.cancel()
             self._is_established = True
             self._protocol.connection_made(self)
