@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from marram.commands.keys import prefix_stop
 from marram.foundation.coding.batch import DATABASES, delete, delete_range, expire, put, swap
 from marram.foundation.protocol.replies import OK, ErrorReply, Simple
 from tests.differential.inprocess import InProcess
@@ -206,14 +205,6 @@ def test_keys_are_listed_in_order_and_only_live_ones(server: InProcess) -> None:
     assert server.ask(b"KEYS", b"key:000?") == [b"key:000%d" % n for n in range(10) if n != 7]
     assert server.ask(b"KEYS", b"key:0007") == []
     assert server.ask(b"KEYS", b"key:0008") == [b"key:0008"]
-
-
-@pytest.mark.parametrize(
-    ("prefix", "stop"),
-    [(b"", None), (b"a", b"b"), (b"a\xff", b"b"), (b"\xff\xff", None), (b"a\xfe", b"a\xff")],
-)
-def test_prefix_stop(prefix: bytes, stop: bytes | None) -> None:
-    assert prefix_stop(prefix) == stop
 
 
 def test_type(server: InProcess) -> None:

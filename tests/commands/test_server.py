@@ -141,7 +141,7 @@ def test_info_says_how_fast_commands_come(world: World, client: Client) -> None:
 @needs_lua
 def test_info_counts_scripts_denials_and_bytes_per_second(world: World, client: Client) -> None:
     client("SCRIPT", "LOAD", "return 1")
-    client("AUTH", "nobody", "secret")
+    world.client()("AUTH", "nobody", "secret")
     world.node.tick()
     world.node.traffic.received_bytes += 512
     world.advance(100)

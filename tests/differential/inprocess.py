@@ -39,6 +39,7 @@ class InProcess:
     """One client's session. `now_ms` is the clock: it stands unless it is set."""
 
     in_transaction = True  # no command can wait here
+    readable = None  # it may read all keys
 
     def __init__(self, now_ms: int = 1_700_000_000_000) -> None:
         self.engine: Engine = MemoryEngine()

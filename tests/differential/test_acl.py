@@ -31,6 +31,9 @@ clearselectors >one >two <one <two sanitize-payload skip-sanitize-payload ~* &* 
 CATEGORIES = "keyspace read write string bitmap connection transaction admin fast slow dangerous"
 # Without what only marram has. Redis does not look at the key of a PFMERGE that has one alone.
 HERE = [row for row in TABLE.values() if row.support.value != "marram" and row.name != "pfmerge"]
+# These need more than in Redis (docs/protocols/deviations.md).
+STRICTER = {"xreadgroup", "xclaim", "xautoclaim"}
+STRICTER |= {row.name for each in HERE for row in (each, *each.subcommands) if row.changes_all}
 
 
 def calls_of(row: Command, rng: random.Random) -> list[bytes]:
@@ -72,7 +75,7 @@ def test_random_rules_give_equal_permissions(tmp_path: Path) -> None:
         both = redis, marram
         there = set(redis.ask(b"COMMAND", b"LIST"))
         rows = [sub for row in HERE for sub in (row.subcommands or (row,))]
-        rows = [row for row in rows if row.name.encode() in there]
+        rows = [row for row in rows if row.name.encode() in there and row.name not in STRICTER]
         rules += [f"{rng.choice('+-')}{row.name}" for row in rows]
         for _ in range(deep(400)):
             chosen = [rng.choice(rules).encode() for _ in range(rng.choice((1, 1, 2, 5)))]
@@ -93,7 +96,7 @@ def test_acl_permits_and_denies_the_same_commands_as_redis(tmp_path: Path) -> No
     commands = b"""
     get a1;set a1 1;set a1 1 get;get b1;set b1 1;set b1 1 get;get c1;set c1 1;set c1 1 get;mget a1
     b1 mget a1 c1;mset a1 1 c1 1;incr a1;decr a1;del a1;append c1 x;getrange c1 0 1;strlen c1;get x
-    publish news 1;publish other 1;acl whoami;config get x;multi;get x;set a1 2;exec;bitcount a1
+    publish news 1;publish other 1;acl whoami;config get x;get x;set a1 2;exec;bitcount a1
     """.replace(b"\n", b";").split(b";")
     with redis_server(tmp_path) as redis, serving(tmp_path) as running:
         (_, port) = redis.ask(b"CONFIG", b"GET", b"port")

@@ -59,8 +59,9 @@ def test_the_consoles_example_user_sees_no_other_keys_name(tmp_path: Path) -> No
         client.ask(b"MSET", b"session:1", b"v", b"secret", b"v")
         client.ask(*[word.encode() for word in shlex.split(line)])
         client.ask(b"AUTH", b"support", b"a long secret")
-        for command in (b"SCAN 0", b"KEYS *", b"RANDOMKEY", b"SCANRANGE a z KEYS"):
-            assert client.ask(*command.split()).code == "NOPERM"
+        assert client.ask(b"SCAN", b"0")[1] == client.ask(b"KEYS", b"*") == [b"session:1"]
+        assert client.ask(b"RANDOMKEY") == b"session:1"
+        assert client.ask(b"SCANRANGE", b"a", b"z", b"KEYS").code == "NOPERM"
         assert client.ask(b"SCANRANGE", b"session:", b"session;", b"KEYS") == [b"session:1"]
 
 

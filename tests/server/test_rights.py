@@ -8,13 +8,18 @@ from __future__ import annotations
 
 import base64
 import http.client
+import json
+import re
+from contextlib import closing
 
 import pytest
 
+import marram
 from marram.commands.spec import Support
 from marram.server.control.table import TABLE
 from marram.server.listeners.http.app import ROUTES
 from marram.server.node.access.categories import categories
+from tests.polling import DEADLINE_S
 from tests.server.serving import serving
 
 ADMIN = "admin dangerous"  # it changes the server or the cluster, or works on its files
@@ -158,3 +163,63 @@ def test_every_grpc_method_refuses_a_user_without_its_category(tmp_path):
             with pytest.raises(grpc.RpcError) as refused:
                 next(getattr(KVStub(channel), method.name)(request, metadata=metadata))
             assert refused.value.code() == grpc.StatusCode.PERMISSION_DENIED, method.name
+
+
+HIDDEN = b"HIDDEN"
+OF_OTHERS = {
+    "/v1/kv/k": ["/v1/kv/theirs"],
+    "/v1/kv": ["/v1/kv", "/v1/kv?prefix=their", "/v1/kv?prefix=mine:", "/v1/kv?start=mine:"],
+    "/v1/watch": ["/v1/watch?after=0-0", "/v1/watch?after=0-0&prefix=their"],
+}
+"""The requests that take the place of one in REQUESTS, and aim at other users' keys."""
+
+
+@pytest.fixture
+def confined(tmp_path):
+    """A server, and the login of a user that has only `mine:*`. No other key may change."""
+    with serving(tmp_path, http_port=0, grpc_port=0) as running, running.connect() as admin:
+        admin.ask(b"ACL", b"SETUSER", b"ann", b"on", b">pw", b"~mine:*", b"+@all", b"-@admin")
+        admin.ask(b"MSET", b"k", HIDDEN, b"theirs", HIDDEN, HIDDEN, b"", b"mine:1", b"")
+        with marram.connect("marram://{}:{}".format(*running.address())) as db:
+            db.queue(HIDDEN.decode()).put(HIDDEN)
+        before = admin.ask(b"SCANRANGE", b"", b"")
+        yield running, "Basic " + base64.b64encode(b"ann:pw").decode()
+        assert admin.ask(b"SCANRANGE", b"", b"") == before
+
+
+def test_no_http_route_shows_or_changes_the_keys_of_others(confined):
+    running, login = confined
+    commands = [["KEYS", "*"], ["SCAN", 0], ["GET", "k"], ["DEL", "k"], ["FLUSHALL"]]
+    answered = set()
+    for route in ROUTES:
+        decided = REQUESTS[route.name]
+        if decided in (PUBLIC, LOGIN):
+            body = json.dumps({"commands": commands}) if route.writes else None
+            decided = "", re.sub(r"{.*?}", "0", route.path), body
+        _, usual, body = decided
+        for path in (usual, *OF_OTHERS.get(usual, ())):
+            headers = {"Authorization": login, "Content-Type": "application/json"}
+            with closing(running.connect_http(DEADLINE_S)) as connection:
+                connection.request(route.method, path, body, headers)
+                response = connection.getresponse()
+                text = response.read()
+            assert response.status in (200, 403, 404), (path, text)
+            assert HIDDEN not in text, path
+            assert base64.b64encode(HIDDEN) not in text, path
+            answered |= {route.name} if response.status == 200 else set()
+    assert answered >= {"command", "scan", "stats", "metrics"}
+
+
+def test_no_grpc_method_shows_or_changes_the_keys_of_others(confined):
+    grpc = pytest.importorskip("grpc")
+    from marram.grpc import KVStub, marram_pb2
+
+    running, login = confined
+    with grpc.insecure_channel("{}:{}".format(*running.address("grpc"))) as channel:
+        for method in marram_pb2.DESCRIPTOR.services_by_name["KV"].methods:
+            request = getattr(marram_pb2, method.input_type.name)(**CALLS[method.name][1])
+            with pytest.raises(grpc.RpcError) as refused:
+                call = getattr(KVStub(channel), method.name)
+                next(call(request, metadata=[("authorization", login)]))
+            assert refused.value.code() == grpc.StatusCode.PERMISSION_DENIED, method.name
+            assert HIDDEN.decode() not in refused.value.details()

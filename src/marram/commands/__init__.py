@@ -17,6 +17,7 @@ What all commands share:
     context.py         what a control handler can use of the node
     call.py            an API method as commands to send, and how to read their replies
     glob.py            Redis's glob patterns
+    readable.py        the keys that a user with key patterns may read
 
 Strings:
 
@@ -34,7 +35,7 @@ Keys of any type:
 
     keys.py            DEL, RENAME, COPY, OBJECT, FLUSHDB, ...
     expiry.py          EXPIRE, TTL, PERSIST
-    scan.py            SCAN and its cursors
+    scan.py            KEYS, SCAN and its cursors
     extensions.py      marram's own SCANRANGE and CAS
     conditional.py     marram's own COMMITIF and INCRAT
     dumping.py         DUMP and RESTORE

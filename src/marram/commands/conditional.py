@@ -10,6 +10,7 @@ from functools import partial
 from struct import Struct
 from typing import Any, Final
 
+from marram.commands import counters, keys, strings
 from marram.commands.counters import incrby
 from marram.commands.grammar import row
 from marram.commands.spec import (
@@ -21,6 +22,7 @@ from marram.commands.spec import (
     batch_time,
     counted,
     integer,
+    named,
 )
 from marram.commands.values import MAX_STRING_BYTES, write
 from marram.foundation.arguments import LOCK_WAIT_MAX_MS
@@ -208,6 +210,18 @@ def _access(args: Args) -> list[str]:
     return ["RO access"] * len(parsed.checks) + (writes or ["OW update"])
 
 
+def _keywords(args: Args) -> list[bytes]:
+    """The keywords of COMMITIF's writes; none if it is malformed."""
+    try:
+        return [item[0] for item in _parse(args).writes]
+    except CommandError:
+        return []
+
+
+SET: Final = named(strings.ROWS, "set")
+DEL: Final = named(keys.ROWS, "del")
+"""The commands whose permissions the writes of a batch need."""
+
 _CHECK: Final = "(check: key (condition: IFEQ comparison-value|IFNE comparison-value|IFXX|IFNX))"
 _WRITE: Final = (
     "(write: PUT (put: key value deadline-ms:unix-time)|DEL key|ADD (add: key increment:integer))"
@@ -228,6 +242,8 @@ ROWS: Final = (
         find_keys=_keys,
         access="RW access update",
         find_access=_access,
+        writes_as=((b"PUT", SET), (b"DEL", DEL), (b"ADD", named(counters.ROWS, "incrby"))),
+        find_writes=_keywords,
     ),
     _row(
         "incrat",

@@ -1,20 +1,18 @@
-"""Commands on keys of any type: DEL, EXISTS, RENAME, COPY, KEYS, OBJECT, FLUSHDB, ...
+"""Commands on keys of any type: DEL, EXISTS, RENAME, COPY, OBJECT, FLUSHDB, ...
 
 Replies and errors are those of Redis 7.0. A handler never sees its own changes, so it has to deal
 itself with a key that is named twice, as in DEL k k or RENAME k k.
 
-Not here: EXPIRE and TTL (expiry.py), SCAN (scan.py).
+Not here: EXPIRE and TTL (expiry.py), KEYS and SCAN (scan.py).
 Threading: pure handlers (spec.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
 from marram.commands.elements import encoding
-from marram.commands.glob import Glob
 from marram.commands.grammar import row
 from marram.commands.spec import NO_SUCH_KEY, SYNTAX, Args, CommandError, Events, Support, integer
 from marram.commands.subcommands import container
@@ -32,17 +30,11 @@ from marram.foundation.coding.entry import Entry, Pause, flat, is_large
 from marram.foundation.coding.live import TYPE_NAMES, live_in
 from marram.foundation.protocol.replies import OK, Reply, Simple
 from marram.storage.store.clearing import clearing
-from marram.storage.store.keyspace_reader import KeyspaceReader, Lookup
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 SAME_OBJECT: Final = "ERR source and destination objects are the same"
 BAD_KEYSPACE: Final = "ERR DB index is out of range"
 _NOT_AN_INT: Final = "ERR value is out of range, value must between -2147483648 and 2147483647"
-
-
-def prefix_stop(prefix: bytes) -> bytes | None:
-    """Return the first key after all keys that start with `prefix`; None if there is none."""
-    short = prefix.rstrip(b"\xff")
-    return short[:-1] + bytes((short[-1] + 1,)) if short else None
 
 
 # -- deleting and looking up -----------------------------------------------------------------------
@@ -73,22 +65,6 @@ def type_(reader: KeyspaceReader, args: Args) -> Reply:
     """TYPE key."""
     entry = reader.peek(args[1])
     return Simple("none" if entry is None else TYPE_NAMES[entry.type])
-
-
-def keys(reader: KeyspaceReader, args: Args) -> Reply:
-    """KEYS pattern: in key order."""
-    pattern = Glob(args[1])
-    if pattern.literal is not None:
-        return [pattern.literal] if reader.exists(pattern.literal) else []
-    make = partial(_matching, None if args[1] == b"*" else pattern)
-    return reader.reply_from_keys(make, pattern.prefix, prefix_stop(pattern.prefix), 1000)
-
-
-def _matching(pattern: Glob | None, slices: Iterator[list[bytes]], _: Lookup) -> list[bytes]:
-    found: list[bytes] = []
-    for slice_ in slices:
-        found += slice_ if pattern is None else filter(pattern.matches, slice_)
-    return found
 
 
 # -- moving and copying ----------------------------------------------------------------------------
@@ -408,17 +384,6 @@ ROWS: Final = (
         access="RO",
     ),
     _row(
-        "keys",
-        keys,
-        2,
-        "readonly",
-        "pattern",
-        "Lists the keys that match a pattern, in key order.",
-        complexity="O(N) for N keys that start as the pattern does",
-        categories="keyspace dangerous",
-        tips="nondeterministic_output_order request_policy:all_shards",
-    ),
-    _row(
         "rename",
         rename,
         3,
@@ -483,6 +448,7 @@ ROWS: Final = (
         "Removes all keys of a keyspace.",
         complexity="O(1)",
         categories="keyspace dangerous",
+        changes_all=True,
         tips="request_policy:all_shards response_policy:all_succeeded",
     ),
     row(
@@ -495,6 +461,7 @@ ROWS: Final = (
         "Removes all keys of all keyspaces.",
         complexity="O(1)",
         categories="keyspace dangerous",
+        changes_all=True,
         tips="request_policy:all_shards response_policy:all_succeeded",
     ),
     row(
@@ -507,6 +474,7 @@ ROWS: Final = (
         "Exchanges the contents of two keyspaces.",
         since="4.0.0",
         categories="keyspace dangerous",
+        changes_all=True,
         run_in_cluster=_one_keyspace,
     ),
 )

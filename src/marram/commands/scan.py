@@ -1,4 +1,4 @@
-"""SCAN, and its cursors.
+"""KEYS, and SCAN with its cursors. Both list only the keys that the session's user may read.
 
 SCAN walks the keys in order. A cursor is a number that stands for a position, "after this key",
 and a position keeps its meaning whatever is inserted or deleted meanwhile. So a full iteration
@@ -14,16 +14,19 @@ Threading: the thread that owns the store; all its sessions share one ScanCursor
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from functools import partial
 from hashlib import blake2b
 from typing import Final, NamedTuple, Protocol
 
 from marram.commands.glob import Glob
 from marram.commands.grammar import row
-from marram.commands.keys import prefix_stop
-from marram.commands.spec import SYNTAX, Args, CommandError, integer, parse_cursor
+from marram.commands.readable import Readable
+from marram.commands.spec import SYNTAX, Args, CommandError, KeyRange, integer, parse_cursor
 from marram.foundation.coding.live import TYPE_NAMES
+from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader, Lookup
 
 _CURSOR_MAX: Final = 2**46 - 1
 """Clients keep a cursor in a double, and Lua turns one into text with only 14 digits."""
@@ -92,7 +95,7 @@ class ScanCursors:
 
 
 class Scanning(Protocol):
-    """What SCAN needs of its context."""
+    """What KEYS and SCAN need of their context."""
 
     @property
     def reader(self) -> KeyspaceReader:
@@ -104,11 +107,35 @@ class Scanning(Protocol):
         """The node's cursors."""
         ...
 
+    @property
+    def readable(self) -> Readable | None:
+        """The keys that the session's user may read; None for all."""
+        ...
+
 
 class _Options(NamedTuple):
     pattern: Glob
     limit: int
     type: str | None
+
+
+def keys(context: Scanning, args: Args) -> Reply:
+    """KEYS pattern: in key order."""
+    pattern, reader, readable = Glob(args[1]), context.reader, context.readable
+    if (key := pattern.literal) is not None:
+        return [key] if (readable is None or readable.has(key)) and reader.exists(key) else []
+    make = partial(_matching, None if args[1] == b"*" else pattern, readable)
+    return reader.reply_from_keys(make, pattern.prefix, after_prefix(pattern.prefix), 1000)
+
+
+def _matching(
+    pattern: Glob | None, readable: Readable | None, slices: Iterator[list[bytes]], _: Lookup
+) -> list[bytes]:
+    found: list[bytes] = []
+    for slice_ in slices:
+        matches = slice_ if pattern is None else filter(pattern.matches, slice_)
+        found += matches if readable is None else filter(readable.has, matches)
+    return found
 
 
 def scan(context: Scanning, args: Args) -> Reply:
@@ -121,22 +148,39 @@ def scan(context: Scanning, args: Args) -> Reply:
     options = _parse_options(args)
     if options.type is not None and options.type not in TYPE_NAMES.values():
         return [b"0", []]
-    reader = context.reader
-    pattern = options.pattern
-    if pattern.literal is not None:
-        found = [pattern.literal] if _is_of_type(reader, pattern.literal, options.type) else []
-        return [b"0", found]
-    start = pattern.prefix
+    pattern, reader, readable = options.pattern, context.reader, context.readable
+    if (key := pattern.literal) is not None:
+        is_shown = (readable is None or readable.has(key)) and _is_of_type(
+            reader, key, options.type
+        )
+        return [b"0", [key] if is_shown else []]
     after = context.cursors.key(reader.keyspace, cursor) if cursor else None
-    if after is not None:
-        start = max(start, after + b"\0")
-    keys, onward = reader.keys(start, prefix_stop(pattern.prefix), options.limit)
-    found = [key for key in keys if pattern.matches(key)]
+    prefix = pattern.prefix
+    ranges = [(prefix, after_prefix(prefix))] if readable is None else readable.ranges_for(prefix)
+    examined, onward = _next_keys(reader, ranges, after, options.limit)
+    found = [key for key in examined if pattern.matches(key)]
+    if readable is not None:
+        found = list(filter(readable.has, found))
     if options.type is not None:
         found = [key for key in found if _is_of_type(reader, key, options.type)]
     if onward is None:
         return [b"0", found]
     return [b"%d" % context.cursors.cursor(reader.keyspace, onward[:-1]), found]
+
+
+def _next_keys(
+    reader: KeyspaceReader, ranges: list[KeyRange], after: bytes | None, limit: int
+) -> tuple[list[bytes], bytes | None]:
+    """KeyspaceReader.keys() for those parts of sorted ranges that lie after a key."""
+    found: list[bytes] = []
+    for first, stop in ranges:
+        start = first if after is None else max(first, after + b"\0")
+        if stop is None or start < stop:
+            some, onward = reader.keys(start, stop, limit - len(found))
+            found += some
+            if onward is not None:
+                return found, onward
+    return found, None
 
 
 def _is_of_type(reader: KeyspaceReader, key: bytes, type_: str | None) -> bool:
@@ -169,6 +213,19 @@ def _parse_options(args: Args) -> _Options:
 
 
 ROWS: Final = (
+    row(
+        "generic",
+        "keys",
+        keys,
+        2,
+        "readonly",
+        "pattern",
+        "Lists the keys that match a pattern, in key order.",
+        complexity="O(N) for N keys that start as the pattern does",
+        categories="keyspace dangerous",
+        tips="nondeterministic_output_order request_policy:all_shards",
+        control=True,
+    ),
     row(
         "generic",
         "scan",

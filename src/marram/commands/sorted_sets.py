@@ -453,10 +453,17 @@ def _range_of(
     return partial(_range, by, reverse, allowed)
 
 
+def _increments(args: Args) -> bool:
+    """Whether a ZADD has the option INCR, which makes it a ZINCRBY."""
+    return b"INCR" in takewhile(_ADD_OPTIONS.__contains__, map(bytes.upper, args[2:]))
+
+
 def _zadd_events(args: Args) -> Events:
-    """The event of ZADD; with the option INCR it is ZINCRBY's."""
-    options = takewhile(_ADD_OPTIONS.__contains__, map(bytes.upper, args[2:]))
-    return Events(added="zincr") if b"INCR" in options else Events(added="zadd", removed="zadd")
+    return Events(added="zincr") if _increments(args) else Events(added="zadd", removed="zadd")
+
+
+def _zadd_access(args: Args) -> list[str]:
+    return ["RW access update" if _increments(args) else "RW update"]
 
 
 def _mpop_events(args: Args, at: int = 1) -> Events:
@@ -475,6 +482,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Adds members with scores; gives how many are new.",
         since="1.2.0",
         access="RW update",
+        find_access=_zadd_access,
         events=_zadd_events,
     ),
     _row(

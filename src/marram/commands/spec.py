@@ -181,7 +181,8 @@ class Command:
     # delete. Commas separate the keys, and the last part holds for all further keys:
     # "OW update, RO access". A row that writes keys must state it. Default: "RO access".
     access: str = ""
-    # Replaces `access` where the options decide; returns its parts. Only the ACL check uses it.
+    # Replaces `access` where the options decide, or where Redis's flags ask too little; returns its
+    # parts. Only the ACL check uses it.
     find_access: Callable[[Args], list[str]] | None = field(default=None)
 
     # Its keyspace events: one name, Events, or a function of the arguments. The default name is
@@ -207,6 +208,11 @@ class Command:
     may_replicate: bool = False
     runs_script: bool = False  # as EVAL and FCALL do
     stands_for: tuple[Command, ...] = ()  # the user's ACL must allow these commands too
+    # A batch's keywords, each with the command that the user's ACL must allow if a call has it.
+    writes_as: tuple[tuple[bytes, Command], ...] = ()
+    find_writes: Callable[[Args], list[bytes]] | None = field(default=None)  # a call's keywords
+    # It changes what all users share. So a category allows it only together with all keys.
+    changes_all: bool = False
     # No ACL rule can deny the command, because it does nothing and clients send it.
     is_for_all: bool = False
     skips_queue: bool = False  # after MULTI it runs at once and is not queued
@@ -265,6 +271,11 @@ class Command:
             return Events(added=events or "set")
         name = events or self.name.replace("|", "-")
         return Events(added=name, removed=name)
+
+
+def named(rows: Sequence[Command], name: str) -> Command:
+    """Return the row with this name."""
+    return next(row for row in rows if row.name == name)
 
 
 def with_access(indexes: list[int], parts: list[str]) -> list[tuple[int, str]]:

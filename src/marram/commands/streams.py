@@ -639,6 +639,11 @@ _TRIM: Final = "(MAXLEN|MINID) [=|~] threshold [LIMIT count]"
 _NEW_CONSUMER: Final = Events(added="xgroup-createconsumer")
 
 
+def _delivery_access(args: Args) -> list[str]:
+    """A delivery to a consumer both reveals entries and changes its group."""
+    return ["RW access update"]
+
+
 def _streams_specs(index: int) -> tuple[KeySpec, ...]:
     """The keys are the first half of what follows STREAMS, which is at `index` or later."""
     return (KeySpec("RO access", index, "STREAMS", last=-1, limit=2),)
@@ -712,6 +717,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Delivers a group's new or pending entries to a consumer.",
         find_keys=_streams_keys,
         access="RO access",
+        find_access=_delivery_access,
         events=_NEW_CONSUMER,
         key_specs=_streams_specs(4),
     ),
@@ -744,6 +750,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "[RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
         "Transfers pending entries.",
         access="RW update",
+        find_access=_delivery_access,
         events=_NEW_CONSUMER,
         keymiss=True,
         tips="nondeterministic_output",
@@ -757,6 +764,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "Transfers pending entries that have been idle.",
         since="6.2.0",
         access="RW delete",
+        find_access=_delivery_access,
         events=_NEW_CONSUMER,
         keymiss=True,
         tips="nondeterministic_output",

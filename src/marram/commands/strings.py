@@ -305,9 +305,10 @@ def delex(reader: KeyspaceReader, args: Args) -> Reply | Batch:
 
 
 def _set_access(args: Args) -> list[str]:
-    """SET reads its key only with the option GET."""
+    """SET reads its key only with the options GET, IFEQ and IFNE."""
     try:
-        reads = _set_options(args).get
+        options = _set_options(args)
+        reads = options.get or options.condition in _COMPARING
     except CommandError:
         # As in Redis, NOPERM comes before a syntax error, so guess the access from the words.
         reads = b"GET" in [word.upper() for word in args[3:]]

@@ -40,6 +40,7 @@ from marram.server.node.reports.monitor import Monitors
 from marram.server.node.reports.rates import Counts
 from marram.server.node.reports.slowlog import SlowLog
 from marram.server.node.rows import Rows
+from marram.server.node.session import Session
 from marram.server.node.settings import Settings
 from marram.server.node.units.libraries import Libraries
 from marram.server.node.units.scripts import Scripts
@@ -159,8 +160,8 @@ class Node(Pipeline):
         self.upkeep = Upkeep(self, Stalls(store, env, loop, self.clients))
         self.snapshots = Snapshots(store, settings, self.clients)
         self.feeds = Feeds(self, self.upkeep)
-        self.users = Users(self, self.append, self.describe, self.disconnect, self.feeds.hurry)
-        self.logins = Logins(self.users, loop, self.settle)
+        self.users = Users(self, self.append, self.describe, self.disconnect, self._rights_changed)
+        self.logins = Logins(self.users, loop, self.settle, env.monotonic_ns)
         self.channels = Channels(settings)
         self.shard_channels = Channels(settings, b"s")
         self.notices = Notices(self, self.channels)
@@ -266,9 +267,13 @@ class Node(Pipeline):
         self._time_all = 0 <= settings.slowlog_us < _TIMED_BELOW_US or settings.latency_ms > 0
         if not self.logins.required:
             for session in self.clients:
-                if not session.authenticated:
+                if not (session.authenticated or session.failed_logins):
                     self.logins.accept(session)
         self._update_needs_checks()
+
+    def _rights_changed(self, session: Session) -> None:
+        self.feeds.hurry(session)
+        self.tracking.rights_changed(session)
 
     def _upstream(self) -> str:
         """Return the primary's address as CONFIG shows it: "host port", or "" if there is none."""

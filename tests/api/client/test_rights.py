@@ -11,7 +11,9 @@ from pathlib import Path
 import pytest
 
 import marram
+from marram.api.client.refusals import check_modifier
 from marram.api.locks import aio_lock
+from marram.foundation.protocol.replies import OK, ErrorReply, Reply
 from tests.api.client.faces import documented_rules, url_of_user
 from tests.api.client.spread import two_groups
 from tests.server.serving import serving
@@ -65,6 +67,11 @@ def test_each_documented_row_of_rules_is_enough(tmp_path: Path) -> None:
     first = next(iter(rows.values()))
     del rows["a cluster"]
     with serving(tmp_path, durability="none", backup_dir=str(tmp_path / "backups")) as running:
+        own = ["resetkeys", "~count", "~hash", "~scores", "~k*", "~marram-*"]
+        with marram.connect(url_of_user(running, first, own)) as db:
+            data(db)
+        with running.connect() as admin:
+            admin.ask(b"FLUSHALL")
         for (purpose, rules), (start, call) in zip(rows.items(), CALLS.items(), strict=True):
             assert purpose.startswith(start)
             with marram.connect(url_of_user(running, first, rules)) as db:
@@ -72,9 +79,7 @@ def test_each_documented_row_of_rules_is_enough(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("lacking", ["acks", "multi"])
-def test_a_write_behind_a_refused_command_is_not_reported_as_refused(
-    tmp_path: Path, lacking: str
-) -> None:
+def test_a_write_behind_a_refused_command_does_not_run(tmp_path: Path, lacking: str) -> None:
     def write(db: marram.RemoteDB) -> None:
         if lacking == "acks":
             db.put(b"k", b"1", acks=1)
@@ -87,9 +92,16 @@ def test_a_write_behind_a_refused_command_is_not_reported_as_refused(
                 db.put(b"k", b"1", acks=1)
             assert running.server.store.last == 1  # the user
         with marram.connect(url_of_user(running, ["+@all", f"-{lacking}"])) as db:
-            with pytest.raises(marram.OutcomeUnknown, match=f"NOPERM.*'{lacking}'"):
+            with pytest.raises(marram.ServerError, match=f"NOPERM.*'{lacking}'"):
                 write(db)
-            assert b"k" in db
+            assert b"k" not in db
+            db.put(b"k", b"2")
+
+
+@pytest.mark.parametrize("later", [[OK], [1, ErrorReply("ERR EXEC without MULTI")]])
+def test_a_write_that_an_older_server_has_run_anyway_is_in_doubt(later: list[Reply]) -> None:
+    with pytest.raises(marram.OutcomeUnknown, match="NOPERM"):
+        check_modifier([ErrorReply("NOPERM no"), *later], writes=True)
 
 
 def test_a_user_needs_only_the_keys_of_its_own_locks(

@@ -50,7 +50,8 @@ def ours(client: Client, args: list[bytes]) -> Any:
 SCRIPTS = {
     "handshake": """
         hello 4; hello x; hello 2 foo; hello 2 auth a; auth x; auth default x; auth a b c
-        auth foo x; ping; ping a; ping a b; echo; echo a; select x; select 16; select -1
+        auth foo x; auth default x; ping; ping a; ping a b; echo; echo a
+        select x; select 16; select -1
         nosuch; nosuch a b; NoSuch 'a b'; get; get a b; command foo; object; reset
     """,
     "client": """

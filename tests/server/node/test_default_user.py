@@ -146,36 +146,6 @@ def test_a_change_that_a_users_file_keeps_from_the_peers_is_logged(
     assert "reaches no other server" in caplog.text
 
 
-def test_a_user_with_key_patterns_who_may_flush_or_swap_is_a_note(net: Net) -> None:
-    primary, replica = net.world("a"), net.world("b", "a")
-    for rules, is_noted in {
-        "~jobs:* +@write": True,
-        "~* +@all": False,
-        "~jobs:* +@write -flushall -flushdb": True,
-        "%W~* %R~jobs:* +@write": False,
-        "%R~* +@all": True,
-        "+flushall": False,
-        "~jobs:* +get (+flushdb)": True,
-        "~jobs:* " + " ".join(next(iter(documented_rules().values()))): False,
-        "~jobs:* +swapdb": True,
-    }.items():
-        run(net, "a", f"ACL SETUSER ann reset on {rules}")
-        assert notes(primary) == notes(replica) == ["users_may_flush"] * is_noted, rules
-    run(net, "a", "ACL DELUSER ann")
-    assert notes(primary) == notes(replica) == []
-
-
-def test_a_replica_checks_only_the_users_that_have_changed(
-    net: Net, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    net.world("a")
-    users, checked = net.world("b", "a").node.users, list[str]()
-    run(net, "a", "ACL SETUSER ann on ~jobs:* +@write")
-    monkeypatch.setattr(users, "_is_unconfined", lambda user: checked.append(user.name))
-    run(net, "a", "ACL SETUSER bob on")
-    assert (sorted(checked), users.unconfined) == (["bob", "default"], {"ann"})
-
-
 def test_the_recommended_rules_allow_no_write_beyond_a_users_keys(net: Net) -> None:
     world = net.world("a")
     run(net, "a", "ACL SETUSER ann on ~jobs:* " + " ".join(next(iter(documented_rules().values()))))

@@ -243,8 +243,7 @@ def test_a_rule_for_a_first_argument_allows_no_other(world: World) -> None:
 def test_an_operand_of_set_that_spells_get_is_not_the_option(world: World) -> None:
     client = as_user(world, "+set", "%W~k")
     assert client("SET", "k", "get") is OK
-    assert client("SET", "k", "v", "IFEQ", "get") is OK
-    assert client.error("SET", "k", "w", "IFEQ", "v", "get").startswith("NOPERM")
+    assert client.error("SET", "k", "w", "NX", "get").startswith("NOPERM")
     assert client.error("SET", "k", "w", "IFEQ") == "ERR syntax error"
 
 

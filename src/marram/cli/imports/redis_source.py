@@ -137,7 +137,7 @@ class RedisSource:
         try:
             self._socket.setblocking(False)
             self._poll = new_poll()
-            if url.password:
+            if url.user or url.password:
                 user = [url.user.encode()] if url.user else []
                 self._ask(b"AUTH", *user, url.password.encode())
             # Name the connection for CLIENT LIST. Old or restricted servers may refuse that.

@@ -79,7 +79,7 @@ def _append_only(config: Any) -> str:
 def _ask_http(endpoint: Endpoint) -> tuple[str, str]:
     target = endpoint.target
     headers = {}
-    if target.password:
+    if target.user or target.password:
         login = f"{target.user}:{target.password}".encode()
         headers["Authorization"] = f"Basic {b64encode(login).decode()}"
     connection: http.client.HTTPConnection

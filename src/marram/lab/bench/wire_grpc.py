@@ -95,7 +95,7 @@ class _Channel(asyncio.Transport):
         ]
         login = f"{target.user or 'default'}:{target.password}".encode()
         word = f"Basic {b64encode(login).decode()}"
-        self._metadata = (("authorization", word),) if target.password else ()
+        self._metadata = (("authorization", word),) if target.user or target.password else ()
         self._protocol = protocol
         self._in_flight: asyncio.Queue[tuple[int, Any]] = asyncio.Queue()
         self._pump = asyncio.ensure_future(self._answer())

@@ -32,7 +32,7 @@ class HttpWire:
 
     def __init__(self, target: Target) -> None:
         head = f"Host: {target.address}\r\n"
-        if target.password:
+        if target.user or target.password:
             login = b64encode(f"{target.user}:{target.password}".encode()).decode()
             head += f"Authorization: Basic {login}\r\n"
         self._head = head.encode()

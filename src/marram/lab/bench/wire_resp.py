@@ -41,7 +41,7 @@ class RespWire:
         """AUTH where there is a password, and SELECT."""
         target = self._target
         commands = [[b"SELECT", b"%d" % target.keyspace]]
-        if target.password:
+        if target.user or target.password:
             user = [target.user.encode()] if target.user else []
             commands.insert(0, [b"AUTH", *user, target.password.encode()])
         return b"".join(map(encode_command, commands)), len(commands)

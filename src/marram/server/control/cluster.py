@@ -17,6 +17,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.commands.grammar import row
+from marram.commands.readable import Readable
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container
 from marram.foundation.coding.slots import SLOTS, Slots, slot_of
@@ -209,12 +210,12 @@ def _slot(text: bytes) -> int:
     return slot
 
 
-def _keys_in(context: Context, slot: int, limit: int) -> list[bytes]:
+def _keys_in(context: Context, slot: int, limit: int, only: Readable | None = None) -> list[bytes]:
     found: list[bytes] = []
     start: bytes | None = b""
     while start is not None and len(found) < limit:
         keys, start = context.reader.keys(start, None, _SLICE)
-        found += [key for key in keys if slot_of(key) == slot]
+        found += [key for key in keys if slot_of(key) == slot and (only is None or only.has(key))]
     return found[:limit]
 
 
@@ -228,7 +229,7 @@ def _getkeysinslot(context: Context, args: Args) -> Reply:
     slot, count = _slot(args[2]), integer(args[3])
     if count < 0:
         raise CommandError("ERR Invalid number of keys")
-    return _keys_in(context, slot, count)
+    return _keys_in(context, slot, count, context.readable)
 
 
 def _links(context: Context, args: Args) -> Reply:

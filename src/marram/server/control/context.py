@@ -10,6 +10,7 @@ Threading: the node's thread.
 from __future__ import annotations
 
 from marram.commands.context import Awaited
+from marram.commands.readable import Readable
 from marram.commands.scan import ScanCursors
 from marram.commands.spec import CommandError
 from marram.foundation.coding.batch import DATABASES, Change
@@ -36,6 +37,11 @@ class Context:
     def reader(self) -> KeyspaceReader:
         """The session's keyspace at `now_ms`. The reply waits for what is read through it."""
         return self.node.session.reader
+
+    @property
+    def readable(self) -> Readable | None:
+        """The keys that the session's user may read; None for all."""
+        return self.node.session.user.readable
 
     @property
     def now_ms(self) -> int:

@@ -112,6 +112,9 @@ def _kill(context: Context, args: Args) -> Reply:
 
 def _stats(context: Context, args: Args) -> Reply:
     running = context.node.libraries.running()
+    if running is not None and context.readable is not None:
+        # The call's arguments may be another user's keys and values.
+        running[b"command"] = [b"fcall", running[b"name"]]
     libraries = list(context.node.libraries)
     counts = {
         b"libraries_count": len(libraries),
@@ -145,6 +148,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "denyoom noscript write",
                 "[REPLACE] function-code",
                 "Adds a library; gives its name.",
+                changes_all=True,
                 tips="request_policy:all_shards response_policy:all_succeeded",
             ),
             _row(
@@ -164,6 +168,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "noscript write",
                 "library-name",
                 "Removes a library.",
+                changes_all=True,
                 tips="request_policy:all_shards response_policy:all_succeeded",
             ),
             _row(
@@ -173,6 +178,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "noscript write",
                 "[ASYNC|SYNC]",
                 "Removes all libraries.",
+                changes_all=True,
                 complexity="O(N) for N functions",
                 tips="request_policy:all_shards response_policy:all_succeeded",
             ),
@@ -192,6 +198,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "denyoom noscript write",
                 "serialized-value [policy: FLUSH|APPEND|REPLACE]",
                 "Adds the libraries that FUNCTION DUMP gave, also Redis's.",
+                changes_all=True,
                 complexity="O(N) for N functions",
                 tips="request_policy:all_shards response_policy:all_succeeded",
             ),

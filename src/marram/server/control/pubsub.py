@@ -19,7 +19,7 @@ from marram.commands.spec import Args, ChannelArgs, Command
 from marram.commands.subcommands import container, unfitting
 from marram.foundation.protocol.replies import NO_REPLY, Push, Reply
 from marram.server.control.context import Context
-from marram.server.node.pubsub import Channels
+from marram.server.node.pubsub import Channels, key_in
 from marram.server.node.session import Session
 
 
@@ -91,16 +91,16 @@ def _spublish(context: Context, args: Args) -> Reply:
 
 
 def _channels(context: Context, args: Args) -> Reply:
-    return _named(context.node.channels, args)
+    return _named(context, context.node.channels, args)
 
 
-def _named(channels: Channels, args: Args) -> Reply:
+def _named(context: Context, channels: Channels, args: Args) -> Reply:
     if len(args) > 3:
         raise unfitting(args)
-    if len(args) == 2:
-        return list(channels.names())
-    matches = Glob(args[2]).matches
-    return [name for name in channels.names() if matches(name)]
+    names, user = list(channels.names()), context.session.user
+    if user.readable is not None:
+        names = [n for n in names if (key := key_in(n)) is None or user.may_be_notified(key)]
+    return names if len(args) == 2 else list(filter(Glob(args[2]).matches, names))
 
 
 def _numsub(context: Context, args: Args) -> Reply:
@@ -119,7 +119,7 @@ def _numpat(context: Context, args: Args) -> Reply:
 
 
 def _shard_channels(context: Context, args: Args) -> Reply:
-    return _named(context.node.shard_channels, args)
+    return _named(context, context.node.shard_channels, args)
 
 
 def _shard_numsub(context: Context, args: Args) -> Reply:

@@ -31,6 +31,9 @@ _BACKUP_NAME: Final = re.compile(r"(?!\.)[A-Za-z0-9._-]{1,64}")
 # DBSIZE scans a keyspace of up to this many keys, which takes some milliseconds.
 _SCANNED_KEYS_MAX: Final = 10_000
 
+# How many keys RANDOMKEY draws for a user with key patterns, before it searches the user's ranges.
+_RANDOM_PICKS: Final = 16
+
 
 def _info(context: Context, args: Args) -> Reply:
     """INFO [section ...]."""
@@ -76,7 +79,22 @@ def _lolwut(context: Context, args: Args) -> Reply:
 
 
 def _randomkey(context: Context, args: Args) -> Reply:
-    return context.reader.random_key(context.random_number())
+    reader, readable, draw = context.reader, context.readable, context.random_number()
+    if readable is None:
+        return reader.random_key(draw)
+    for _ in range(_RANDOM_PICKS):
+        key = reader.random_key(context.random_number())
+        if key is None or readable.has(key):
+            return key
+    # The user's keys are rare, so take one of the first in one of its ranges.
+    draw, first = divmod(draw, len(readable.ranges) or 1)
+    start: bytes | None
+    for start, stop in readable.ranges[first:] + readable.ranges[:first]:
+        while start is not None:
+            keys, start = reader.keys(start, stop)  # noqa: PLW2901
+            if found := list(filter(readable.has, keys)):
+                return found[draw % len(found)]
+    return None
 
 
 # -- CONFIG ----------------------------------------------------------------------------------------

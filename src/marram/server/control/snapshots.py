@@ -30,7 +30,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from marram import compiled
-from marram.commands.conditional import lock_options
+from marram.commands.conditional import DEL, SET, lock_options
 from marram.commands.extensions import DEFAULT_LIMIT, MAX_ANSWER_BYTES, SLICE, limit_of
 from marram.commands.grammar import row
 from marram.commands.spec import (
@@ -421,6 +421,14 @@ def _commit_access(args: Args) -> list[str]:
     return ["RO access"] * count + ["OW update"]
 
 
+def _commit_keywords(args: Args) -> list[bytes]:
+    """Return the keywords of COMMITAT's writes; none if it is malformed."""
+    try:
+        return [write.word for write in _commit_parts(args)[1]]
+    except CommandError:
+        return []
+
+
 def _commit_ranges(args: Args) -> list[KeyRange]:
     """Return the key ranges that COMMITAT names; none if it is malformed."""
     try:
@@ -600,5 +608,7 @@ ROWS: Final[tuple[Command, ...]] = (
         find_ranges=_commit_ranges,
         access="RW access update",
         find_access=_commit_access,
+        writes_as=((b"PUT", SET), (b"DEL", DEL), (b"DELRANGE", DEL)),
+        find_writes=_commit_keywords,
     ),
 )

@@ -1,8 +1,8 @@
 """STEP: run one step of a queue or a lock, and park the client while the step has to wait.
 
 The command does what a client could do with a snapshot and COMMITAT. So a user needs the rights for
-those commands too, and for all keys under the *root*, which is the key prefix of the queue or lock.
-Replicas receive only the step's batch.
+those commands and for the batch's SET and DEL too, and for all keys under the *root*, which is the
+key prefix of the queue or lock. Replicas receive only the step's batch.
 
 A client that gives up on claiming a job undoes the claim on another connection, so the undo may
 arrive first. Undone claims are therefore remembered, and take no job when they run.
@@ -16,6 +16,7 @@ from __future__ import annotations
 from typing import Final
 
 from marram.commands import lock_steps, queue_steps
+from marram.commands.conditional import DEL, SET
 from marram.commands.context import ANY_TYPE, Awaited
 from marram.commands.grammar import row
 from marram.commands.spec import Args, Command, CommandError, KeyRange, Support, integer
@@ -139,11 +140,15 @@ ROWS: Final[tuple[Command, ...]] = (
         find_keys=_keys,
         find_ranges=_ranges,
         access="RW access update, RO access",
-        stands_for=tuple(
-            each
-            for command in snapshots.ROWS
-            for each in command.subcommands or (command,)
-            if each.name in ("snapshot|open", "snapshot|get", "snapshot|scan", "commitat")
+        stands_for=(
+            SET,
+            DEL,
+            *(
+                each
+                for command in snapshots.ROWS
+                for each in command.subcommands or (command,)
+                if each.name in ("snapshot|open", "snapshot|get", "snapshot|scan", "commitat")
+            ),
         ),
     ),
 )

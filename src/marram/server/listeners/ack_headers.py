@@ -8,6 +8,8 @@ In gRPC the same names are metadata.
     X-Marram-Consistency: local    read from this node even if it is not the leader; may be stale
     X-Marram-Wait-Ms: 500          how long to wait for position or acks; default: --ack-timeout-s
 
+Any other name that begins with X-Marram- is refused, because a misspelt one would be ignored.
+
 Not here: the waiting itself (server/replication/).
 Threading: pure functions.
 """
@@ -56,8 +58,13 @@ _NONE: Final = AckHeaders(None, None, 0)
 
 def read_ack_headers(headers: HeaderValues, *, writes: bool) -> AckHeaders:
     """Parse a request's headers. writes: whether it may change data. Raises Refused."""
-    if _NAMES.isdisjoint(headers):
+    own = [name for name in headers if name.startswith("x-marram-")]
+    if not own:
         return _NONE
+    if unknown := [name for name in own if name not in _NAMES]:
+        raise bad_request(
+            f"a request has no header {unknown[0][:60]}, only {', '.join(sorted(_NAMES))}"
+        )
     wait_ms = _number(headers, WAIT_MS, WAIT_MS_MAX)
     replicas = _number(headers, ACKS, _REPLICAS_MAX)
     level = _once(headers, ACK_LEVEL)

@@ -28,7 +28,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from marram.errors import OutcomeUnknown
 from marram.foundation.protocol.replies import ErrorReply, Reply
@@ -38,12 +38,15 @@ from marram.server.listeners.ack_headers import PRIMARY, AckHeaders
 from marram.server.listeners.refused import Refused
 from marram.server.node.access.rights import User, digests_matching
 from marram.server.node.deferred import Deferred
-from marram.server.node.features.logins import CATCHING_UP, WRONG
+from marram.server.node.features.logins import CATCHING_UP, TOO_MANY, WRONG, Login
 from marram.server.node.features.users import may_be_namesake, no_permission
 from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.session import AckRequest, Session
 from marram.server.node.units.transactions import exec_abort
 from marram.server.shard.routing import SLOT_IN_TRANSIT, redirect, refusal_of_slot
+
+Ends = Callable[[], tuple[str, str]]
+"""Returns the client's address and the local one, as "host:port"."""
 
 # HTTP's status and our error code, by an error reply's first word. Any other word is a bad request.
 _STATUS: Final = {
@@ -267,39 +270,78 @@ class Calls:
         session.is_readonly = ack_headers.is_local
         return call
 
-    def user_of(self, header: str | None) -> User | None:
-        """The user that an Authorization header (Basic or Bearer) would log in; None if none.
+    def user_of(self, header: str | None, ends: Ends = lambda: ("", "")) -> User | None:
+        """The user that an Authorization header (Basic or Bearer) logs in at once; None if none.
 
         It lists only the header's password, so open() does not mind if the user loses another one.
         """
-        logins, login = self._node.logins, _login_in(header)
-        if login is None:
+        logins = self._node.logins
+        if not header:
             return None if logins.required else self._node.users.default
-        name, password = login
-        # Basic forces a client to send some name, even if it has only a password.
-        user = logins.find(name if self._node.users.has(name) else b"default", password)
-        if user is None or (user.needs_password and len(user.passwords) == 1):
-            return user
-        return replace(user, passwords=digests_matching(password))
+        login = self._login_in(header, ends)
+        return None if login is None or logins.must_wait(login) else self._find(login)
 
-    def log_in(self, header: str | None, ends: Callable[[], tuple[str, str]]) -> User:
+    def log_in(self, header: str | None, ends: Ends) -> User:
         """user_of(), but raise Refused for None, and record wrong credentials in ACL LOG.
 
-        ends: returns the client's address and the local one, as for open().
+        A login that would have to wait for its turn is refused unchecked, and may be repeated.
         """
-        if (user := self.user_of(header)) is not None:
-            return user
-        if (login := _login_in(header)) is None:
+        if not header and not self._node.logins.required:
+            return self._node.users.default
+        login = self._required_login(header, ends)
+        if self._node.logins.must_wait(login):
+            raise _too_many_logins()
+        return self._find(login) or self._refuse(header, ends)
+
+    async def log_in_waiting(self, header: str | None, ends: Ends) -> User:
+        """log_in(), but wait for the turn of an address that has many failed logins."""
+        logins = self._node.logins
+        if not header and not logins.required:
+            return self._node.users.default
+        login = self._required_login(header, ends)
+        if not logins.must_wait(login):
+            return self._find(login) or self._refuse(header, ends)
+        found: asyncio.Future[User | None] = asyncio.get_running_loop().create_future()
+
+        def judge() -> None:
+            if not found.done():  # the request may have been cancelled
+                found.set_result(self._find(login))
+
+        if not logins.guesses.wait(login.attempt, judge):
+            raise _too_many_logins()
+        return await found or self._refuse(header, ends)
+
+    def _login_in(self, header: str, ends: Ends) -> Login | None:
+        if (given := _credentials_in(header)) is None:
+            return None
+        name, password = given
+        # Basic forces a client to send some name, even if it has only the server's password.
+        is_filler = self._node.logins.required and not self._node.users.has(name)
+        return Login(ends()[0], b"default" if is_filler else name, password)
+
+    def _required_login(self, header: str | None, ends: Ends) -> Login:
+        if not header:
             raise _unauthorized("this server needs a password (Basic or Bearer)")
+        if (login := self._login_in(header, ends)) is None:
+            raise _unauthorized("Authorization must be Basic with Base64, or Bearer")
+        return login
+
+    def _find(self, login: Login) -> User | None:
+        user = self._node.logins.find(login)
+        if user is None or (user.needs_password and len(user.passwords) == 1):
+            return user
+        return replace(user, passwords=digests_matching(login.password))
+
+    def _refuse(self, header: str | None, ends: Ends) -> NoReturn:
+        """Record wrong credentials in ACL LOG, under the name that was sent. Raises Refused."""
+        name, _ = _credentials_in(header or "") or (b"", b"")
         with self._session(*ends()) as session:
-            self._node.logins.refuse(session, login[0])
-        if self._node.users.may_be_outdated(login[0]):
+            self._node.logins.refuse(session, name)
+        if self._node.users.may_be_outdated(name):
             self.raise_for(ErrorReply(CATCHING_UP))
         raise _unauthorized(WRONG)
 
-    def check_permission(
-        self, user: User, command: bytes, ends: Callable[[], tuple[str, str]]
-    ) -> None:
+    def check_permission(self, user: User, command: bytes, ends: Ends) -> None:
         """Raise Refused, and record that in ACL LOG, unless `user` may run `command`."""
         row = self._node.rows.lookup(command)
         assert row is not None
@@ -455,15 +497,17 @@ def _unauthorized(message: str) -> Refused:
     return Refused(401, "unauthorized", message, headers=headers)
 
 
+def _too_many_logins() -> Refused:
+    return Refused(503, "busy", TOO_MANY.partition(" ")[2])
+
+
 def _has_lost_login(current: User, earlier: User) -> bool:
     """Whether a user has changed since user_of(), and no longer accepts the request's password."""
     return may_be_namesake(current, earlier) and {*earlier.passwords}.isdisjoint(current.passwords)
 
 
-def _login_in(header: str | None) -> tuple[bytes, bytes] | None:
+def _credentials_in(header: str) -> tuple[bytes, bytes] | None:
     """Return (name, password) of an Authorization header, or None. No name means "default"."""
-    if header is None:
-        return None
     scheme, _, text = header.partition(" ")
     # Headers are decoded as Latin-1, so this restores the original bytes.
     raw = text.encode("latin-1").strip()

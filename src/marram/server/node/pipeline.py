@@ -23,7 +23,8 @@ takes 0.25 us in execute() with it, and 0.7 us without. Clients that wait, track
 refuse no command, so they set only `is_observed`, and leave the fast path open.
 
 execute() never raises because of what a client sent; it returns an ErrorReply. A refused command
-changes nothing, and inside MULTI it makes EXEC fail.
+changes nothing, and inside MULTI it makes EXEC fail. Clients send MULTI and ACKS together with the
+writes that they apply to, so if one of these is refused, those writes do not run either.
 
 Pipeline is one of the layers of a node (state.py). Node creates the parts that it calls.
 
@@ -49,11 +50,12 @@ from marram.server.node.features.logins import Logins
 from marram.server.node.features.observers import Observers
 from marram.server.node.features.snapshots import Snapshots
 from marram.server.node.features.users import no_permission
+from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.maintenance.upkeep import Upkeep
 from marram.server.node.pubsub import Channels
 from marram.server.node.rows import Row, unknown_command, unknown_subcommand, wrong_arity
 from marram.server.node.runner import Runner
-from marram.server.node.session import Push, Session
+from marram.server.node.session import AckRequest, Push, Session
 from marram.server.node.state import CLOSED, OUT_OF_MEMORY
 from marram.server.node.units.libraries import Libraries
 from marram.server.node.units.scripts import Scripts
@@ -237,10 +239,30 @@ class Pipeline(Runner):
             reply = self._run_with_acks(session, row, args)
         else:
             reply = self.run(session, row, args)
+        if type(reply) is ErrorReply and row is not None:
+            self._stop_writes_behind(session, row, reply)
         session.depends_on = max(session.depends_on, self.reply_position)
         if self.waiting.ready:
             self.waiting.serve()
         return reply
+
+    def _stop_writes_behind(self, session: Session, row: Row, error: ErrorReply) -> None:
+        """If the failed command is ACKS or MULTI, keep its writes from running without it."""
+        if session.queue is not None or not session.authenticated:
+            return
+        if row.name == "acks":
+            refusal = f"{error.text}; a write does not run after a refused ACKS"
+            session.modify_next(
+                session.next_request._replace(acks=AckRequest(0, False, 0, refusal))
+            )
+        elif row.name == "multi" and error.code == "NOPERM":
+            if session.lib_name == OWN_CLIENT:
+                session.begin_multi()
+                session.queue_refused = True
+            else:
+                # Another client may send no EXEC after this error. All its later commands would
+                # then be queued, and it might take that for success.
+                session.close()
 
     def _is_held(self, session: Session, row: Row, args: list[bytes]) -> bool:
         """Whether a command must wait: for a pause, a leader, or work on a large collection."""
@@ -249,7 +271,9 @@ class Pipeline(Runner):
         )
 
     def _run_with_acks(self, session: Session, row: Row, args: list[bytes]) -> Answer:
-        last = self.store.last
+        last, acks = self.store.last, session.request.acks
+        if acks is not None and acks.refusal:
+            return self._reject(session, row, acks.refusal)
         try:
             with self.role.level_of(session):
                 reply = self.run(session, row, args)

@@ -4,6 +4,8 @@ A session gets a message once for its channel and once for each matching pattern
 publishing. A message may reveal what its publisher has read or written, so it is not sent before
 the position that the publisher depends on is committed.
 
+A keyspace notification reaches only the users that may read its key (rule patterns-confine).
+
 Each subscription is recorded twice, here and in its session. The two always agree.
 
 Not here: the commands (server/control/pubsub.py), and output limits (server/listeners/).
@@ -12,13 +14,17 @@ Threading: the node's thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+import re
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final
 
 from marram.commands.glob import Glob
 from marram.commands.spec import CommandError
 from marram.foundation.protocol.replies import Push
 from marram.server.node.session import CHANNEL, PATTERN, SHARD_CHANNEL, Session
 from marram.server.node.settings import Settings
+
+_NOTIFICATIONS: Final = re.compile(rb"__key(space|event)@[0-9]+__:")
 
 
 class Channels:
@@ -120,14 +126,13 @@ class Channels:
         listeners = self._channels.get(channel)
         if listeners:
             push = Push([self._prefix + b"message", channel, message])
-            # Iterate over a copy, because a push may close a session that reads too slowly.
-            for session in list(listeners):
+            for session in _receivers(listeners, channel, message):
                 session.push(push, position)
                 found += 1
         for pattern, (glob, sessions) in list(self._patterns.items()):
             if glob.matches(channel) and (wildcards or pattern == channel):
                 push = Push([b"pmessage", pattern, channel, message])
-                for session in list(sessions):
+                for session in _receivers(sessions, channel, message):
                     session.push(push, position)
                     found += 1
         return found
@@ -162,6 +167,25 @@ class Channels:
         for pattern, (_, sessions) in self._patterns.items():
             assert sessions, "a pattern without listeners is forgotten"
             assert all(pattern in session.patterns for session in sessions), "sessions agree"
+
+
+def key_in(channel: bytes, message: bytes | None = None) -> bytes | None:
+    """Return the key that a keyspace notification names; None for any other channel."""
+    match = _NOTIFICATIONS.match(channel)
+    if match is None:
+        return None
+    return channel[match.end() :] if match[1] == b"space" else message
+
+
+def _receivers(sessions: Iterable[Session], channel: bytes, message: bytes) -> list[Session]:
+    """Return those that may get a message. It is a copy, because a push may close a session."""
+    found = list(sessions)
+    for session in found:
+        # HOT: the channel is examined only if some user has key patterns.
+        if session.user.readable is not None:
+            key = key_in(channel, message)
+            return found if key is None else [s for s in found if s.user.may_be_notified(key)]
+    return found
 
 
 def _forward_nothing(channel: bytes, message: bytes, position: int) -> None:

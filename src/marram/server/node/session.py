@@ -49,11 +49,15 @@ SHARD_CHANNEL: Final = 2
 
 
 class AckRequest(NamedTuple):
-    """The ack level requested for the next write (ACKS). timeout_ms: 0 for the server's default."""
+    """The ack level requested for the next write (ACKS). timeout_ms: 0 for the server's default.
+
+    refusal: the error of an ACKS that was refused. The write gets it too, and does not run.
+    """
 
     replicas: int
     on_disk: bool
     timeout_ms: int
+    refusal: str = ""
 
 
 class Modifiers(NamedTuple):

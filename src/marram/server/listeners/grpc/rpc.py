@@ -330,7 +330,7 @@ class RunningRpcs:
         if method.access is Access.LOGIN:
             rpc.user = self._calls.log_in(login, lambda: connection.ends)
         else:
-            rpc.user = self._calls.user_of(login)
+            rpc.user = self._calls.user_of(login, lambda: connection.ends)
         rpc.method = method
         connection.has_login |= rpc.user is not None
         if len(self._all) >= self.config.maxclients:

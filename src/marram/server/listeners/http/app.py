@@ -144,7 +144,9 @@ class _Endpoint:
 async def _handle(api: Api, access: Access, route: Route, request: Request) -> Response:
     access.check_host(request)
     if not route.is_public:
-        request.caller = api.calls.log_in(request.header("authorization"), request.ends)
+        request.caller = await api.calls.log_in_waiting(
+            request.header("authorization"), request.ends
+        )
         if route.permission:
             api.calls.check_permission(request.caller, route.permission, request.ends)
     if route.writes:

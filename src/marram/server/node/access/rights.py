@@ -10,8 +10,10 @@ A selector begins with all commands or none, and applies its command rules in or
 that matches a command decides. Rules are kept as text, so they also apply to a command that this
 version lacks or a later one adds.
 
-A password check takes a few microseconds, whether it succeeds or not. So failed logins, however
-many, don't delay other clients, and only its length protects a password against guessing.
+Rule patterns-confine: no command outside @admin shows a user the name or value of a key that it may
+not read, or changes a key that it may not write, unless a rule names that command. So a selector
+that cannot write all keys gets a command such as FLUSHDB from no category (Command.changes_all),
+and whatever lists or announces names asks User.readable. Counts of keys stay visible.
 
 Not here: the list of users (users.py), and when commands are checked (pipeline.py).
 Threading: User and Selector are immutable apart from a cache; set() returns a new User.
@@ -27,6 +29,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
 from marram.commands.glob import Glob
+from marram.commands.readable import Readable
 from marram.commands.spec import Args, Command, CommandError
 from marram.errors import Error
 from marram.foundation.coding.prefix import after_prefix
@@ -99,12 +102,14 @@ class Denied(NamedTuple):
     kind: command, key or channel. name: the one that is denied.
     passed: how many of the command's keys or channels were allowed before it.
     option: SORT's option whose pattern could name a key that is not allowed; otherwise "".
+    needs_name: a category has the command, but the key patterns call for a rule that names it.
     """
 
     kind: str
     name: bytes
     passed: int = 0
     option: str = ""
+    needs_name: bool = False
 
 
 class Pattern(NamedTuple):
@@ -127,9 +132,10 @@ class Pattern(NamedTuple):
         return start >= prefix and (end is None or (stop is not None and stop <= end))
 
 
-_Permit = tuple[bool | frozenset[bytes], list[int]]
-"""What a selector caches of a command: whether it may run, or with which first arguments; and the
-rights that it needs on each key. The last of these rights holds for all further keys."""
+_Permit = tuple[bool | frozenset[bytes], list[int], dict[bytes, str]]
+"""What a selector caches of a command: whether it may run, or with which first arguments; the
+rights that it needs on each key, of which the last holds for all further keys; and the keywords
+that a batch must not have, each with the name of the command that is not allowed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,9 +182,14 @@ class Selector:
     def denies(self, row: Command, args: Args) -> Denied | None:
         """Return why this selector denies a call, or None if it allows it."""
         # HOT: this method runs for every command of a restricted user.
-        allowed, rights = self._known.get(row.name) or self._learn(row)
+        allowed, rights, forbidden = self._known.get(row.name) or self._learn(row)
         if allowed is not True and not (allowed and len(args) > 1 and args[1].lower() in allowed):
-            return Denied("command", row.name.encode())
+            needs_name = row.changes_all and self._rules_allow(row, by_category=True) is True
+            return Denied("command", row.name.encode(), needs_name=needs_name)
+        if forbidden and row.find_writes is not None:
+            for keyword in row.find_writes(args):
+                if keyword in forbidden:
+                    return Denied("command", forbidden[keyword].encode())
         if self.keys is not None:
             indexes = row.key_indexes(args)
             if indexes and row.find_access is not None:
@@ -197,7 +208,8 @@ class Selector:
     def _learn(self, row: Command) -> _Permit:
         """Cache the part of a command's check that does not depend on its arguments."""
         allowed = "no_auth" in row.flags or row.is_for_all or self.allows(row)
-        self._known[row.name] = allowed, list(map(rights_for, row.access_parts()))
+        forbidden = {word: it.name for word, it in row.writes_as if self.allows(it) is not True}
+        self._known[row.name] = allowed, list(map(rights_for, row.access_parts())), forbidden
         return self._known[row.name]
 
     def _denies_range(self, row: Command, args: Args) -> Denied | None:
@@ -216,14 +228,19 @@ class Selector:
         """Return whether the rules allow a command, or the set of allowed first arguments."""
         if not all(self.allows(other) is True for other in row.stands_for):
             return False
-        allowed: bool = self.is_open
+        writes_all = self.keys is None or any(p.text == "*" and p.access & WRITE for p in self.keys)
+        return self._rules_allow(row, by_category=writes_all or not row.changes_all)
+
+    def _rules_allow(self, row: Command, *, by_category: bool) -> bool | frozenset[bytes]:
+        """Apply the rules in order. by_category: a category can allow it, and not only deny it."""
+        allowed: bool = self.is_open and by_category
         first: list[bytes] = []
         container = row.name.partition("|")[0]
         groups = categories(row)
         for rule in self.rules:
             name = rule[1:]
             if name.startswith("@"):
-                fits = name[1:] in groups
+                fits = name[1:] in groups and (by_category or rule[0] == "-")
             elif "|" in name and "|" not in row.name and name.partition("|")[0] == row.name:
                 if not row.subcommands:
                     first.append(_raw(name.partition("|")[2]))
@@ -251,6 +268,7 @@ class User:
     passwords: their SHA-256 in hex.
     selectors: the first is the root selector.
     is_free: the user may do everything. It is a field because every checked command reads it.
+    readable: the keys that any of its selectors may read; None for all.
     """
 
     name: str
@@ -260,19 +278,11 @@ class User:
     sanitizes: bool | None = None
     selectors: tuple[Selector, ...] = (Selector(),)
     is_free: bool = field(init=False)
+    readable: Readable | None = field(init=False, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "is_free", self.selectors[0].is_free)
-
-    @property
-    def has_key_patterns(self) -> bool:
-        """Whether the user has key patterns, and no selector that lets it write every key."""
-        patterns = [pattern for selector in self.selectors for pattern in selector.keys or ()]
-        return (
-            bool(patterns)
-            and all(selector.keys is not None for selector in self.selectors)
-            and not any(pattern.text == "*" and pattern.access & WRITE for pattern in patterns)
-        )
+        object.__setattr__(self, "readable", _readable(self.selectors))
 
     @property
     def flags(self) -> list[str]:
@@ -307,6 +317,17 @@ class User:
     def may_hear(self, name: bytes, *, is_pattern: bool) -> bool:
         """Whether the user may stay subscribed to a channel, or to a pattern of channels."""
         return any(selector.has_channel(name, is_pattern=is_pattern) for selector in self.selectors)
+
+    def may_be_notified(self, key: bytes) -> bool:
+        """Whether the user may get the keyspace notifications about a key.
+
+        A user that has no keys, but a rule that names their channels, exists to get them all.
+        """
+        if self.readable is None or self.readable.has(key):
+            return True
+        channels = (pattern for selector in self.selectors for pattern in selector.channels or ())
+        has_keys = any(selector.keys for selector in self.selectors)
+        return not has_keys and any(pattern.text.startswith("__key") for pattern in channels)
 
     def accepts(self, password: bytes) -> bool:
         """Whether the user may log in with this password."""
@@ -496,9 +517,16 @@ def _has_key(patterns: tuple[Pattern, ...], key: bytes, access: int) -> bool:
     return False
 
 
-def _progress(denied: Denied) -> tuple[int, int]:
+def _readable(selectors: tuple[Selector, ...]) -> Readable | None:
+    if any(selector.keys is None for selector in selectors):
+        return None
+    globs = {p.text: p.glob for each in selectors for p in each.keys or () if p.access & READ}
+    return None if "*" in globs else Readable({_raw(text): glob for text, glob in globs.items()})
+
+
+def _progress(denied: Denied) -> tuple[int, int, bool]:
     """How far a selector's checks got."""
-    return ("command", "key", "channel").index(denied.kind), denied.passed
+    return ("command", "key", "channel").index(denied.kind), denied.passed, denied.needs_name
 
 
 def _raw(text: str) -> bytes:

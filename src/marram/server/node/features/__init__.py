@@ -1,7 +1,8 @@
 """The state behind commands that reach beyond one request.
 
 logins.py         AUTH
-access_notes.py   the notes about passwords and users
+guesses.py        the limit on failed logins
+access_notes.py   the notes about passwords
 users.py          the ACL users, and ACL LOG
 watches.py        WATCH
 blocked.py        BLPOP and the other blocking commands

@@ -8,13 +8,9 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from heapq import nsmallest
-from typing import Final
 
 from marram.server.node.features.users import Users
 from marram.server.node.reports.problems import Note
-
-_NAMES_SHOWN: Final = 5
 
 
 def of_access(users: Users) -> Iterator[Note]:
@@ -32,12 +28,4 @@ def of_access(users: Users) -> Iterator[Note]:
             "accepts other passwords than its own for the user default",
             "Finish the change of the password (docs/runbooks.md), or remove a retired one with "
             "`ACL SETUSER default <PASSWORD`",
-        )
-    if users.unconfined:
-        names = ", ".join(nsmallest(_NAMES_SHOWN, users.unconfined))
-        more = " and others" if len(users.unconfined) > _NAMES_SHOWN else ""
-        yield Note(
-            "users_may_flush",
-            f"has users with key patterns who may still flush or swap all keys: {names}{more}",
-            "Add `-flushall -flushdb -swapdb` to their rules",
         )

@@ -2,7 +2,8 @@
 
 The server remembers which clients have read each key. When the key changes, each of them gets one
 invalidation and is forgotten until it reads the key again. In broadcast mode a client gets all
-changed keys with its prefixes instead. No invalidation is sent before the change is committed.
+changed keys with its prefixes instead, as far as its user may read them. No invalidation is sent
+before the change is committed.
 
 A script's reads and writes count as its caller's. In broadcast mode, the changes of a whole EXEC or
 script share one message for each prefix.
@@ -206,8 +207,16 @@ class Tracking:
         for prefix, sessions in list(self._by_prefix.items()) if keys else ():
             found = [key for key in keys if key.startswith(prefix)]
             for session, options in list(sessions.items()) if found else ():
-                if not (options.no_loop and session is writer):
-                    self._send(session, options, found, self._changed_at)
+                readable = session.user.readable
+                shown = found if readable is None else list(filter(readable.has, found))
+                if shown and not (options.no_loop and session is writer):
+                    self._send(session, options, shown, self._changed_at)
+
+    def rights_changed(self, session: Session) -> None:
+        """Flush a cache in broadcast mode, which may hold keys that are now no longer announced."""
+        options = self.by_session.get(session)
+        if options is not None and options.is_broadcast and session.user.readable is not None:
+            self._send(session, options, None, 0)
 
     # -- private -----------------------------------------------------------------------------------
 

@@ -53,8 +53,6 @@ _logger = logging.getLogger("marram.server.node")
 
 DEFAULT: Final = "default"
 ROW: Final = b"users"
-_BEYOND_KEYS: Final = (b"flushall", b"flushdb", b"swapdb")
-"""The commands that change all keys, whatever a user's key patterns are."""
 _GROUPED_MS: Final = 60_000
 """Equal denials that are at most this far apart share one entry of ACL LOG."""
 # A denial is compared with only this many of the newest entries, as in Redis.
@@ -99,7 +97,6 @@ class Users:
 
     log: the entries of ACL LOG, newest first.
     denials: how many there were of each kind: auth, command, key and channel.
-    unconfined: the names of the users who have key patterns, but may flush or swap all keys.
     """
 
     def __init__(
@@ -117,7 +114,6 @@ class Users:
         """
         self.log: deque[AclLogEntry] = deque(maxlen=node.settings.acl_log_entries)
         self.denials: Counter[str] = Counter()
-        self.unconfined: set[str] = set()
         self._next_entry = 0
         self._node = node
         self._append = append
@@ -180,8 +176,6 @@ class Users:
         users = self._from_file() if self._path else self._from_store()
         presented = digest_of(self._node.settings.replication.password)
         users[DEFAULT] = decide(users.get(DEFAULT, self._default), self.own_digest, presented)
-        self.unconfined.intersection_update(users)
-        self._review({n: user for n, user in users.items() if user is not self._by_name.get(n)})
         self._adopt(users, may_have_skipped=not self._path)
 
     def reload(self) -> None:
@@ -316,15 +310,6 @@ class Users:
                 "start with a --users-file that has no line for `default`: an empty file will do"
             )
 
-    def _review(self, changed: Mapping[str, User | None]) -> None:
-        """Update `unconfined` for the changed users only, because a replica reloads very often."""
-        self.unconfined.difference_update(changed)
-        self.unconfined |= {n for n, user in changed.items() if user and self._is_unconfined(user)}
-
-    def _is_unconfined(self, user: User) -> bool:
-        rows = filter(None, map(self._find, _BEYOND_KEYS))
-        return user.has_key_patterns and any(user.denies(row, [b""]) is None for row in rows)
-
     def _adopt(self, users: dict[str, User], *, may_have_skipped: bool = False) -> None:
         """Switch to these users, and apply them to the sessions that are logged in.
 
@@ -358,7 +343,6 @@ class Users:
                 "a change of users reaches no other server, because this one has --users-file. "
                 "Change that file on each server, and send each `ACL LOAD`"
             )
-        self._review(changed)
         for name, user in changed.items():
             if user is None:
                 del self._by_name[name]
@@ -457,7 +441,10 @@ def no_permission(denied: Denied) -> str:
     if denied.option:
         return f"ERR {denied.option} option of SORT denied due to insufficient ACL permissions."
     if denied.kind == "command":
-        return f"NOPERM this user has no permissions to run the '{denied.name.decode()}' command"
+        name = denied.name.decode()
+        hint = f": it reaches beyond the user's keys, so it needs the rule +{name}"
+        text = f"NOPERM this user has no permissions to run the '{name}' command"
+        return text + hint if denied.needs_name else text
     return (
         f"NOPERM this user has no permissions to access one of the {denied.kind}s used as arguments"
     )
