@@ -99,6 +99,7 @@ MODULES: Final = (
     "marram.foundation.env.file",
     "marram.foundation.env.key_versions",
     "marram.foundation.env.shared_values",
+    "marram.foundation.env.sync_note",
     "marram.foundation.env.ticks",
     "marram.foundation.native.brief",
     "marram.foundation.native.bulks",

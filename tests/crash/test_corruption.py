@@ -314,14 +314,14 @@ def test_a_torn_tail_is_cut_and_logged(engine: str, caplog: pytest.LogCaptureFix
     assert f"logfile.0 @ {end}" in caplog.text
 
 
-def test_p3_damage_to_the_last_commit_is_dropped_with_a_warning_that_admits_it(
+def test_p3_damage_to_the_last_commit_before_a_power_cut_is_dropped_with_a_warning(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     env, log = MemoryEnv(seed=5), f"{DIRECTORY}/logfile.0"
     with marram.open(DIRECTORY, env=env) as db:
         db.put(b"a", b"older")
         db.put(b"a", b"acknowledged")
-        disk = env.crash_clone(1.0, 0)
+        disk = env.crash_clone(0.0, 0)
     disk.mutate(log, disk.contents(log).index(b"acknowledged"), b"?")
 
     with marram.open(DIRECTORY, env=disk) as again:

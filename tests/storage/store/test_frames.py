@@ -122,10 +122,10 @@ def test_frames_that_wait_share_one_sync_and_one_frame() -> None:
         assert store.write_frame(frame_of(first, b"%d" % first, time_ms=first)) == first
     assert store.committed == 0
     calls: list[str] = []
-    env.on_call = lambda operation, path: calls.append(operation)
+    env.on_call = lambda operation, path: calls.append(f"{operation} {path.split('/')[-1]}")
     store.wait(10)
 
-    assert calls == ["write", "sync_data"]
+    assert calls == ["write logfile.0", "sync_data logfile.0", "write LOCK"]
     assert [(f.count, f.time_ms) for f in read_all(store, 0)] == [(10, 10)]
 
 

@@ -34,6 +34,7 @@
     layout.py         the file names in a store's directory, and the switch between generations
     own_writes.py     marks a replica's log whose end may not have come from the primary
     lock.py           the lock that gives a directory one owner
+    sync_note.py      the note in LOCK that says how far the log has been synced
     processes.py      lock files, local sockets and detached processes, for shared directories
     posix_processes.py  these on Linux and macOS
     greeting.py       how both ends of a connection prove their user, without Unix sockets

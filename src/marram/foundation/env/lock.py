@@ -7,11 +7,12 @@ a dropped handle is being closed in the background (leave()), and for a second i
 The holder must do all its I/O through the lock's `env`. So it keeps working in the directory that
 it locked, even if another directory is put at the same path.
 
-LOCK contains one line of JSON. While the store is open, it names the owner ("pid", "host",
-"started_ms", "address"). After a clean close it is the close note, "closed", which says how far the
-last log was synced. A note without a valid checksum is ignored. A stale note is still true, because
-logs only grow; code that truncates a log removes the note first (forget_note()). A shorter line is
-padded with spaces, so that the next owner can write its own line even on a full disk.
+LOCK contains one line of JSON. While the store is open, it begins with the sync note, "synced"
+(sync_note.py), and names the owner ("pid", "host", "started_ms", "address"). After a clean close it
+is the close note, "closed". Both notes say how far the last log was synced. A note without a valid
+checksum is ignored. A stale note is still true, because logs only grow; code that truncates a log
+removes the note first (forget_note()). A shorter line is padded with spaces, so that the next owner
+can write its own line even on a full disk.
 
 Not here: the locking itself (Env.lock()).
 Threading: the callers serialize.
@@ -21,14 +22,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
 from typing import NamedTuple
 from weakref import ref
 
 from marram.errors import Locked
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env.api import DirectoryBusy, Env, File, LockedDirectory, Task
-from marram.foundation.env.layout import LOCK, OWNER_SOCKET
+from marram.foundation.env.layout import LOCK, OWNER_SOCKET, log_path, size_of
+from marram.foundation.env.sync_note import NOTE_BYTES, SyncNote, identity_of, parse_note
 
 _TEXT_MAX = 4096
 _SHARE = "to share it, let every process open it with shared=True"
@@ -44,8 +47,8 @@ _CHILD = (
 )
 
 
-class CloseNote(NamedTuple):
-    """What a clean close promises: log `log_number` was synced up to `end` bytes."""
+class SyncedEnd(NamedTuple):
+    """What a note in LOCK promises: log `log_number` was synced up to `end` bytes."""
 
     log_number: int
     end: int
@@ -61,6 +64,7 @@ class DirectoryLock:
         self._locked_directory = locked
         self._owner = b"{}\n"  # the text that names the owner
         self._started_ms = 0
+        self._sync_note: SyncNote | None = None
         self._leaving: Task | None = None
 
     @classmethod
@@ -96,9 +100,18 @@ class DirectoryLock:
                 # A dropped handle of this process is still closing. Wait for it, and retry.
                 lost._leaving.join()
 
-    def read_note(self) -> CloseNote | None:
-        """The note of the last clean close, or None if there is no intact one. Raises OSError."""
+    def read_note(self) -> SyncedEnd | None:
+        """What LOCK promises about the last log, or None. Raises OSError."""
         return read_note(self.env, self._directory)
+
+    def begin_notes(self, synced: SyncedEnd) -> None:
+        """Write the first sync note, which must precede write_owner(). Raises OSError."""
+        self._sync_note = SyncNote(self._file)
+        self._sync_note.write(*synced)
+
+    def noting(self, log_number: int) -> Callable[[int], None] | None:
+        """Return the function that notes how far a log is synced; None before begin_notes()."""
+        return None if self._sync_note is None else partial(self._sync_note.write, log_number)
 
     def write_owner(self, address: str | None = None) -> None:
         """Record in LOCK that this process owns the directory, and where it serves it."""
@@ -109,18 +122,28 @@ class DirectoryLock:
             "started_ms": self._started_ms,
             "address": address,
         }
-        self._owner = json.dumps(owner).encode() + b"\n"
-        self._write(self._owner)
+        # Leave the sync note alone, because another thread may be writing it.
+        fields = json.dumps(owner).encode()[1:] + b"\n"
+        self._owner = b"{".ljust(NOTE_BYTES) + fields
+        self._write(fields, NOTE_BYTES)
 
-    def write_note(self, note: CloseNote) -> None:
+    def write_note(self, note: SyncedEnd) -> None:
         """Leave the note of a clean close, durably. Raises OSError."""
         self._write(_note_text(note)).sync()
 
     def forget_note(self) -> None:
-        """Remove the note of an earlier close, durably. Raises OSError."""
+        """Remove either note, durably. No log may be synced meanwhile. Raises OSError."""
         # Write no more than the file has now, because the disk may be full.
         size_bytes = len(_read_text(self.env, self._directory))
         self._write(self._owner[:size_bytes]).sync()
+
+    def forget_void_note(self) -> None:
+        """Remove a sync note that read_note() has passed over, in a copy of a store.
+
+        It would begin to count once recovery has cut the zeros off the log. Raises OSError.
+        """
+        if parse_note(_read_text(self.env, self._directory)) is not None:
+            self.forget_note()
 
     def release(self) -> None:
         """Unlock the directory; idempotent."""
@@ -136,10 +159,15 @@ class DirectoryLock:
             self._leaving = self.env.start("marram-close", close)
             _lost[self._directory] = ref(self)
 
-    def _write(self, text: bytes) -> File:
+    @property
+    def _file(self) -> File:
         file = self._locked_directory.file
         assert file is not None, "locked without LOCK"
-        file.write(text.ljust(file.size()), 0)
+        return file
+
+    def _write(self, text: bytes, offset: int = 0) -> File:
+        file = self._file
+        file.write(text.ljust(file.size() - offset), offset)
         return file
 
 
@@ -147,17 +175,37 @@ class DirectoryLock:
 _lost: dict[str, ref[DirectoryLock]] = {}
 
 
-def read_note(env: Env, directory: str) -> CloseNote | None:
+def read_note(env: Env, directory: str) -> SyncedEnd | None:
     """DirectoryLock.read_note(), for a reader that does not lock the directory."""
     text = _read_text(env, directory)
+    fields = parse_note(text)
+    if fields is None:
+        return _close_note(text)
+    number, end, identity = fields
+    with closing(env.open(f"{directory}/{LOCK}")) as file:
+        if identity_of(file) == identity:
+            return SyncedEnd(number, end)
+    # This directory is a copy. If the store was running, LOCK may have been copied later than the
+    # log, whose frames then end early, in its preallocated zeros. That is a prefix, and no damage.
+    # So the note counts only against a file that is too short.
+    path = log_path(directory, number)
+    return SyncedEnd(number, end) if env.exists(path) and size_of(env, path) < end else None
+
+
+def read_close_note(env: Env, directory: str) -> SyncedEnd | None:
+    """Return the note of a clean close; None if the store was opened since. Raises OSError."""
+    return _close_note(_read_text(env, directory))
+
+
+def _close_note(text: bytes) -> SyncedEnd | None:
     numbers = text.partition(b"[")[2].split(b",")[:2]
     if len(numbers) < 2 or not all(0 < len(n) < 21 and n.strip().isdigit() for n in numbers):
         return None
-    note = CloseNote(*map(int, numbers))
+    note = SyncedEnd(*map(int, numbers))
     return note if text.strip() == _note_text(note).strip() else None
 
 
-def _note_text(note: CloseNote) -> bytes:
+def _note_text(note: SyncedEnd) -> bytes:
     return b'{"closed": [%d, %d, %d]}\n' % (*note, crc32(b"%d %d" % note))
 
 

@@ -6,9 +6,9 @@ LogReader adds splitting the frames into batches.
 Reading stops at the first frame that is not intact. That is either a *torn tail*, left by a crash
 during a write and safe to cut off, or damage to data that was synced. The difference is decided by
 *promises*, which are records that the file was synced up to some offset: a later frame's `synced`,
-the next log's `previous_end`, or the note of a clean close in LOCK. (The idea is that of Pebble's
-sync chunks.) A bad frame below a promised offset raises Corruption, with file and offset; any other
-is a torn tail. So only damage to the very last group before a crash goes unnoticed.
+or the next log's `previous_end`. (The idea is that of Pebble's sync chunks.) A bad frame below a
+promised offset raises Corruption, with file and offset; any other is a torn tail. The last log's
+end has its promise in LOCK, which the caller checks afterwards (store/recovery.py).
 
 * A batch is returned only if both checksums of its frame match and it continues the sequence.
 * A length is used only after its checksum matched, so memory is bounded by the largest frame that

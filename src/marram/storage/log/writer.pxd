@@ -31,6 +31,8 @@ cdef class FrameWriter:
     cdef long long _window_stop
     cdef Mutex _syncing
     cdef bint _has_sync_failed
+    cdef public object on_synced
+    cdef long long _reported
 
     @cython.locals(
         size=Py_ssize_t, end="long long", stop="long long", at="long long",
@@ -53,7 +55,7 @@ cdef class FrameWriter:
     @cython.locals(end="long long")
     cpdef sync(self)
 
-    cdef _sync_data(self)
+    cdef _sync_data(self, long long end)
 
     @cython.locals(
         began_ns="long long", end="long long", elapsed_ns="long long", recent_ns="long long"

@@ -9,6 +9,7 @@ log. On a full disk, deletions may use that space except for LAST_RESERVE, and c
 may use all of it.
 
 * After sync(), every frame written before it is durable; `synced` says up to which offset.
+  `on_synced` gets each new offset once, in ascending order, before `synced` has it.
 * After an OSError from write() or sync(), the file's contents are unknown: the caller must stop
   (P4).
 * `end`, `chain` and `batch_epoch` change only once a frame's bytes are stored. So a frame that was
@@ -146,6 +147,7 @@ class FrameWriter:
         "_memory",
         "_next_check_ms",
         "_place",
+        "_reported",
         "_syncing",
         "_window",
         "_window_start",
@@ -154,6 +156,7 @@ class FrameWriter:
         "end",
         "file",
         "header",
+        "on_synced",
         "synced",
     )
 
@@ -179,6 +182,9 @@ class FrameWriter:
         # After a failed sync, earlier frames may never reach the disk, so later syncs must fail
         # too.
         self._has_sync_failed = False
+        self.on_synced: Callable[[int], None] | None = None
+        # This is the highest offset that `on_synced` has got; guarded by _syncing.
+        self._reported = end
 
     def write_frame(
         self,
@@ -308,13 +314,13 @@ class FrameWriter:
     def sync(self) -> None:
         """Make all frames written so far durable. Raises OSError."""
         end = self.end
-        self._sync_data()
+        self._sync_data(end)
         self.synced = max(self.synced, end)
 
     def sync_counted(self, figures: Figures, monotonic_ns: Callable[[], int]) -> int:
         """Like sync(), but add the duration to `figures`. Return the sync's start time, in ns."""
         began_ns, end = monotonic_ns(), self.end
-        self._sync_data()
+        self._sync_data(end)
         self.synced = max(self.synced, end)
         elapsed_ns = monotonic_ns() - began_ns
         figures.sync_counts[min(max(0, elapsed_ns // 32_001).bit_length(), _LAST_BUCKET)] += 1
@@ -324,8 +330,8 @@ class FrameWriter:
         figures.recent_sync_ns += (elapsed_ns - figures.recent_sync_ns) // 8
         return began_ns
 
-    def _sync_data(self) -> None:
-        """Sync the file. Raises OSError; after one failure, every later call fails too.
+    def _sync_data(self, end: int) -> None:
+        """Sync the file, whose frames reach `end`. Raises OSError, and then so do all later calls.
 
         One thread syncs at a time, because the kernel reports a failed write to one caller only.
         A second, concurrent sync would appear to succeed.
@@ -335,6 +341,9 @@ class FrameWriter:
             if self._has_sync_failed:
                 raise OSError(errno.EIO, "an earlier sync failed", self.file.path)
             self.file.sync_data()
+            if self.on_synced is not None and end > self._reported:
+                self._reported = end
+                self.on_synced(end)
         except OSError:
             self._has_sync_failed = True
             raise

@@ -31,7 +31,7 @@ from marram.errors import Corruption
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
-from marram.foundation.env.lock import CloseNote, read_note
+from marram.foundation.env.lock import SyncedEnd, read_close_note
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME_HEADER_SIZE,
@@ -179,7 +179,7 @@ def reach_of(
     # Read the record before the logs. A server may be extending the backup, and it updates the
     # record last.
     record = read_record(env, directory)
-    headers, note = live_headers(env, directory), read_note(env, directory)
+    headers, note = live_headers(env, directory), read_close_note(env, directory)
     was_opened, damage = _was_opened(env, directory, headers[-1], note), ""
     is_backup = is_in_series or not (headers[0].number or (was_opened and record is None))
     if not is_backup:
@@ -207,7 +207,7 @@ def reach_of(
     return Reach(headers, end, last, record, damage, is_backup)
 
 
-def _was_opened(env: Env, directory: str, last: LogHeader, note: CloseNote | None) -> bool:
+def _was_opened(env: Env, directory: str, last: LogHeader, note: SyncedEnd | None) -> bool:
     """Whether the backup has been opened for writing since it was last extended.
 
     The file LOCK shows this, because only opening for writing puts any text into it.
@@ -227,7 +227,7 @@ def _is_beyond(point: Point, record: Record) -> bool:
 
 
 def _is_of_original(
-    point: Point, before: Point, record: Record | None, closed_at: CloseNote | None
+    point: Point, before: Point, record: Record | None, closed_at: SyncedEnd | None
 ) -> bool:
     """Whether the frame before `point` came from the original store.
 

@@ -26,7 +26,7 @@ from marram.foundation.coding.batch import DATABASES
 from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
-from marram.foundation.env.lock import CloseNote, DirectoryLock
+from marram.foundation.env.lock import DirectoryLock, SyncedEnd
 from marram.foundation.options import AUTO, Options
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin, Progress, rows_of
@@ -112,7 +112,7 @@ def convert_generation(
         layout.remove_folder(env, layout.tables_path(directory))
 
 
-def _read(env: Env, directory: str, note: CloseNote | None) -> tuple[Engine, Origin, int]:
+def _read(env: Env, directory: str, note: SyncedEnd | None) -> tuple[Engine, Origin, int]:
     """Recover a store without writing to it; return its engine, its position and its epoch."""
     generation = layout.read_version(env, directory)
     numbers = layout.numbered(env.list_dir(directory))["logfile"]

@@ -30,7 +30,7 @@ from marram.foundation.coding.checksum import crc32
 from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
-from marram.foundation.env.lock import CloseNote, DirectoryLock
+from marram.foundation.env.lock import DirectoryLock, SyncedEnd
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Progress
 from marram.storage.log.format import FILE_HEADER_SIZE, FrameHeader, LogHeader
@@ -238,7 +238,7 @@ def _check_usable(
     lock: DirectoryLock, source: str, logs: Logs, to: RestorePoint | None, problem: str
 ) -> None:
     """Raise Corruption unless all damage of a backup lies after the point `to`."""
-    intact = CloseNote(logs.end.log_number, logs.end.offset)
+    intact = SyncedEnd(logs.end.log_number, logs.end.offset)
     if earlier := verify_files(lock.env, source, until=intact).problems:
         raise Corruption(f"the backup is damaged: {earlier[0]}")
     if to is None or to.time_ms > logs.reached.time_ms or to.sequence > logs.end.sequence:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from marram.errors import Closed, Corruption, Error, UnsupportedFormat
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
-from marram.foundation.env.lock import CloseNote, read_note
+from marram.foundation.env.lock import SyncedEnd, read_note
 from marram.foundation.env.wrappers import FileWrapper
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin, Progress
@@ -30,7 +30,7 @@ from marram.storage.log.reader import LogReader, read_header
 from marram.storage.store.clock import read_ahead
 from marram.storage.store.compression import read_compression
 from marram.storage.store.earlier.upgrade import readable
-from marram.storage.store.recovery import check_last, check_origin
+from marram.storage.store.recovery import check_end, check_last, check_origin
 from marram.storage.store.store import Store
 from marram.storage.tools.waiting import lock_backup
 
@@ -105,7 +105,7 @@ def verify_files(
     env: Env,
     directory: str,
     progress: Progress | None = None,
-    until: CloseNote | None = None,
+    until: SyncedEnd | None = None,
 ) -> Report:
     """Check the files of a store that nothing writes to, as when the caller has locked it.
 
@@ -128,7 +128,7 @@ class _Verifier:
         directory: str,
         progress: Progress | None,
         limits: dict[int, int],
-        note: CloseNote | None,
+        note: SyncedEnd | None,
         known: Set[str],
     ) -> None:
         self._env = env
@@ -175,7 +175,7 @@ class _Verifier:
             del headers[-1]
         if headers:
             try:
-                check_last(self._directory, headers[-1], self._note)
+                check_last(self._env, self._directory, headers[-1], self._note)
             except Corruption as error:
                 report.problems.append(str(error))
             older = [number for number in found["logfile"] if number < generation]
@@ -302,10 +302,9 @@ class _Verifier:
         self, file: File, header: LogHeader, following: LogHeader | None, is_live: bool
     ) -> None:
         """Check a log, and that `following` continues it. is_live: recovery would replay it."""
-        promised = 0 if following is None else following.previous_end
-        if self._note is not None and self._note.log_number == header.number:
-            promised = max(promised, self._note.end)
-        limit = self._limits.get(header.number) if following is None else promised
+        limit = self._limits.get(header.number) if following is None else following.previous_end
+        # An open store knows how long its log is. So a shorter file was cut, and has no torn tail.
+        promised = limit if limit and (following is not None or file.size() < limit) else 0
         # `_origin` becomes None once the checkpoint's position has been checked against a log.
         origin = self._origin if is_live else None
         reader = LogReader(
@@ -320,6 +319,7 @@ class _Verifier:
         if origin is not None and (following is None or reader.last_sequence >= origin.sequence):
             self._origin = None
             check_origin(reader, origin, file.path)
+        check_end(self._env, self._directory, SyncedEnd(header.number, reader.end), self._note)
         if following is None:
             self.report.torn_tail_bytes = reader.tail
         elif is_live and following.store_id != header.store_id:

@@ -23,7 +23,7 @@ import threading
 from marram.errors import InvalidArgument, StoreFull
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, FileBusy, Task
-from marram.foundation.env.lock import CloseNote
+from marram.foundation.env.lock import DirectoryLock, SyncedEnd
 from marram.foundation.env.long_work import working
 from marram.foundation.options import Options
 from marram.storage.engines.contract import TRANSIENT_ERRORS
@@ -59,6 +59,7 @@ class LogFiles:
         clock: StoreClock,
         history: History,
         recovered: Recovered,
+        lock: DirectoryLock,
     ) -> None:
         self._env = env
         self._directory = directory
@@ -67,6 +68,7 @@ class LogFiles:
         self._positions = group_commit.positions
         self._clock = clock
         self._history = history
+        self._directory_lock = lock
         self.earlier_bytes: int = recovered.live_log_bytes
         # This is the total size of the logs that have ended since the store was opened.
         self._ended_bytes = 0
@@ -84,7 +86,8 @@ class LogFiles:
             self._syncer = self._env.start("marram-sync", self._sync_periodically)
 
     def configure(self, log: LogWriter) -> None:
-        """Set whether a log is written through mapped memory."""
+        """Set whether a log is written through mapped memory, and have its syncs noted."""
+        log.on_synced = self._directory_lock.noting(log.number)
         # With a sync after each group, mapping gains nothing: every page would fault again.
         log.is_mapped = self._options.mapped_log and self._options.durability != "sync"
 
@@ -290,7 +293,7 @@ class LogFiles:
             self._env.wait(_WRITING_WAIT_S)
         self.close_ended(self._group_commit.log)
 
-    def finish(self, time_ms: int | None) -> CloseNote:
+    def finish(self, time_ms: int | None) -> SyncedEnd:
         """Write and sync all batches for a clean close; return where the log ends.
 
         time_ms: the timestamp of the final mark frame; None to write no mark.
@@ -309,7 +312,7 @@ class LogFiles:
         except OSError as error:
             group_commit.fail(error)
             group_commit.check_not_failed()
-        return CloseNote(log.number, log.end)
+        return SyncedEnd(log.number, log.end)
 
     def _mark_end(self, log: LogWriter, time_ms: int) -> None:
         try:

@@ -25,7 +25,7 @@ from typing import Final
 from marram.errors import Corruption, LaterFormat
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
-from marram.foundation.env.lock import CloseNote, DirectoryLock
+from marram.foundation.env.lock import DirectoryLock, SyncedEnd
 from marram.foundation.env.wrappers import EnvWrapper
 from marram.foundation.options import Options
 from marram.storage.engines import choice as engines
@@ -41,9 +41,9 @@ _SPARE_BYTES: Final = 1024 * 1024
 
 
 def readable(
-    env: Env, directory: str, note: CloseNote | None = None
-) -> tuple[Env, CloseNote | None]:
-    """Return an Env that shows a store's files in the current formats, and the matching CloseNote.
+    env: Env, directory: str, note: SyncedEnd | None = None
+) -> tuple[Env, SyncedEnd | None]:
+    """Return an Env that shows a store's files in the current formats, and the matching SyncedEnd.
 
     If the files already have the current formats, `env` and `note` are returned unchanged. Raises
     OSError.
@@ -55,8 +55,8 @@ def readable(
 
 
 def upgrade(
-    lock: DirectoryLock, directory: str, options: Options, note: CloseNote | None
-) -> CloseNote | None:
+    lock: DirectoryLock, directory: str, options: Options, note: SyncedEnd | None
+) -> SyncedEnd | None:
     """Upgrade the store if an earlier release wrote it. Return None if so, and otherwise `note`.
 
     An upgrade takes as long as opening the store twice and copying it, and temporarily needs disk
@@ -113,7 +113,7 @@ def _length_before(env: Env, path: str) -> int | None:
         file.close()
 
 
-def _translate(env: Env, directory: str, options: Options, note: CloseNote | None) -> None:
+def _translate(env: Env, directory: str, options: Options, note: SyncedEnd | None) -> None:
     """Write the whole store to the folder `upgrade` in the current formats, durably."""
     folder = f"{directory}/{layout.UPGRADE}"
     through, note = readable(env, directory, note)
@@ -181,7 +181,7 @@ def _put_in_place(env: Env, directory: str) -> None:
 class EarlierFiles(EnvWrapper):
     """An Env that presents files of earlier releases in the current formats, for reading."""
 
-    def __init__(self, env: Env, directory: str, note: CloseNote | None = None) -> None:
+    def __init__(self, env: Env, directory: str, note: SyncedEnd | None = None) -> None:
         """note: how far the last clean close synced the log of the store in `directory`."""
         super().__init__(env)
         self._folder = f"{directory}/{layout.UPGRADE}" if _is_ready(env, directory) else None

@@ -56,7 +56,6 @@ def truncate(store: Store, after: int, *, is_committed: bool = True) -> str | No
         if after == store.last:
             return None
         path = save_diverged(store, after)
-        store.forget_note()
         _cut_logs(store, after, is_committed)
         store.recovered.last_sequence = min(store.recovered.last_sequence, after)
     return path
@@ -83,6 +82,7 @@ def _cut_logs(store: Store, after: int, is_committed: bool) -> None:
     is_begun = False
     try:
         _write_new_log(store, header, frame, after)
+        store.forget_note()
         is_begun = True
         for number in range(old.number, found.number, -1):
             env.remove(layout.log_path(directory, number))
@@ -135,7 +135,7 @@ def _reload(store: Store, header: LogHeader, after: int, is_committed: bool) -> 
         state = replay_logs(env, directory, earlier, origin, headers, None)
         if state.sequence != after:
             raise Corruption(f"the logs end at batch {state.sequence}, not {after}", directory)
-        new = continue_log(env, directory, header, state)
+        new = continue_log(env, directory, header, state, None)
         store.logs.configure(new)
         with store.lock, invalidating_all(store.writer.version_writer):
             engine.roll_back_to(earlier)
