@@ -4,7 +4,7 @@ A seed draws how long each server's syncs take, the ack level, the durability, a
 a third server. Writers use every protocol, and never write a key twice. So the oracle is a set: the
 primary has each acknowledged write, and no refused one. No server may have rolled anything back.
 
-    TEST_DEPTH=10 pytest -n 5 -s tests/stress/test_switchovers.py     # 200 switchovers
+    TEST_DEPTH=10 pytest -n 5 tests/stress/test_switchovers.py     # 200 switchovers
 """
 
 from __future__ import annotations

@@ -28,6 +28,7 @@ from typing import Any, Final
 
 from marram.api.client import calls
 from marram.api.client.connection import Connection
+from marram.api.client.figures import info_sections
 from marram.api.client.url import Target
 from marram.errors import ConnectionLost, Error, InvalidArgument, ServerError
 from marram.foundation.coding.position import Position
@@ -342,7 +343,7 @@ def _text(reply: Reply) -> str:
 
 
 def _fields(reply: Reply) -> Info:
-    sections = calls.info_sections(_text(reply).encode())
+    sections = info_sections(_text(reply).encode())
     return {name: value for section in sections.values() for name, value in section.items()}
 
 
