@@ -18,7 +18,7 @@ LOCK := tests/constraints.txt
 
 SUITES := test test-slow test-adapters test-benchmarks test-bucket test-console test-deploy test-hosts \
 	test-interpreted test-macos test-network test-sanitized test-upgrade test-wear test-windows \
-	test-guarantees test-oldest test-programs test-soak stress coverage
+	test-grpc-clients test-guarantees test-oldest test-programs test-soak stress coverage
 .PHONY: $(SUITES) help demo serve lint lock install tools windows build check-c debian-programs bench peers qualify wheels pages pictures docs clean
 .DEFAULT_GOAL := install
 
@@ -89,7 +89,7 @@ SPREAD := -n $(shell expr $$(nproc 2>/dev/null || echo 2) + 1) --dist worksteal
 PYTEST := -m pytest --durations=10
 
 # The folders that have a target of their own. WITHOUT: more to leave out, such as "crash server/node".
-APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console deploy hosts network programs soak upgrade wear $(WITHOUT))
+APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console deploy grpc_clients hosts network programs soak upgrade wear $(WITHOUT))
 
 # The quick tests (tests/quick.py); with ARGS, all that these select. It compiles nothing, and runs the
 # compiled modules only if they are built and current.
@@ -117,7 +117,22 @@ $(VENV)/oldest/.made: pyproject.toml | $(VENV)/.made
 
 test-oldest: $(VENV)/.has-test $(VENV)/oldest/.made ## Test HTTP and gRPC with the oldest packages that pyproject.toml allows.
 	PYTHONPATH=$(abspath $(VENV))/oldest $(BIN)/python $(PYTEST) -n 2 \
-	    $(or $(ARGS),-m 'not slow' $(patsubst %,tests/server/test_%.py,http http_command grpc grpc_http2))
+	    $(or $(ARGS),-m 'not slow' $(patsubst %,tests/server/test_%.py,http http_command grpc grpc_http2 grpc_room))
+
+# Node's gRPC client and an older grpcio have a folder of their own. The newest Pythons have no wheel
+# of that grpcio, so its test may skip.
+GRPC_CLIENTS := $(abspath $(VENV))/grpc-clients
+
+$(GRPC_CLIENTS)/.made: tests/grpc_clients/package.json | $(VENV)/.made
+	@command -v npm >/dev/null || { echo "Node's gRPC client needs npm: apt install npm" >&2; exit 1; }
+	rm -rf $(@D) && mkdir -p $(@D) && cp $< $(@D)
+	cd $(@D) && npm install --silent --no-fund --no-audit --ignore-scripts --omit=optional
+	$(UNLOCKED_PIP) --no-warn-conflicts --only-binary :all: --target $(@D) grpcio==1.71.0 || \
+	    echo 'grpcio 1.71.0 is left out' >&2
+	@touch $@
+
+test-grpc-clients: $(VENV)/.has-test $(GRPC_CLIENTS)/.made ## Test gRPC with Node's client and an older grpcio. It needs npm.
+	TEST_GRPC_CLIENTS=$(GRPC_CLIENTS) $(BIN)/python $(PYTEST) -n 2 -rfEs $(or $(ARGS),tests/grpc_clients)
 
 test-console: install $(VENV)/.has-page-tests ## Test the web console in Chromium, also behind nginx.
 	$(BIN)/python $(PYTEST) -n 2 -rfEs $(or $(ARGS),tests/console)
