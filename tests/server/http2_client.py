@@ -13,7 +13,7 @@ import ngh2
 from tests.server.serving import DEADLINE_S
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"  # with empty SETTINGS
-DATA, HEADERS, RST_STREAM, GOAWAY, CONTINUATION = 0, 1, 3, 7, 9
+DATA, HEADERS, RST_STREAM, SETTINGS, GOAWAY, CONTINUATION = 0, 1, 3, 4, 7, 9
 END_STREAM, END_HEADERS = 1, 4
 
 GET, PUT, SCAN, WATCH = (f"/marram.v1.KV/{name}" for name in ("Get", "Put", "Scan", "Watch"))

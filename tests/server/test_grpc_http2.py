@@ -232,12 +232,11 @@ def test_a_client_that_reads_only_after_it_has_written_can_send_a_whole_window(
         client.call(h2.GET, message(KEY), LOGIN)
         (connection,) = listener_of(running.server)._connections
         running.call(lambda _: connection.pause_writing())
-        request = put_of(b"k", bytes(http2.REQUEST_WINDOW_BYTES - 1000))
-        count = http2._WINDOW_BYTES // http2.REQUEST_WINDOW_BYTES
-        puts = [client.start(h2.PUT, request, LOGIN) for _ in range(count)]
-        until(lambda: running.server.store.last == count, "the writes to be applied")
+        put = client.start(h2.PUT, put_of(b"k", bytes(http2._WINDOW_BYTES - 1000)), LOGIN)
+        until(lambda: running.server.store.last, "the write to be applied")
         running.call(lambda _: connection.resume_writing())
-        client.wait(lambda: all(put.status == 0 for put in puts))
+        client.wait(lambda: put.is_closed)
+        assert put.status == 0
 
 
 def test_the_server_ends_a_call_at_its_deadline_in_every_state(start: Start) -> None:

@@ -45,6 +45,7 @@ from tests.server.test_grpc_http2 import (  # noqa: E402
     connect,
     listener_of,
     put_of,
+    send_until_closed,
     start,
     tick,
 )
@@ -54,6 +55,8 @@ __all__ = ["start"]
 MIB = 1 << 20
 BATCH = "/marram.v1.KV/Batch"
 LONG = bytes(200_000)
+STUCK = ngh2.ErrorCode.ENHANCE_YOUR_CALM
+WINDOW = ngh2.Setting.INITIAL_WINDOW_SIZE
 
 
 @pytest.fixture
@@ -106,7 +109,7 @@ def test_unread_replies_hold_up_no_short_call_and_are_reset_for_a_long_one(
         for each in wanted, *unread[1:]:
             read(client, each)
             assert (each.status, len(each.body) // len(LONG)) == (0, 1)
-        assert unread[0].reset == ngh2.ErrorCode.ENHANCE_YOUR_CALM
+        assert unread[0].reset == STUCK
         assert "gRPC call ended" in caplog.text
 
 
@@ -138,6 +141,9 @@ def test_unfinished_requests_are_reset_for_one_that_waits(running: Running) -> N
     with connect(running) as client:
         request = put_of(b"k", LONG)
         unfinished = [client.start(h2.PUT, request[:1000], ends=False) for _ in range(4)]
+        # This one has to wait, so the server narrows the windows of all later ones.
+        client.start(h2.PUT, request[:1000], ends=False)
+        client.wait(lambda: client.h2.remote_settings[WINDOW] == http2.SHORT_REQUEST_BYTES)
         wanted = client.start(h2.PUT, request)
         assert client.call(h2.PUT, put_of(b"short")).status == 0
         client.fence()
@@ -145,10 +151,20 @@ def test_unfinished_requests_are_reset_for_one_that_waits(running: Running) -> N
         tick(running, http2._STUCK_S + 1)
         client.wait(lambda: wanted.is_closed)
         assert wanted.status == 0
-        assert [each.reset for each in unfinished] == [
-            ngh2.ErrorCode.ENHANCE_YOUR_CALM,
-            *[None] * 3,
-        ]
+        assert [each.reset for each in unfinished] == [STUCK, STUCK, None, None]
+
+
+def test_a_client_that_ignores_the_narrow_window_is_dropped(running: Running) -> None:
+    def uploads() -> Iterator[bytes]:
+        block, piece = h2.block_of(h2.headers_for(h2.PUT)), bytes(16 << 10)
+        # This acknowledges the first SETTINGS, and no later ones.
+        yield h2.frame(h2.SETTINGS, 1, 0)
+        for number in range(1, 100, 2):
+            yield h2.frame(h2.HEADERS, h2.END_HEADERS, number, block)
+            yield h2.frame(h2.DATA, 0, number, b"\0" + (2 * MIB).to_bytes(4))
+            yield h2.frame(h2.DATA, 0, number, piece) * 64
+
+    assert send_until_closed(running, uploads())
 
 
 def test_fields_are_counted_as_the_parser_finds_them() -> None:

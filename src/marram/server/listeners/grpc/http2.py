@@ -9,9 +9,11 @@ in, and events and bytes come out. This module moves those bytes, and limits wha
   then waits in the Backlog. One without always waits there, and gets one slice at a time.
 * Output is sent once a turn, so responses that are ready together share one write.
 * Responses take turns, so a long one holds up no other.
-* A client may send REQUEST_WINDOW_BYTES on each stream. A Stream that expects more calls expect(),
-  which lets the client go on once the connection has room for it (room.py). Long replies need room
-  too. If a call waits for room, and for _STUCK_S none that has room gets on, those are reset.
+* Long requests and replies need room (room.py). If calls wait for room, and for _STUCK_S none that
+  has room makes progress, those that have it are reset.
+* A request that waits for room gets no more window. From the first such wait on, the connection's
+  streams also begin with a *narrow* window, or each could still send megabytes. That costs a long
+  request a round trip, so other connections keep the wide one.
 * Every Stream gets closed() in the end, and must send nothing afterwards.
 
 A connection *has a login* from its first call with a valid one, or, if the server needs none, from
@@ -53,10 +55,12 @@ _ANONYMOUS_SLICE_BYTES: Final = 4096
 _WRITE_BYTES: Final = knob("listeners.grpc.write_bytes", 256 << 10)
 # Stream.drain() waits while more than this is unsent.
 _QUEUE_BYTES: Final = knob("listeners.grpc.queue_bytes", 64 << 10)
-# The receive window of a connection, and of each stream that has room for a long request.
+# The receive window of a connection, and the wide one of a stream.
 _WINDOW_BYTES: Final = 4 << 20
-REQUEST_WINDOW_BYTES: Final = 128 << 10
-"""The receive window of any other stream. A longer request costs its client one more round trip."""
+SHORT_REQUEST_BYTES: Final = 128 << 10
+"""A request up to this length needs no room. It is also the narrow window of a stream."""
+# A client must acknowledge the narrow window before it has sent this much more.
+_UNACKNOWLEDGED_BYTES: Final = 4 * _WINDOW_BYTES
 # A reply up to this length needs no room.
 _SHORT_REPLY_BYTES: Final = knob("listeners.grpc.short_reply_bytes", 32 << 10)
 _STUCK_S: Final = 10
@@ -169,8 +173,13 @@ class Stream:
 
     def expect(self, size_bytes: int) -> None:
         """Let the client send a long request, as soon as the connection has room for it."""
-        self._set_window(0)
-        self.connection.requests.queue(self.number, size_bytes, self._open_window)
+        connection = self.connection
+        if not connection.requests.reserve(self.number, size_bytes):
+            self._set_window(0)
+            connection.narrow()
+            connection.requests.queue(self.number, size_bytes, self._open_window)
+        elif connection.is_narrow:
+            self._open_window()
 
     def _open_window(self) -> None:
         self._set_window(_WINDOW_BYTES)
@@ -258,7 +267,7 @@ class Connection(asyncio.Protocol):
 
     ends: the client's address and the local one.
     requests, replies: the room for long messages. A stream's shares end when it is closed.
-    h2, draining, answered_early, flush_soon(): for Stream only.
+    h2, draining, answered_early, is_narrow, narrow(), flush_soon(): for Stream only.
     """
 
     # These are set by connection_made().
@@ -269,10 +278,12 @@ class Connection(asyncio.Protocol):
         self.loop = asyncio.get_running_loop()
         self.has_login = False
         self.h2 = ngh2.Connection(ngh2.Role.SERVER, _LIMITS)
-        self.requests = Room(REQUEST_WINDOW_BYTES)
+        self.requests = Room(SHORT_REQUEST_BYTES)
         self.replies = Room(_SHORT_REPLY_BYTES)
         self.draining: dict[int, asyncio.Future[None]] = {}
         self.answered_early: set[Stream] = set()  # finished before their request had ended
+        self.is_narrow = False
+        self._unacknowledged_bytes = 0  # parsed since narrow(), and before the client obeyed it
         self._owner = owner
         self._backlog = backlog
         self._config = config
@@ -360,7 +371,7 @@ class Connection(asyncio.Protocol):
         self.h2.initiate_connection(
             {
                 ngh2.Setting.MAX_CONCURRENT_STREAMS: self._config.http_max_connections,
-                ngh2.Setting.INITIAL_WINDOW_SIZE: REQUEST_WINDOW_BYTES,
+                ngh2.Setting.INITIAL_WINDOW_SIZE: _WINDOW_BYTES,
                 ngh2.Setting.MAX_HEADER_LIST_SIZE: METADATA_BYTES,
                 ngh2.Setting.NO_RFC7540_PRIORITIES: 1,  # for set_stream_priority()
             }
@@ -431,7 +442,7 @@ class Connection(asyncio.Protocol):
         if self._is_over:
             return
         login_s = self._config.handshake_timeout_s
-        if self._offences > _OFFENCES:
+        if self._offences > _OFFENCES or (self.is_narrow and self._ignores_narrowing(len(data))):
             self.h2.terminate_connection(ngh2.ErrorCode.ENHANCE_YOUR_CALM)
             self._flush()
             self._close()
@@ -442,6 +453,19 @@ class Connection(asyncio.Protocol):
             self.go_away()
         if self.h2.want_write:
             self.flush_soon()
+
+    def narrow(self) -> None:
+        """Give all streams the narrow window from now on."""
+        if not self.is_narrow:
+            self.is_narrow = True
+            # A later frame in the input that was just parsed may have closed the connection.
+            with suppress(ngh2.NGH2Error):
+                self.h2.update_settings({ngh2.Setting.INITIAL_WINDOW_SIZE: SHORT_REQUEST_BYTES})
+
+    def _ignores_narrowing(self, parsed_bytes: int) -> bool:
+        if self.h2.local_settings[ngh2.Setting.INITIAL_WINDOW_SIZE] != SHORT_REQUEST_BYTES:
+            self._unacknowledged_bytes += parsed_bytes
+        return self._unacknowledged_bytes > _UNACKNOWLEDGED_BYTES
 
     def _handle_events(self) -> None:
         for event in self.h2.events():

@@ -37,7 +37,7 @@ from marram.foundation.knobs import knob
 from marram.server.config import ServerConfig
 from marram.server.listeners.calls import Calls
 from marram.server.listeners.grpc import wire
-from marram.server.listeners.grpc.http2 import REQUEST_WINDOW_BYTES, Connection, Headers, Stream
+from marram.server.listeners.grpc.http2 import SHORT_REQUEST_BYTES, Connection, Headers, Stream
 from marram.server.listeners.grpc.room import LARGEST_SHARE_BYTES
 from marram.server.listeners.grpc.wire import Failure, Status
 from marram.server.listeners.refused import Refused
@@ -210,7 +210,7 @@ class Rpc(Stream):
                 self._start()
             elif self._more is not None and not self._more.done():
                 self._more.set_result(None)
-        elif not self._is_long and self._reader.announced_bytes > REQUEST_WINDOW_BYTES:
+        elif not self._is_long and self._reader.announced_bytes > SHORT_REQUEST_BYTES:
             self._is_long = True
             # A compressed message may expand to any length.
             is_plain = not self._reader.is_compressed

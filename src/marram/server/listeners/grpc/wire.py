@@ -177,10 +177,14 @@ def has_more_fields(message: bytes, most: int) -> bool:
     at, end = 0, len(message)
     try:
         for _ in range(most):
-            # HOT: most fields of a long message have a tag of one byte, and a length of one byte.
-            if message[at] & 0x87 == _LENGTH_DELIMITED and (size := message[at + 1]) < 0x80:
-                at += size + 2
-                continue
+            # HOT: if there are many fields, each has a tag of one byte, and a length of one or two.
+            if message[at] & 0x87 == _LENGTH_DELIMITED:
+                if (size := message[at + 1]) < 0x80:
+                    at += size + 2
+                    continue
+                if (high := message[at + 2]) < 0x80:
+                    at += size - 0x80 + (high << 7) + 3
+                    continue
             tag, at = _read_varint(message, at)
             if tag & 7 in (_VARINT, _LENGTH_DELIMITED):
                 size, at = _read_varint(message, at)
