@@ -258,6 +258,15 @@ def test_scans_list_exactly_the_readable_keys(world: World, count: int) -> None:
     assert ann("DBSIZE") == 11
 
 
+def test_a_user_without_keys_lists_all_names_only_by_a_command_that_a_rule_names(
+    world: World,
+) -> None:
+    world.client()("SET", "k", "")
+    exporter = user(world, "+@read +scan")
+    assert (exporter("SCAN", 0), exporter("KEYS", "*")) == ([b"0", [b"k"]], [])
+    assert exporter.error("GET", "k").startswith("NOPERM")
+
+
 def test_a_cursor_does_not_tell_how_a_hidden_name_begins(world: World) -> None:
     world.client()("MSET", "secret:1", "", "secret:2", "")
     for rules in ("~mine:*", "~*:mine"):

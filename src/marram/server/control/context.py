@@ -40,8 +40,10 @@ class Context:
 
     @property
     def readable(self) -> Readable | None:
-        """The keys that the session's user may read; None for all."""
-        return self.node.session.user.readable
+        """The keys that the running command may name to the session's user; None for all."""
+        session = self.node.session
+        assert session.last_row is not None
+        return session.user.listed_by(session.last_row.name)
 
     @property
     def now_ms(self) -> int:

@@ -112,7 +112,7 @@ def _kill(context: Context, args: Args) -> Reply:
 
 def _stats(context: Context, args: Args) -> Reply:
     running = context.node.libraries.running()
-    if running is not None and context.readable is not None:
+    if running is not None and context.session.user.readable is not None:
         # The call's arguments may be another user's keys and values.
         running[b"command"] = [b"fcall", running[b"name"]]
     libraries = list(context.node.libraries)

@@ -318,6 +318,17 @@ class User:
         """Whether the user may stay subscribed to a channel, or to a pattern of channels."""
         return any(selector.has_channel(name, is_pattern=is_pattern) for selector in self.selectors)
 
+    def listed_by(self, command: str) -> Readable | None:
+        """Return the keys whose names a command such as SCAN may show; None for all.
+
+        A user that has no keys, but a rule that names the command, exists to list them all. An
+        exporter that counts keys by their prefix is one.
+        """
+        if self.readable is None or any(selector.keys for selector in self.selectors):
+            return self.readable
+        is_named = any(f"+{command}" in selector.rules for selector in self.selectors)
+        return None if is_named else self.readable
+
     def may_be_notified(self, key: bytes) -> bool:
         """Whether the user may get the keyspace notifications about a key.
 
