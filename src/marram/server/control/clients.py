@@ -16,10 +16,10 @@ from typing import Final
 from marram.commands.grammar import row
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container, unfitting
-from marram.foundation.protocol.replies import NO_REPLY, OK, ErrorReply, Reply, Verbatim
+from marram.foundation.protocol.replies import NO_REPLY, OK, Reply, Verbatim
 from marram.server.control import tracking
 from marram.server.control.context import Context
-from marram.server.node.deferred import UNBLOCKED, Answer
+from marram.server.node.deferred import Answer
 from marram.server.node.session import Session
 
 _BAD_ID: Final = "ERR client-id should be greater than 0"
@@ -219,9 +219,10 @@ def _pause(context: Context, args: Args) -> Answer:
 
     if is_durable():
         return OK
-    return context.node.upkeep.wait_until(
-        is_durable, 0, lambda is_met: OK if is_met else ErrorReply(UNBLOCKED)
-    )
+    deferred = context.node.upkeep.wait_until(is_durable, 0, lambda _: OK)
+    # This is no blocking command: neither CLIENT UNBLOCK nor the end of the requests cancels it.
+    deferred.on_cancel = None
+    return deferred
 
 
 def _unpause(context: Context, args: Args) -> Reply:
