@@ -16,6 +16,7 @@ from marram.cluster.replication.messages import (
     Code,
     Compare,
     Demand,
+    Followed,
     Heartbeat,
     Keep,
     Login,
@@ -28,7 +29,10 @@ from marram.cluster.replication.messages import (
     Rows,
     SnapshotBegin,
     SnapshotEnd,
+    Source,
     Syncs,
+    Testimony,
+    Verdict,
     Welcome,
 )
 from marram.storage.store.history import Mark
@@ -63,6 +67,10 @@ ONE_OF_EACH: list[Message] = [
     Keep(7, True),
     Demand(True, 300),
     Syncs(True),
+    Followed("host:7381"),
+    Testimony(b"n" * 16, b"s" * 16, Mark(2, 99, 7), True, "host:7379"),
+    Source("host:7381", True),
+    Verdict(Mark(2, 99, 7), True),
     Refusal(Code.SELF, 3, "a server cannot be its own replica"),
 ]
 
@@ -85,6 +93,10 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(Offer, u64, u64, st.booleans(), st.booleans()),
     st.builds(Syncs, st.booleans()),
     st.builds(Demand, st.booleans(), u64),
+    st.builds(Followed, text),
+    st.builds(Testimony, id16, id16, mark, st.booleans(), text),
+    st.builds(Source, text, st.booleans()),
+    st.builds(Verdict, mark, st.booleans()),
     st.just(Ready()),
     st.builds(Ack, u64, u64, u64),
     st.builds(Challenge, st.integers(0, 65535), id16, id16, st.binary(max_size=1024)),

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from marram.cluster.replication.messages import Batches, FromReplica, FromUpstream, Hello
+from marram.cluster.replication.messages import Batches, FromReplica, FromUpstream, Hello, Testimony
 from marram.storage.store.history import Mark
 
 Row = tuple[int, bytes, bytes, int, int]
@@ -83,7 +83,22 @@ class Admit:
 
 @dataclass(frozen=True, slots=True)
 class Contradicted:
-    """The replica has batches that we have lost (rule own-epoch-stays)."""
+    """The replica keeps batches that are not in our log (rule own-epoch-stays).
+
+    A primary has lost them. A replica in a chain may merely lag, so it asks the primary.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class Cleared:
+    """The replica does not contradict us, but is refused because of Host.why_not_feeding."""
+
+
+@dataclass(frozen=True, slots=True)
+class Relayed:
+    """The replica has passed up a testimony from further down its chain."""
+
+    testimony: Testimony
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,6 +274,8 @@ Effect = (
     | FindMarks
     | Admit
     | Contradicted
+    | Cleared
+    | Relayed
     | Hold
     | Acked
     | OpenTail

@@ -111,6 +111,10 @@ _LAYOUTS: Final = (
     _Layout(5, messages.Preparing),
     _Layout(6, messages.Offer, received=U64, size_bytes=U64, is_memory=FLAG, is_freeing=FLAG),
     _Layout(7, messages.Keep, last=U64, was_refused=FLAG),
+    _Layout(8, messages.Followed, primary=TEXT),
+    _Layout(
+        9, messages.Testimony, node_id=ID, store_id=ID, newest=MARK, has_followed=FLAG, address=TEXT
+    ),
     # From an upstream.
     _Layout(16, messages.Challenge, version=U16, nonce=NONCE, run_id=ID, parameters=SHORT_BYTES),
     _Layout(17, messages.Compare, marks=MARKS),
@@ -154,6 +158,8 @@ _LAYOUTS: Final = (
     _Layout(23, messages.SnapshotEnd, lists=U32, checksum=U32),
     _Layout(24, messages.Demand, is_needed=FLAG, data_bytes=U64),
     _Layout(25, messages.Syncs, are_awaited=FLAG),
+    _Layout(26, messages.Source, is_guarded=FLAG, primary=TEXT),
+    _Layout(27, messages.Verdict, newest=MARK, is_lost=FLAG),
     # From either end.
     _Layout(32, Refusal, code=one_of(Code), epoch=U64, text=TEXT),
     # Between the members of a cluster.

@@ -12,6 +12,9 @@
     overridden     a --replica-of that a change of role outranks (server/replication/role_option.py)
     written        marks a replica's log that may end in its own writes (own_writes.py)
     refused        marks a replica whose primary has lost writes (server/replication/kept_writes.py)
+    followed       the address that this replica has followed (server/replication/kept_writes.py)
+    witnesses      a primary's replicas, and which contradict it (server/replication/witnesses.py)
+    expected       marks a server that a shard contradicts (server/replication/expected.py)
     member         this node's identity in its shard, and its vote (server/replication/record.py)
     upgrade/       an earlier release's files, converted to the current formats (earlier/upgrade.py)
     copying        marks an unfinished copy, which is not a store yet (store/directory.py)
@@ -49,6 +52,11 @@ NEW_ROLE = "newRole"
 OVERRIDDEN = "overridden"
 WRITTEN = "written"
 REFUSED = "refused"
+FOLLOWED = "followed"
+WITNESSES = "witnesses"
+NEW_WITNESSES = "newWitnesses"
+EXPECTED = "expected"
+NEW_EXPECTED = "newExpected"
 MEMBER = "member"
 NEW_MEMBER = "newMember"
 CLOCK = "clock"
@@ -87,6 +95,11 @@ _NAMES = frozenset(
         OVERRIDDEN,
         WRITTEN,
         REFUSED,
+        FOLLOWED,
+        WITNESSES,
+        NEW_WITNESSES,
+        EXPECTED,
+        NEW_EXPECTED,
         MEMBER,
         NEW_MEMBER,
         CLOCK,

@@ -19,7 +19,7 @@ from marram.server.assembly import Node
 from marram.server.listeners.links import EventLoopHooks, Link, MemberLink
 from marram.server.replication.admission import accept
 from marram.server.replication.replica_connection import ReplicaConnection
-from marram.server.shard.outsider import Outsider
+from marram.server.shard.outsider import NOT_A_NODE, Outsider
 from marram.server.shard.peers import Peer
 from marram.server.sockets.paced import Paced
 
@@ -31,7 +31,7 @@ def take_over(node: Node, transport: Paced, request: FrameRequest, peer: str) ->
     if request.op is Op.REPLICATE:
         ReplicaLink(hooks, node).begin(transport, request.value, peer)
     elif (other := accept_peer(node, split_address(peer)[0])) is None:
-        transport.write(encode_error("ERR this server is not a node of a cluster"))
+        transport.write(encode_error(f"ERR {NOT_A_NODE}"))
         transport.close()
     else:
         AcceptedMemberLink(hooks, other).begin(transport, other, request.value)
@@ -39,11 +39,11 @@ def take_over(node: Node, transport: Paced, request: FrameRequest, peer: str) ->
 
 def accept_peer(node: Node, host: str) -> Peer | None:
     """This end of a connection that a node of a cluster has opened; None to refuse it."""
-    expected = node.replication.expected
-    if node.member is not None and not expected.is_holding:
+    replication = node.replication
+    if node.member is not None and not replication.expected.is_holding:
         return node.member.membership.mesh.accept(host)
-    outsider = Outsider(node.replication)
-    return Peer(outsider, outsider, host=host) if expected.listens else None
+    outsider = Outsider(replication)
+    return None if replication.upstream else Peer(outsider, outsider, host=host)
 
 
 class ReplicaLink(Link):

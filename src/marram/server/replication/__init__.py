@@ -8,6 +8,8 @@ admission.py            whether a further replica is accepted
 replica_connection.py   the link to a replica, at its upstream
 upstream_connection.py  the link to the upstream, at a replica
 kept_writes.py          which batches a replica keeps if its primary has lost them
+witnesses.py            which replicas contradict this primary, so that it serves nothing
+chain.py                how a replica further down a chain contradicts the primary
 bucket_link.py          the link to a primary's backups, at a replica
 push.py                 when new batches are sent to which replica
 ack_levels.py           the commit bound, and the waits for replicas

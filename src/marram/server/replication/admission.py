@@ -16,14 +16,16 @@ from marram.cluster.replication.primary import FeedOptions, Host, ReplicaFeed
 from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
 from marram.server.node.settings import UNAUTHENTICATED_MAX, Settings
+from marram.server.replication.chain import source_of, verdicts_at
 from marram.server.replication.hooks import LinkTransport
 from marram.server.replication.replica_connection import ReplicaConnection
+from marram.server.replication.replication import Replication
 from marram.server.replication.role import ServerRole
 from marram.storage.store import epochs
 
 
 def accept(
-    role: ServerRole, value: bytes, transport: LinkTransport, peer: str
+    role: Replication, value: bytes, transport: LinkTransport, peer: str
 ) -> ReplicaConnection:
     """Accept a connection that sent REPLICATE with this `value`. Call hello() on it next.
 
@@ -64,7 +66,9 @@ def _refusal(role: ServerRole, known: int) -> Refusal | None:
         return Refusal(Code.RESTART, epoch, "the role is being changed")
     if role.node.clients.is_loading:
         return Refusal(Code.RESTART, epoch, "the data is being loaded")
-    if role.why_no_data:
+    # A copy of an empty primary accepts replicas, because one of them may be a witness.
+    is_in_chain = role.is_replica and role.is_verified and source_of(role) is not None
+    if role.why_no_data and not is_in_chain:
         return Refusal(Code.BEHIND, epoch, role.why_no_data)
     if known >= role.node.settings.replication.max_replicas:
         text = f"{known} replicas are connected, which is the limit (--max-replicas)"
@@ -89,5 +93,7 @@ def _host(role: ServerRole) -> Host:
         route,
         is_lone_primary and role.levels.rules.need > 0,
         epochs.ends(role.node.store.engine),
-        is_lone_primary and role.node.store.options.durability == "sync",
+        source_of(role),
+        verdicts_at(role),
+        "" if (stop := role.witnesses.stop) is None else stop.text,
     )

@@ -11,6 +11,10 @@ Rule own-epoch-stays (cluster/replication/primary.py) needs two facts from the r
 that the replica had received. The record is valid only while the second number is current, because
 release 0.9 may have left the file in place when it followed the primary again.
 
+Rule contradicted-server-stops needs a third fact: whether the replica has followed this address
+before. The file `followed` has two lines: the upstream's address, and that of the primary, as the
+first replica of the chain has dialled it. It is written when a link streams.
+
 Threading: the thread that owns the node. Only load() and the file operations run on the worker.
 """
 
@@ -19,6 +23,7 @@ from __future__ import annotations
 import logging
 import re
 
+from marram.cluster.replication.messages import TEXT_BYTES_MAX, Source
 from marram.foundation.env import layout
 from marram.foundation.env.own_writes import own_writes_after
 from marram.server.node.work import Work
@@ -28,25 +33,49 @@ _logger = logging.getLogger("marram.server.node")
 
 
 class KeptWrites:
-    """The contents of the files `written` and `refused`, for one link to an upstream."""
+    """The files `written`, `refused` and `followed`, for one link to an upstream."""
 
-    def __init__(self, store: Store, work: Work) -> None:
-        """work: the link's worker, which finishes its jobs before the next connection begins."""
+    def __init__(self, store: Store, work: Work, upstream: str) -> None:
+        """work: the link's worker, which finishes its jobs before the next connection begins.
+
+        upstream: the address that the link dials; "" at a shard's member, which is no witness.
+        """
+        self._upstream = upstream
         self._store = store
         self._work = work
         self._path = f"{store.directory}/{layout.REFUSED}"
+        self._followed_path = f"{store.directory}/{layout.FOLLOWED}"
+        # This is True once note_streaming() has run for the present connection.
+        self._is_noted = False
+        # These are the addresses in the file `followed`.
+        self._followed: list[str] = []
         # Each of these two fields is None if its file does not exist.
         self._own_after: int | None = None
         self._refusal: tuple[int, int] | None = None
 
     def load(self) -> None:
         """Read the files, before each connection. It blocks. Raises OSError."""
-        env = self._store.env
+        env, self._is_noted = self._store.env, False
+        self._followed = self._read_followed() if env.exists(self._followed_path) else []
         self._own_after = own_writes_after(env, self._store.directory)
         if self._refusal is None and env.exists(self._path):
             found = re.fullmatch(rb"([0-9]+) ([0-9]+)\n", layout.read_start(env, self._path))
             # A file that a crash has cut short counts as outdated.
             self._refusal = (int(found[1]), int(found[2])) if found else (0, -1)
+
+    def _read_followed(self) -> list[str]:
+        file = self._store.env.open(self._followed_path)
+        try:
+            found = re.fullmatch(rb"([!-~]+)\n([!-~]+)\n", file.read(TEXT_BYTES_MAX, 0))
+        finally:
+            file.close()
+        # A file that a crash has cut short names no address.
+        return [each.decode() for each in found.groups()] if found else []
+
+    @property
+    def followed_primary(self) -> str:
+        """The primary's address, if this replica has followed the upstream's before; else ""."""
+        return self._followed[1] if self._upstream in self._followed else ""
 
     @property
     def received(self) -> int:
@@ -64,22 +93,35 @@ class KeptWrites:
 
     def note_refusal(self, lost_after: int) -> None:
         """Record that the primary has refused this replica, in memory and then on disk."""
-        refusal = self._refusal = lost_after, self.received
+        self._refusal = lost_after, self.received
+        self._write(self._path, b"%d %d\n" % self._refusal)
+
+    def note_streaming(self, source: Source | None) -> None:
+        """Update the files, because the link streams: the log is a prefix of the upstream's.
+
+        source: what the upstream has said about the primary.
+        If a file cannot be updated, the next connection tries again.
+        """
+        if self._is_noted:
+            return
+        self._is_noted = True
+        if self._own_after is not None or self._refusal is not None:
+            self._forget()
+        followed = [self._upstream, (source and source.primary) or self._upstream]
+        if self._upstream and followed != self._followed:
+            text = "".join(f"{each}\n" for each in followed).encode("ascii", "replace")
+            self._write(self._followed_path, text)
+
+    def _write(self, path: str, text: bytes) -> None:
         env, directory = self._store.env, self._store.directory
 
         def write() -> None:
-            layout.write_new(env, self._path, lambda _: b"%d %d\n" % refusal)
+            layout.write_new(env, path, lambda _: text)
             env.sync_dir(directory)
 
         self._work.do(write, _log_failure)
 
-    def forget(self) -> None:
-        """Remove both files, because the link streams: the log is a prefix of the upstream's.
-
-        If a file cannot be removed, the next connection tries again.
-        """
-        if self._own_after is None and self._refusal is None:
-            return
+    def _forget(self) -> None:
         self._own_after = self._refusal = None
         env, directory = self._store.env, self._store.directory
 
@@ -94,4 +136,6 @@ class KeptWrites:
 
 def _log_failure(outcome: Exception | None) -> None:
     if outcome is not None:
-        _logger.error("the file `refused` or `written` could not be updated: %s", outcome)
+        _logger.error(
+            "the file `refused`, `written` or `followed` could not be updated: %s", outcome
+        )

@@ -14,6 +14,7 @@ from typing import Final
 from marram.server.node.features.access_notes import of_access
 from marram.server.node.reports.problems import CatchingUp, Note, Problem
 from marram.server.replication.role import ServerRole
+from marram.server.replication.witnesses import CAUSE
 
 CHECK_LINKS: Final = (
     "Check the disks of the other servers and the links to them: on a slow link, a large write "
@@ -46,6 +47,9 @@ def find_problems(replication: ServerRole, own: Iterable[Problem]) -> Iterator[P
     """Yield all problems of a server outside a cluster. own: the result of Problems.own()."""
     yield from of_server(replication, own, "this server")
     if replication.expected.stop is not None:
+        return
+    if (stop := replication.witnesses.stop) is not None:
+        yield stop
         return
     if (link := replication.bucket_link) is not None and link.trouble:
         advice = "Start it again with an empty directory" if link.is_lost else "Check the bucket"
@@ -106,14 +110,13 @@ def of_replica(
 
 def _of_lost_writes(replication: ServerRole) -> Iterator[Problem]:
     """Yield the problems, at a primary or a replica, which show that the primary lost writes."""
-    cause = "as after its disk was replaced, or put back from a snapshot"
     if replicas := ", ".join(replication.refused_replicas.values()):
-        text = f"this primary lacks writes that replica {replicas} has from it, {cause}"
+        text = f"this primary lacks writes that replica {replicas} has from it, {CAUSE}"
         yield Problem("writes_missing", text, _advice_for_lost_writes(replication))
     if (path := replication.forgotten_file) and replication.node.store.env.exists(path):
         yield Note(
             "rolled_back",
-            f"this replica has rolled back writes that its primary had lost, {cause}: see {path}",
+            f"this replica has rolled back writes that its primary had lost, {CAUSE}: see {path}",
             "`marram diverged` shows and replays them. Then delete that file",
         )
 

@@ -32,6 +32,7 @@ Threading: the callers serialize their calls.
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -93,11 +94,18 @@ def write_record(env: Env, directory: str, record: Record) -> None:
     """Replace the file `role` durably; the empty Record deletes it. Raises OSError."""
     if record != Record():
         fields = {"upstream": record.upstream, "deposed_by": record.deposed_by}
-        write_new(env, f"{directory}/{NEW_ROLE}", lambda file: json.dumps(fields).encode())
-        put_in_place(env, directory, NEW_ROLE, ROLE)
+        write_fields(env, directory, NEW_ROLE, ROLE, fields)
     elif env.exists(f"{directory}/{ROLE}"):
         env.remove(f"{directory}/{ROLE}")
         env.sync_dir(directory)
+
+
+def write_fields(
+    env: Env, directory: str, new_name: str, name: str, fields: Mapping[str, object]
+) -> None:
+    """Replace a file of JSON durably, by way of the file `new_name`. Raises OSError."""
+    write_new(env, f"{directory}/{new_name}", lambda file: json.dumps(fields).encode())
+    put_in_place(env, directory, new_name, name)
 
 
 def read_ballot(env: Env, directory: str) -> Ballot | None:

@@ -1,7 +1,8 @@
 """Replication: the role of a node outside a cluster, as commands, backups and the server see it.
 
-It adds the commands that wait, and the list of problems, to ServerRole (role.py). This class is
-also the NodeRole of the layers below (node/state.py).
+It adds the commands that wait, the list of problems, and the stop for a witness (witnesses.py,
+expected.py) to ServerRole (role.py). This class is also the NodeRole of the layers below
+(node/state.py).
 
 Not here: a node of a cluster, which has the subclass in shard/member_replication.py; what is
 reported (figures.py, problems.py).
@@ -13,10 +14,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from marram.errors import Corruption
+from marram.errors import Corruption, InvalidArgument
 from marram.foundation.coding.slots import SLOTS, Slots
+from marram.foundation.env.layout import MEMBER
 from marram.server.node.clients import reads_keys
 from marram.server.node.pipeline import Pipeline
 from marram.server.node.reports.problems import Problem, Problems
@@ -27,13 +29,19 @@ from marram.server.replication.record import copied_from, read_record
 from marram.server.replication.role import NO_ONE, ServerRole
 from marram.server.replication.shard_copy import part_held, refusal_at_replica
 from marram.server.replication.waits import Waits
+from marram.storage.store.history import FIRST_EPOCH
+
+if TYPE_CHECKING:
+    from marram.cluster.replication.messages import Testimony
+    from marram.server.replication.replica_connection import ReplicaConnection
 
 _logger = logging.getLogger("marram.server.node")
 
-_SERVES_A_COPY: Final = (
-    "%s is a copy of a node's directory, and is served alone: its cluster does not get the writes "
-    "made here. To join that cluster, start it with --cluster HOST:PORT. If it is meant to be "
-    "separate, delete the file `member` in it"
+_IS_A_COPY: Final = (
+    "is a copy of a node's directory, and would be served without the writes of its cluster. To "
+    "join that cluster, start it with --cluster HOST:PORT. If all its nodes were moved, or are "
+    "lost, see `marram cluster recover --help`. If it is meant to be separate, delete the file "
+    "`member` in it"
 )
 
 
@@ -47,20 +55,15 @@ class Replication(ServerRole):
         self.problems: Problems = Problems(
             node, self.room.memory, self._find_problems, count_rejected
         )
+        self.witnesses.on_change = self._stop_changed
+        self.expected.on_claim = self._claimed
 
-    def hold_start(self, upstream: str) -> float:
+    def hold_start(self) -> float:
         """Apply rule expected-server-stops: return how many seconds to wait before open().
 
-        Meanwhile the server must accept connections on its frame port. upstream: as for open().
-        Raises Corruption, OSError.
+        Meanwhile the server must accept connections on its frame port.
         """
-        return self.expected.hold() if self._may_be_expected(upstream) else 0.0
-
-    def _may_be_expected(self, upstream: str) -> bool:
-        """Whether this server is about to serve a copy of a node's directory as a primary."""
-        env, directory = self._store.env, self._store.directory
-        is_primary = (upstream or read_record(env, directory).upstream) in ("", NO_ONE)
-        return is_primary and bool(copied_from(env, directory))
+        return 0.0
 
     def open(self, upstream: str) -> None:
         """Take the role that the options and the files say. It blocks: call it before serving.
@@ -69,14 +72,28 @@ class Replication(ServerRole):
         `role` says.
         Raises Error, OSError.
         """
-        self.expected.decide()
+        env, directory = self._store.env, self._store.directory
+        has_followed = bool(read_record(env, directory).upstream)
+        follows = upstream != NO_ONE and bool(upstream or has_followed)
+        is_copy = bool(copied_from(env, directory))
+        if is_copy and not (follows or has_followed):
+            raise InvalidArgument(f"{directory} {_IS_A_COPY}")
+        self.witnesses.load()
+        self.expected.decide(takes_copy=follows)
         if self.expected.stop is not None:
             self.step_down(lambda: None)
         else:
-            if self._may_be_expected(upstream):
-                _logger.warning(_SERVES_A_COPY, self._store.directory)
             self._take_recorded_role(upstream)
-        self.node.clients.await_leader(False)
+        if is_copy:
+            # The copy is a replica's directory now, which must also start after a promotion.
+            env.remove(f"{directory}/{MEMBER}")
+            env.sync_dir(directory)
+        if (stop := self.witnesses.stop) is not None:
+            _logger.error("%s", stop)
+
+    def stop(self, then: Callable[[], None]) -> None:
+        """The server is stopping: call then() once the links' jobs and the records are done."""
+        super().stop(lambda: self.witnesses.when_saved(then))
 
     def tick(self) -> None:
         """Drive the links and the timeouts. Called every 100 ms."""
@@ -95,6 +112,58 @@ class Replication(ServerRole):
     def _find_problems(self) -> Iterator[Problem]:
         return find_problems(self, self.problems.own())
 
+    # -- rule contradicted-server-stops ------------------------------------------------------------
+
+    def contradicted(self, link: ReplicaConnection) -> None:
+        """A replica has batches that this server lacks: stop, or ask the primary of the chain."""
+        # Like the links, this module is not among those that a shared directory's owner loads.
+        from marram.server.replication.chain import pass_up
+
+        if self.is_replica:
+            if (testimony := link.feed.testimony(link.address)) is not None:
+                pass_up(self, testimony)
+        elif link.feed.has_followed:
+            self.witnesses.contradicted_by(link.feed.node_id, link.name)
+        else:
+            super().contradicted(link)
+
+    def confirmed(self, link: ReplicaConnection) -> None:
+        """A replica has compared its log, and does not contradict this server."""
+        if not (self.is_replica or self.is_member):
+            self.witnesses.confirmed_by(link.feed.node_id)
+
+    def relayed(self, link: ReplicaConnection, testimony: Testimony) -> None:
+        """A replica has passed up a testimony from further down its chain."""
+        from marram.server.replication.chain import relayed
+
+        relayed(self, link, testimony)
+
+    def _claimed(self) -> None:
+        """A shard expects a member here. A promotion or a restore shows that this is no mistake."""
+        if self.is_steady and not self.is_replica and self.epoch == FIRST_EPOCH:
+            self.expected.begin_stop(has_served=True)
+            self.step_down(self._stop_changed)
+
+    def _stop_changed(self) -> None:
+        self._update_refusals()
+        self._restart_links("this server has stopped serving, or serves again")
+        if self.witnesses.is_holding:
+            self.witnesses.release()
+        elif self._is_stopped:
+            # Subscribers, snapshots and the clients' caches would otherwise go on with this data.
+            self.hooks.dismiss()
+
+    @property
+    def _is_stopped(self) -> bool:
+        return self.expected.stop is not None or self.witnesses.stop is not None
+
+    def _refusals(self) -> tuple[str, str]:
+        if self.expected.stop is not None or (stop := self.witnesses.stop) is None:
+            return super()._refusals()
+        # After MASTERDOWN a handle tries its other addresses. With an ack level it must not.
+        refusal = f"{'NOREPLICAS' if self._needs_acks else 'MASTERDOWN'} {stop}"
+        return refusal, refusal
+
     # -- for commands, backups and the committer ---------------------------------------------------
 
     @property
@@ -105,6 +174,8 @@ class Replication(ServerRole):
     @property
     def is_leading(self) -> bool:
         """Whether this node leads, and the store's `committed` is final. Any thread may ask."""
+        if self.witnesses.is_holding or self._is_stopped:
+            return False
         is_unsure = self.read_refusal and not self.may_be_new
         return not (self.is_replica or self.deposed_by or is_unsure or self.redirects_clients)
 
@@ -145,6 +216,8 @@ class Replication(ServerRole):
 
     def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
         """The error that sends a command to another server; "" if it may run here."""
+        if row.command.channels is not None and self._is_stopped:
+            return self.read_refusal
         try:
             part = self._part
         except (Corruption, OSError) as error:

@@ -26,6 +26,7 @@ from marram.server.replication.expected import Expectation
 from marram.server.replication.hooks import NoServer, ServerHooks
 from marram.server.replication.role_option import RoleOption
 from marram.server.replication.secrets import Secrets
+from marram.server.replication.witnesses import Witnesses
 from marram.storage.log.tail import Frame
 from marram.storage.store.write.frames import batches_of, may_change_own_row
 
@@ -51,6 +52,7 @@ class ReplicationState:
         self.secrets: Secrets = Secrets(node.settings, Work(node.env, node.loop, "marram-secret"))
         self.expected: Expectation = Expectation(node)
         self.option: RoleOption = RoleOption(store.env, store.directory)
+        self.witnesses: Witnesses = Witnesses(node)
         self.received_bytes = 0
         self.received_batches = 0
         self.diverged_files: list[str] = []

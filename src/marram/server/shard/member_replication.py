@@ -48,17 +48,34 @@ class MemberReplication(Replication):
         self.node_id = self.membership.node_id
         node.is_member = True
 
+    def hold_start(self) -> float:
+        """See Replication. Only a node that is about to found a shard waits."""
+        return self.expected.hold() if self.membership.may_found else 0.0
+
     def open(self, upstream: str) -> None:
         """Rejoin, join or found the shard. It blocks. Raises Error, OSError."""
         if upstream:
             raise InvalidArgument(
                 "a node of a cluster must not have --replica-of: it follows the elected leader"
             )
-        self.expected.decide()
-        self.membership.open()
+        membership = self.membership
+        self.expected.decide(takes_copy=membership.is_new and not membership.may_found)
+        membership.open()
 
-    def _may_be_expected(self, upstream: str) -> bool:
-        return self.membership.may_found
+    def _claimed(self) -> None:
+        """Another shard expects a member here: stop, if this node has founded a shard of its own.
+
+        A shard that has other nodes, is part of a cluster, or was recovered, is no mistake.
+        """
+        membership = self.membership
+        roster = membership.roster
+        is_alone = (
+            roster.members.all_nodes == {self.node_id} and not membership.shard.slot_map.groups
+        )
+        if is_alone and not roster.before and self.is_steady:
+            self.expected.begin_stop(has_served=True)
+            membership.withdraw(str(self.expected.stop))
+            self._stop_changed()
 
     def stop(self, then: Callable[[], None]) -> None:
         """Stop replication, and close the connections to the other nodes."""
@@ -87,6 +104,8 @@ class MemberReplication(Replication):
 
     def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
         """The error that sends a command to another node of the cluster; "" if it may run here."""
+        if row.command.channels is not None and self._is_stopped:
+            return self.read_refusal
         refusal = routing.refusal(self.membership, session, row, args)
         if refusal and self.redirects_clients and not self.membership.shard.is_divided:
             self.sentinel.refused(session)

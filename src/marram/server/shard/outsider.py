@@ -12,9 +12,11 @@ from __future__ import annotations
 from typing import Final
 
 from marram.cluster.replication.member_messages import NO_SHARD, Expected, Introduction, Reception
+from marram.cluster.replication.messages import Code, Refusal
 from marram.server.replication.role import ServerRole
 from marram.server.shard.peers import Peer
 
+NOT_A_NODE: Final = "this server is not a node of a cluster"
 # The connection is closed after this time, so that the other node redials and notices if this
 # server has founded a shard meanwhile.
 _OPEN_S: Final = 0.5
@@ -30,14 +32,15 @@ class Outsider:
         self.node_id = replication.node_id
 
     def introduced(self, peer: Peer, message: Introduction) -> tuple[bool, str]:
-        """No node was removed, and no leader is known."""
+        """No node was removed, and no leader is known. A node without a shard expects nothing."""
+        if message.shard_id == NO_SHARD and not self.replication.node.is_member:
+            peer.send(Refusal(Code.FOREIGN_STORE, 0, NOT_A_NODE))
+            peer.close(NOT_A_NODE)
         return False, ""
 
     def greeted(self, peer: Peer) -> None:
         """Keep the connection open just long enough to receive an Expected message."""
-        self.replication.node.loop.call_later(
-            _OPEN_S, lambda: peer.close("this server is not a node of a cluster")
-        )
+        self.replication.node.loop.call_later(_OPEN_S, lambda: peer.close(NOT_A_NODE))
 
     def take(self, peer: Peer, message: object) -> None:
         """Ignore all messages but Expected."""

@@ -59,6 +59,9 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.store")
 
+FIRST_EPOCH: Final = 1
+"""The epoch of a store that was never promoted or restored."""
+
 SKIPPED_EPOCHS: Final = 1000
 """A restored store skips at least this many epochs, which the original may have used since."""
 

@@ -24,11 +24,11 @@ def _another(host: Host) -> Host:
     return host.shard.rng.choice([each for each in host.shard.members if each is not host])
 
 
-def _draw_command_line(host: Host, *, may_omit: bool = True) -> None:
+def _draw_command_line(host: Host) -> None:
     """Its usual one, or that of a founder, a joining node, a new shard or a single server."""
     peer = _another(host).name
     lines = [(host.cluster, host.beside), ("new", ""), (peer, ""), ("new", peer), ("", "")]
-    host.cluster, host.beside = host.shard.rng.choice([it for it in lines if it[0] or may_omit])
+    host.cluster, host.beside = host.shard.rng.choice(lines)
     host.shard.note(f"--cluster {host.cluster!r}, beside {host.beside!r}")
 
 
@@ -37,7 +37,7 @@ def _draw_command_line(host: Host, *, may_omit: bool = True) -> None:
 
 @mistake
 def its_disk_is_wiped(host: Host) -> None:
-    _draw_command_line(host, may_omit=False)
+    _draw_command_line(host)
     host.wipe()
     host.options = host.shard.options | host.shard.rng.choice(ENGINES)
 
