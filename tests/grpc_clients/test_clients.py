@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from marram.server.listeners.grpc import http2
 from tests.polling import DEADLINE_S
 from tests.server.serving import Running, serving
 
@@ -25,7 +26,9 @@ needs_node = pytest.mark.skipif(
 
 
 @pytest.fixture
-def running(tmp_path: Path) -> Iterator[Running]:
+def running(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Running]:
+    # With this, the clients' uploads have to wait for room.
+    monkeypatch.setattr(http2, "_REQUESTS_BYTES", 16 << 20)
     with serving(tmp_path, grpc_port=0, durability="none") as running:
         yield running
 

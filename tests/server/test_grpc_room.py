@@ -27,7 +27,7 @@ from marram.grpc import (  # noqa: E402
     ScanRequest,
     WatchRequest,
 )
-from marram.server.listeners.grpc import http2, room  # noqa: E402
+from marram.server.listeners.grpc import http2  # noqa: E402
 from marram.server.listeners.grpc.wire import Status, has_more_fields  # noqa: E402
 from marram.server.listeners.operations import OPS_MAX  # noqa: E402
 from tests.depth import SEED  # noqa: E402
@@ -62,8 +62,8 @@ WINDOW = ngh2.Setting.INITIAL_WINDOW_SIZE
 @pytest.fixture
 def running(start: Start, monkeypatch: pytest.MonkeyPatch) -> Running:
     """A server whose connections have room for four LONG messages."""
-    monkeypatch.setattr(room, "ROOM_BYTES", 4 * len(LONG))
-    monkeypatch.setattr(room, "LARGEST_SHARE_BYTES", len(LONG))
+    monkeypatch.setattr(http2, "_REQUESTS_BYTES", 4 * len(LONG))
+    monkeypatch.setattr(http2, "_REPLIES_BYTES", 4 * len(LONG))
     return start(password="", tcp_keepalive_s=0)
 
 
@@ -135,6 +135,16 @@ def test_many_paused_scans_hold_up_no_other_scan(running: Running) -> None:
 
 
 # -- long requests ---------------------------------------------------------------------------------
+
+
+def test_as_many_uploads_as_a_proxy_interleaves_need_not_wait(start: Start) -> None:
+    # HAProxy has 100 streams on a connection, and would hold up all of them if one had to wait.
+    running = start(password="")
+    with connect(running) as client:
+        for n in range(100):
+            client.start(h2.PUT, bytes([n % 2]) + (2 * MIB).to_bytes(4), ends=False)
+        client.fence()
+        assert len(connection_of(running).requests.shares) == 100
 
 
 def test_unfinished_requests_are_reset_for_one_that_waits(running: Running) -> None:
@@ -271,6 +281,12 @@ def unfinished_puts(server: ServerProcess, client: Client) -> None:
         client.fence()
 
 
+def expanding_puts(server: ServerProcess, client: Client) -> None:
+    packed = message(gzip.compress(put_of(b"k", bytes(2 * MIB))[5:]), 1)
+    for _ in range(300):
+        client.start(h2.PUT, packed, {"grpc-encoding": "gzip"})
+
+
 def oversized_batch(server: ServerProcess, client: Client) -> None:
     packed = message(gzip.compress(b"\x12\0" * (10 * MIB), 1), 1)
     assert client.call(BATCH, packed, {"grpc-encoding": "gzip"}).status == Status.INVALID_ARGUMENT
@@ -278,7 +294,7 @@ def oversized_batch(server: ServerProcess, client: Client) -> None:
 
 LOADS = [
     *(unread_gets, paused_gets, unread_scans, unread_watches, unread_copies),
-    *(unfinished_puts, oversized_batch),
+    *(unfinished_puts, expanding_puts, oversized_batch),
 ]
 
 
@@ -288,13 +304,18 @@ LOADS = [
 def test_no_connection_fills_the_memory_or_harms_another_client(
     tmp_path: Path, is_leader: bool
 ) -> None:
+    # This makes the room for requests as small as that for replies, which is quicker to fill.
+    variables = {"MARRAM_KNOBS": f"listeners.grpc.requests_bytes={32 * MIB}"}
     with ExitStack() as stack:
         if is_leader:
             options = "--grpc-port=0", "--election-timeout-ms=8000"
-            group = stack.enter_context(Group(tmp_path, *options, is_relayed=False))
-            server = group.servers[group.leader()]
+            group = Group(tmp_path, *options, is_relayed=False)
+            group.program = {"variables": variables}
+            server = stack.enter_context(group).servers[group.leader()]
         else:
-            server = stack.enter_context(ServerProcess(tmp_path, "--grpc-port=0"))
+            server = stack.enter_context(
+                ServerProcess(tmp_path, "--grpc-port=0", variables=variables)
+            )
         assert ask(server, b"SET", b"k", bytes(2 * MIB)) == b"OK"
         address = "127.0.0.1", server.ports["grpc"]
         healthy = KVStub(stack.enter_context(grpc.insecure_channel("{}:{}".format(*address))))

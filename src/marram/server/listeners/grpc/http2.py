@@ -63,6 +63,10 @@ SHORT_REQUEST_BYTES: Final = 128 << 10
 _UNACKNOWLEDGED_BYTES: Final = 4 * _WINDOW_BYTES
 # A reply up to this length needs no room.
 _SHORT_REPLY_BYTES: Final = knob("listeners.grpc.short_reply_bytes", 32 << 10)
+_REPLIES_BYTES: Final = knob("listeners.grpc.replies_bytes", 32 << 20)
+# Requests have more room, because their wait is not always harmless: once one stream has no window,
+# HAProxy 2.6 stops reading its client, and so also holds up the requests that have room.
+_REQUESTS_BYTES: Final = knob("listeners.grpc.requests_bytes", 256 << 20)
 _STUCK_S: Final = 10
 # While a client does not read its responses, up to this many more of its bytes are read. That must
 # cover its window and its headers: Node's gRPC client reads only when its write is complete, so
@@ -266,7 +270,8 @@ class Connection(asyncio.Protocol):
     """One client's connection.
 
     ends: the client's address and the local one.
-    requests, replies: the room for long messages. A stream's shares end when it is closed.
+    requests, inflated, replies: the room for long requests as they arrive, for those that were
+    decompressed, and for long replies. A stream's shares end when it is closed.
     h2, draining, answered_early, is_narrow, narrow(), flush_soon(): for Stream only.
     """
 
@@ -278,8 +283,10 @@ class Connection(asyncio.Protocol):
         self.loop = asyncio.get_running_loop()
         self.has_login = False
         self.h2 = ngh2.Connection(ngh2.Role.SERVER, _LIMITS)
-        self.requests = Room(SHORT_REQUEST_BYTES)
-        self.replies = Room(_SHORT_REPLY_BYTES)
+        self.requests = Room(_REQUESTS_BYTES, SHORT_REQUEST_BYTES)
+        self.inflated = Room(_REQUESTS_BYTES // 8 or 1, SHORT_REQUEST_BYTES)
+        self.replies = Room(_REPLIES_BYTES, _SHORT_REPLY_BYTES)
+        self._rooms = self.requests, self.inflated, self.replies
         self.draining: dict[int, asyncio.Future[None]] = {}
         self.answered_early: set[Stream] = set()  # finished before their request had ended
         self.is_narrow = False
@@ -331,7 +338,7 @@ class Connection(asyncio.Protocol):
             # its client has vanished.
             self.h2.ping()
             self.flush_soon()
-        for room in self.requests, self.replies:
+        for room in self._rooms:
             room.stuck_s = room.stuck_s + 1 if room.is_wanted and self._can_send() else 0
             if room.stuck_s > _STUCK_S:
                 self._end_stuck_streams(room)
@@ -597,9 +604,9 @@ class Connection(asyncio.Protocol):
             self.draining.pop(number, None)
             self.answered_early.discard(stream)
             stream.closed()
-            if self.requests.shares or self.replies.shares:
-                self.requests.release(number)
-                self.replies.release(number)
+            if self.requests.shares or self.inflated.shares or self.replies.shares:
+                for room in self._rooms:
+                    room.release(number)
 
     def _close(self) -> None:
         self._end()

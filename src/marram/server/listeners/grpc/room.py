@@ -17,10 +17,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from marram.foundation.knobs import knob
-
-ROOM_BYTES: Final = knob("listeners.grpc.room_bytes", 32 << 20)
-LARGEST_SHARE_BYTES: Final = max(1, ROOM_BYTES // 4)
+# This stands for the length of a message that is not known yet.
+_ANY_BYTES: Final = 1 << 62
 
 
 class Room:
@@ -32,9 +30,18 @@ class Room:
     stuck_s: for how long calls have waited, while none with room has made progress.
     """
 
-    __slots__ = ("_used_bytes", "_waiting", "deferred_reads", "shares", "short_bytes", "stuck_s")
+    __slots__ = (
+        "_size_bytes",
+        "_used_bytes",
+        "_waiting",
+        "deferred_reads",
+        "shares",
+        "short_bytes",
+        "stuck_s",
+    )
 
-    def __init__(self, short_bytes: int) -> None:
+    def __init__(self, size_bytes: int, short_bytes: int) -> None:
+        self._size_bytes = size_bytes
         self.short_bytes = short_bytes
         self.shares: dict[int, int] = {}
         self.deferred_reads = 0
@@ -50,7 +57,7 @@ class Room:
     @property
     def spare_bytes(self) -> int:
         """How much a stream should read ahead. Together, streams then leave half of the room."""
-        return max(self.short_bytes, (ROOM_BYTES // 2 - self._used_bytes) // 4)
+        return max(self.short_bytes, (self._size_bytes // 2 - self._used_bytes) // 4)
 
     def take(self, number: int, size_bytes: int) -> bool:
         """Count a call with size_bytes from now on. Returns False if it has to wait for that."""
@@ -60,9 +67,9 @@ class Room:
             return True
         return self.reserve(number, size_bytes)
 
-    def reserve(self, number: int, size_bytes: int = LARGEST_SHARE_BYTES) -> bool:
+    def reserve(self, number: int, size_bytes: int = _ANY_BYTES) -> bool:
         """Like take(), for a message that may be long. A call that has room can always keep it."""
-        if number not in self.shares and self._used_bytes >= ROOM_BYTES:
+        if number not in self.shares and self._used_bytes >= self._size_bytes:
             return False
         self._count(number, size_bytes)
         self._grant()
@@ -73,7 +80,7 @@ class Room:
         self._waiting[number] = size_bytes, on_room
         self._grant()
 
-    async def wait(self, number: int, size_bytes: int = LARGEST_SHARE_BYTES) -> None:
+    async def wait(self, number: int, size_bytes: int = _ANY_BYTES) -> None:
         """Reserve room for a call, after a wait if there is none."""
         if not self.reserve(number, size_bytes):
             has_room = asyncio.Event()
@@ -92,13 +99,13 @@ class Room:
             self.stuck_s = 0
 
     def _count(self, number: int, size_bytes: int) -> None:
-        share = min(size_bytes, LARGEST_SHARE_BYTES)
+        share = min(size_bytes, self._size_bytes // 4 or 1)
         self._used_bytes += share - self.shares.get(number, 0)
         self.shares[number] = share
 
     def _grant(self) -> None:
         """Give all free room to the waiting calls, so that no new call can overtake them."""
-        while self._waiting and self._used_bytes < ROOM_BYTES:
+        while self._waiting and self._used_bytes < self._size_bytes:
             number = next(iter(self._waiting))
             size_bytes, on_room = self._waiting.pop(number)
             self._count(number, size_bytes)

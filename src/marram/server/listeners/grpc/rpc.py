@@ -38,7 +38,6 @@ from marram.server.config import ServerConfig
 from marram.server.listeners.calls import Calls
 from marram.server.listeners.grpc import wire
 from marram.server.listeners.grpc.http2 import SHORT_REQUEST_BYTES, Connection, Headers, Stream
-from marram.server.listeners.grpc.room import LARGEST_SHARE_BYTES
 from marram.server.listeners.grpc.wire import Failure, Status
 from marram.server.listeners.refused import Refused
 from marram.server.node.access.rights import User
@@ -212,9 +211,7 @@ class Rpc(Stream):
                 self._more.set_result(None)
         elif not self._is_long and self._reader.announced_bytes > SHORT_REQUEST_BYTES:
             self._is_long = True
-            # A compressed message may expand to any length.
-            is_plain = not self._reader.is_compressed
-            self.expect(self._reader.announced_bytes if is_plain else LARGEST_SHARE_BYTES)
+            self.expect(self._reader.announced_bytes)
 
     def closed(self) -> None:
         """Cancel the handler if it still runs, and free the call's place."""
@@ -274,7 +271,7 @@ class Rpc(Stream):
         self.finish(failure.head, failure.trailers)
 
     async def _inflate(self, reader: wire.MessageReader, data: bytes) -> bytes:
-        room = self.connection.requests
+        room = self.connection.inflated
         while (message := await self._inflate_in_room(reader, data)) is None:
             await room.wait(self.number)
         room.take(self.number, len(message))
@@ -282,7 +279,7 @@ class Rpc(Stream):
 
     async def _inflate_in_room(self, reader: wire.MessageReader, data: bytes) -> bytes | None:
         """Return the decompressed message; None if it is long, and the connection has no room."""
-        room, size_bytes = self.connection.requests, 0
+        room, size_bytes = self.connection.inflated, 0
         # A few bytes can expand to the largest allowed message, so each connection decompresses
         # only one message at a time.
         async with self._running.inflating.setdefault(self.connection, asyncio.Lock()):

@@ -230,11 +230,6 @@ class MessageReader:
         """Whether every byte so far was part of a message that has been taken."""
         return not self._buffer
 
-    @property
-    def is_compressed(self) -> bool:
-        """Whether the message at the front is compressed."""
-        return self._buffer[:1] == b"\1"
-
     def feed(self, data: bytes) -> bool:
         """Add bytes, and return whether a message is complete. Raises Failure."""
         self._buffer += data
