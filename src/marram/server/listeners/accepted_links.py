@@ -4,13 +4,20 @@ An incoming connection begins as a client's, on the frame port. Op 3 (REPLICATE)
 replica's link, and op 7 (MEET) into one between members. From then on the limits for clients no
 longer apply to it.
 
+A handshake tests a password, so it counts as a guess until its host has passed one (guesses.py).
+
 Not here: what all links share, and those that this server opens (links.py).
 Threading: the event loop's thread.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
 from marram.cluster.replication.encoding import decode_hello
+from marram.cluster.replication.primary import Phase
 from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
 from marram.foundation.env.host_port import split_address
@@ -23,18 +30,25 @@ from marram.server.shard.outsider import NOT_A_NODE, Outsider
 from marram.server.shard.peers import Peer
 from marram.server.sockets.paced import Paced
 
+_UNPROVEN: Final = (Phase.CHALLENGED, Phase.REFUSING, Phase.CLOSED)
+
 
 def take_over(node: Node, transport: Paced, request: FrameRequest, peer: str) -> None:
     """Turn a client's connection into a link, as its first request asks."""
     hooks = node.replication.hooks
     assert isinstance(hooks, EventLoopHooks), "only a server has sockets"
-    if request.op is Op.REPLICATE:
-        ReplicaLink(hooks, node).begin(transport, request.value, peer)
+    guesses, attempt = node.logins.guesses, (peer.rpartition(":")[0], b"link")
+    proven = partial(guesses.accepted, attempt)
+    if node.settings.password is not None and not guesses.may_begin(attempt):
+        # A server connects again by itself.
+        transport.close()
+    elif request.op is Op.REPLICATE:
+        ReplicaLink(hooks, node, proven).begin(transport, request.value, peer)
     elif (other := accept_peer(node, split_address(peer)[0])) is None:
         transport.write(encode_error(f"ERR {NOT_A_NODE}"))
         transport.close()
     else:
-        AcceptedMemberLink(hooks, other).begin(transport, other, request.value)
+        AcceptedMemberLink(hooks, other, proven).begin(transport, request.value)
 
 
 def accept_peer(node: Node, host: str) -> Peer | None:
@@ -49,8 +63,10 @@ def accept_peer(node: Node, host: str) -> Peer | None:
 class ReplicaLink(Link):
     """The socket of a replica, at its upstream, from its REPLICATE request on."""
 
-    def __init__(self, hooks: EventLoopHooks, node: Node) -> None:
+    def __init__(self, hooks: EventLoopHooks, node: Node, proven: Callable[[], None]) -> None:
+        """proven: called once the replica has proven the password."""
         super().__init__(hooks)
+        self._proven: Callable[[], None] | None = proven
         self._node = node
         self._link: ReplicaConnection | None = None
 
@@ -70,6 +86,9 @@ class ReplicaLink(Link):
         """Pass the bytes to the ReplicaConnection."""
         if self._link is not None and not self._is_over:
             self._link.received(data)
+            if self._proven is not None and self._link.feed.phase not in _UNPROVEN:
+                self._proven()
+                self._proven = None
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Notify the ReplicaConnection."""
@@ -81,13 +100,26 @@ class ReplicaLink(Link):
 class AcceptedMemberLink(MemberLink):
     """The socket of a Peer that has connected to this node."""
 
-    def begin(self, transport: Paced, peer: Peer, value: bytes) -> None:
-        """Take over a connection that `peer` has opened. value: the payload of its MEET request."""
+    def __init__(self, hooks: EventLoopHooks, peer: Peer, proven: Callable[[], None]) -> None:
+        """proven: called once the other node has proven the password."""
+        super().__init__(hooks, peer)
+        self._other = peer
+        self._proven: Callable[[], None] | None = proven
+
+    def data_received(self, data: bytes) -> None:
+        """Pass the bytes to the Peer."""
+        super().data_received(data)
+        if self._proven is not None and self._other.node_id:
+            self._proven()
+            self._proven = None
+
+    def begin(self, transport: Paced, value: bytes) -> None:
+        """Take over the peer's connection. value: the payload of its MEET request."""
         transport.pass_to(self)
         # Skip MemberLink.connection_made(), which sends a Hello: here the other node has sent it.
         Link.connection_made(self, transport)
         try:
-            peer.accepted(self, value)
+            self._other.accepted(self, value)
         except ProtocolError as error:
             self.write(encode_error(f"ERR {error}"))
-            peer.close(str(error))
+            self._other.close(str(error))
