@@ -106,7 +106,9 @@ class Server:
         return f"{self.name}:{FRAME_PORT}"
 
     def start(self) -> Self:
-        """Start it, and wait until it listens."""
+        """Start it, and wait until it listens. A new single server has also ended its hold."""
+        is_single = {"--cluster", "--replica-of"}.isdisjoint(self.options)
+        holds_clients = is_single and not self.directory.exists()
         with self._log.open("a") as log:
             self.process = self.host.spawn(
                 *(self.release.python, "-m", "marram", "serve", "--dir", str(self.directory)),
@@ -116,6 +118,8 @@ class Server:
                 env=self.release.environment() | self.variables,
             )
         assert self.process.stdout and self.process.stdout.readline(), self.log()
+        if holds_clients:
+            self.ask("DBSIZE", timeout=20)
         return self
 
     def kill(self) -> None:
