@@ -35,6 +35,10 @@ _REMEDIES: Final = {
         "To keep those writes, `marram promote` the replica with the newest history_mark, and "
         "`marram follow` it at the primary. To discard them, run `marram promote` at the primary"
     ),
+    "SELF: the upstream follows": (
+        "If `marram promote` was interrupted, repeat it. Otherwise point this server at the "
+        "primary with `marram follow`"
+    ),
     "DISPLACED": (
         "Another replica has the same host name and the same path of its directory, so the two "
         "disconnect each other. Change the host name or the path of one of them"
