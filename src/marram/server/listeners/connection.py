@@ -168,8 +168,8 @@ class ConnectionRegistry:
         self.connections: set[Connection] = set()
         self.unauthenticated: dict[Connection, None] = {}
         """Connections that began without a login, oldest first. Some may have logged in since."""
-        self.count_others: Callable[[], int] = int
-        self.evict_other: Callable[[], bool] = bool
+        self.count_others: Callable[[], int] = lambda: 0
+        self.evict_other: Callable[[], bool] = lambda: False
         self.accepted = 0
         self.last_pid = 0  # the process id of the last client on a Unix socket
         self.pid_changes = 0  # how often `last_pid` has changed

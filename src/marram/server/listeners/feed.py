@@ -59,7 +59,7 @@ async def read_changes(
     """Yield the changes after the position `after` ("" for from now on) until the server stops.
 
     snapshot: begin with all existing keys if there is no position, or if the log does not continue
-    from it.
+    from it. room: limits what is read and kept; the caller must drop the events that it has sent.
     Raises Refused.
     """
     cursor = after.encode() if after or snapshot else b"$"
