@@ -313,3 +313,12 @@ def test_the_old_primary_gets_a_host_that_it_can_reach(
             switchover._host_of(new, old)
     else:
         assert switchover._host_of(new, old) == host
+
+
+def test_a_primary_that_serves_nothing_is_left_alone(site: Installation) -> None:
+    old, new = site.pair()
+    role = old.server.node.replication
+    role._refusals = lambda: ("MASTERDOWN stopped", "MASTERDOWN stopped")
+    old.call(lambda _: role._update_refusals())
+    assert site.promote(new).text.endswith(" on)\n")
+    assert info(old)["role"] == "master"

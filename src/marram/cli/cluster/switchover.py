@@ -55,6 +55,7 @@ _LEASE_S: Final = 3.0
 _POLL_S: Final = 0.01
 # A replica's `link_trouble` begins so if its upstream's history has lost batches.
 _HAS_LOST_WRITES: Final = "DIVERGED: the primary lacks"
+_SERVES_NOTHING: Final = ("CLUSTERDOWN", "MASTERDOWN")
 _INFO: Final = "INFO server replication marram"
 _WAYS_OUT: Final = (
     "Repeat the command. If the cause lasts, stop the primary first, which gives its connected "
@@ -175,7 +176,7 @@ def _find_primary(new: _Server) -> _Server | None:
         is_ours = ours["link_state"] == "sync"
     if not is_ours and _hears_primary(ours):
         raise ConnectionLost(f"the replica hears its primary, but another server is at {address}")
-    has_given_up = theirs["deposed_by_epoch"] or theirs["reads_refused"].startswith("CLUSTERDOWN")
+    has_given_up = theirs["deposed_by_epoch"] or theirs["reads_refused"].startswith(_SERVES_NOTHING)
     return old if is_ours and not has_given_up else None
 
 
