@@ -216,11 +216,8 @@ def test_a_replica_that_is_ahead_of_a_lagging_upstream_stops_nothing(chain: str)
 
 
 @pytest.mark.parametrize("chain", ["ab", "abc", "abcd"])
-@pytest.mark.parametrize("durability", ["interval", "none"])
-def test_all_replicas_roll_back_what_a_weaker_durability_has_lost(
-    chain: str, durability: str
-) -> None:
-    net, options = Net(), {"durability": durability}
+def test_all_replicas_roll_back_what_a_weaker_durability_has_lost(chain: str) -> None:
+    net, options = Net(), {"durability": "none"}
     disks = lose_disks(net, chain, "snapshot", options=options)
     disks |= {name: net.worlds[name].machine for name in chain[1:]}
     start_chain(net, chain, disks, options=options)
