@@ -254,6 +254,7 @@ def test_a_restore_of_another_store_is_the_operators_choice() -> None:
     restore(other.machine, "/backup", "/data")
     lose_disks(net, "ab", "empty")
     primary = start(net, "a", machine=other.machine)
+    net.settle()
     assert keys_of(primary) == [b"restored"]
     net.advance(RETRY_MS)
     assert (keys_of(primary), reasons(primary)) == ([b"restored"], [])
