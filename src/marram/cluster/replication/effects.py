@@ -183,6 +183,11 @@ class Derive:
 
 
 @dataclass(frozen=True, slots=True)
+class MarkUncommitted:
+    """Record durably that the log may end below its ack level, then marked(), or failed()."""
+
+
+@dataclass(frozen=True, slots=True)
 class NoteRefusal:
     """The primary has lost our batches after this position (rule own-epoch-stays).
 
@@ -286,6 +291,7 @@ Effect = (
     | HigherEpoch
     | Connect
     | Derive
+    | MarkUncommitted
     | NoteRefusal
     | RaiseEpoch
     | SaveDiverged

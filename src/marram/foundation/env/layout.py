@@ -12,6 +12,7 @@
     overridden     a --replica-of that a change of role outranks (server/replication/role_option.py)
     written        marks a replica's log that may end in its own writes (own_writes.py)
     refused        marks a replica whose primary has lost writes (server/replication/kept_writes.py)
+    uncommitted    marks a replica whose newest batches may await other replicas (kept_writes.py)
     followed       the address that this replica has followed (server/replication/kept_writes.py)
     witnesses      a primary's replicas, and which contradict it (server/replication/witnesses.py)
     expected       marks a server that a shard contradicts (server/replication/expected.py)
@@ -53,6 +54,7 @@ OVERRIDDEN = "overridden"
 WRITTEN = "written"
 REFUSED = "refused"
 FOLLOWED = "followed"
+UNCOMMITTED = "uncommitted"
 WITNESSES = "witnesses"
 NEW_WITNESSES = "newWitnesses"
 EXPECTED = "expected"
@@ -96,6 +98,7 @@ _NAMES = frozenset(
         WRITTEN,
         REFUSED,
         FOLLOWED,
+        UNCOMMITTED,
         WITNESSES,
         NEW_WITNESSES,
         EXPECTED,

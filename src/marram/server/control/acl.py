@@ -17,6 +17,7 @@ from marram.foundation.protocol.replies import OK, Reply
 from marram.server.control.context import Context
 from marram.server.node.access.categories import CATEGORIES, categories
 from marram.server.node.access.rights import Denied, Selector
+from marram.server.node.features.users import ROW, Users
 
 _PASSWORD_BITS: Final = 256
 _PASSWORD_BITS_MAX: Final = 4096
@@ -49,9 +50,17 @@ def _deluser(context: Context, args: Args) -> Reply:
     return context.node.users.remove([_text(name) for name in args[2:]])
 
 
+def _shown_users(context: Context) -> Users:
+    """Return the users. With --min-acks, the reply waits until their last change is committed."""
+    node = context.node
+    if node.replication.has_min_acks and not node.settings.users_file:
+        node.depend_on(node.store.committed_at(ROW))
+    return node.users
+
+
 def _getuser(context: Context, args: Args) -> Reply:
     """ACL GETUSER name."""
-    user = context.node.users.get(_text(args[2]))
+    user = _shown_users(context).get(_text(args[2]))
     if user is None:
         return None
     own, *more = user.selectors
@@ -72,11 +81,11 @@ def _described(selector: Selector) -> dict[bytes, Reply]:
 
 
 def _users(context: Context, args: Args) -> Reply:
-    return [_raw(user.name) for user in context.node.users]
+    return [_raw(user.name) for user in _shown_users(context)]
 
 
 def _list(context: Context, args: Args) -> Reply:
-    return [_raw(str(user)) for user in context.node.users]
+    return [_raw(str(user)) for user in _shown_users(context)]
 
 
 def _whoami(context: Context, args: Args) -> Reply:
@@ -110,7 +119,7 @@ def _genpass(context: Context, args: Args) -> Reply:
 
 def _dryrun(context: Context, args: Args) -> Reply:
     """ACL DRYRUN name command [arg ...]: OK, or why not."""
-    user = context.node.users.get(_text(args[2]))
+    user = _shown_users(context).get(_text(args[2]))
     if user is None:
         raise CommandError(f"ERR User '{_text(args[2])}' not found")
     command = args[3:]

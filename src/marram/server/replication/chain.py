@@ -28,11 +28,11 @@ def source_of(role: ServerRole) -> Source | None:
     if role.node.is_member:
         return None
     if not role.is_replica:
-        return Source("", role.witnesses.is_guarded)
+        return Source("", role.witnesses.is_guarded, role.levels.rules.need)
     link = role.upstream_connection
     if link is None or (source := link.follower.source) is None:
         return None
-    return Source(source.primary or link.upstream, source.is_guarded)
+    return Source(source.primary or link.upstream, source.is_guarded, source.min_acks)
 
 
 def verdicts_at(role: ServerRole) -> dict[Mark, bool] | None:

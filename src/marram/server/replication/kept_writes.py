@@ -15,6 +15,10 @@ Rule contradicted-server-stops needs a third fact: whether the replica has follo
 before. The file `followed` has two lines: the upstream's address, and that of the primary, as the
 first replica of the chain has dialled it. It is written when a link streams.
 
+The empty file `uncommitted` says that the primary's writes need several replicas. It is written
+before the first of them arrives. After a restart, such a replica cannot know which of its batches
+have reached their level, so it refuses reads until its upstream has told it (role.py).
+
 Threading: the thread that owns the node. Only load() and the file operations run on the worker.
 """
 
@@ -33,7 +37,7 @@ _logger = logging.getLogger("marram.server.node")
 
 
 class KeptWrites:
-    """The files `written`, `refused` and `followed`, for one link to an upstream."""
+    """The files `written`, `refused`, `followed` and `uncommitted`, for a link to an upstream."""
 
     def __init__(self, store: Store, work: Work, upstream: str) -> None:
         """work: the link's worker, which finishes its jobs before the next connection begins.
@@ -45,6 +49,8 @@ class KeptWrites:
         self._work = work
         self._path = f"{store.directory}/{layout.REFUSED}"
         self._followed_path = f"{store.directory}/{layout.FOLLOWED}"
+        self._uncommitted_path = f"{store.directory}/{layout.UNCOMMITTED}"
+        self._is_marked = False  # whether that file exists
         # This is True once note_streaming() has run for the present connection.
         self._is_noted = False
         # These are the addresses in the file `followed`.
@@ -57,6 +63,7 @@ class KeptWrites:
         """Read the files, before each connection. It blocks. Raises OSError."""
         env, self._is_noted = self._store.env, False
         self._followed = self._read_followed() if env.exists(self._followed_path) else []
+        self._is_marked = env.exists(self._uncommitted_path)
         self._own_after = own_writes_after(env, self._store.directory)
         if self._refusal is None and env.exists(self._path):
             found = re.fullmatch(rb"([0-9]+) ([0-9]+)\n", layout.read_start(env, self._path))
@@ -96,6 +103,14 @@ class KeptWrites:
         self._refusal = lost_after, self.received
         self._write(self._path, b"%d %d\n" % self._refusal)
 
+    def mark_uncommitted(self) -> None:
+        """Create the file `uncommitted`, durably. It blocks. Raises OSError."""
+        env = self._store.env
+        if not self._is_marked:
+            layout.write_new(env, self._uncommitted_path, lambda _: b"")
+        # An earlier link may have failed between the two steps.
+        env.sync_dir(self._store.directory)
+
     def note_streaming(self, source: Source | None) -> None:
         """Update the files, because the link streams: the log is a prefix of the upstream's.
 
@@ -106,7 +121,10 @@ class KeptWrites:
             return
         self._is_noted = True
         if self._own_after is not None or self._refusal is not None:
-            self._forget()
+            self._own_after = self._refusal = None
+            self._remove(f"{self._store.directory}/{layout.WRITTEN}", self._path)
+        if self._is_marked and not (source and source.awaits_others):
+            self._remove(self._uncommitted_path)
         followed = [self._upstream, (source and source.primary) or self._upstream]
         if self._upstream and followed != self._followed:
             text = "".join(f"{each}\n" for each in followed).encode("ascii", "replace")
@@ -121,12 +139,11 @@ class KeptWrites:
 
         self._work.do(write, _log_failure)
 
-    def _forget(self) -> None:
-        self._own_after = self._refusal = None
+    def _remove(self, *paths: str) -> None:
         env, directory = self._store.env, self._store.directory
 
         def remove() -> None:
-            for path in (f"{directory}/{layout.WRITTEN}", self._path):
+            for path in paths:
                 if env.exists(path):
                     env.remove(path)
             env.sync_dir(directory)
@@ -136,6 +153,4 @@ class KeptWrites:
 
 def _log_failure(outcome: Exception | None) -> None:
     if outcome is not None:
-        _logger.error(
-            "the file `refused`, `written` or `followed` could not be updated: %s", outcome
-        )
+        _logger.error("a file about this replica's log could not be updated: %s", outcome)
