@@ -323,15 +323,12 @@ def a_server_that_stops(trial: Trial) -> None:
 
 def _call_without_access(trial: Trial, server: Running, *command: str) -> None:
     with trial.witness(server) as witness:
-        # While `default` needs no password, HTTP takes an unknown user for that one.
-        witness.ask("CONFIG", "SET", "requirepass", "the administrator's")
         if command:
             witness.ask(*command)
         with witness.db.batch() as batch:
             trial.write_change(witness.db, batch)
         trial.call(but=FOLLOWS)
         trial.finish_calls(witness)
-        witness.ask("CONFIG", "SET", "requirepass", "")
     trial.end(server)
 
 

@@ -54,6 +54,13 @@ def test_a_login_that_fails_does_not_become_default(running: Running) -> None:
             db.put(b"k", b"")
 
 
+def test_a_proxys_login_is_refused_with_the_way_out(running: Running) -> None:
+    for header in (basic("ada:secret"), "Negotiate abc"):
+        with closing(running.connect_http(DEADLINE_S)) as connection:
+            connection.request("GET", "/v1/kv/k", headers={"Authorization": header})
+            assert b"let the proxy remove Authorization" in connection.getresponse().read()
+
+
 def test_an_unknown_header_of_marrams_is_refused(running: Running) -> None:
     assert status_of_put(running, {"X-Marram-Ack": "1"}) == 400
     with running.connect() as client:
@@ -65,9 +72,7 @@ def test_no_write_runs_behind_a_refused_multi(running: Running) -> None:
         admin.ask(b"ACL", b"SETUSER", b"ann", b"on", b">pw", b"~*", b"+@all", b"-multi")
         client.ask(b"AUTH", b"ann", b"pw")
         client.send(b"MULTI\r\nSET k v\r\nEXEC\r\n")
-        assert client.reply().code == "NOPERM"
-        with pytest.raises(ConnectionError):
-            client.reply()
+        assert [reply.code for reply in client.replies(3)] == ["NOPERM", "NOPERM", "EXECABORT"]
         assert admin.ask(b"DBSIZE") == 0
 
 

@@ -91,7 +91,7 @@ def test_a_write_behind_a_refused_command_does_not_run(tmp_path: Path, lacking: 
             with pytest.raises(marram.ServerError, match="NOPERM"):
                 db.put(b"k", b"1", acks=1)
             assert running.server.store.last == 1  # the user
-        with marram.connect(url_of_user(running, ["+@all", f"-{lacking}"])) as db:
+        with marram.connect(url_of_user(running, ["+@all", "-client", f"-{lacking}"])) as db:
             with pytest.raises(marram.ServerError, match=f"NOPERM.*'{lacking}'"):
                 write(db)
             assert b"k" not in db

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from marram.commands.spec import Arg, Command
-from marram.foundation.protocol.replies import OK, QUEUED, ErrorReply, Push
+from marram.foundation.protocol.replies import OK, ErrorReply, Push
 from marram.server.node.access.categories import categories
 from marram.server.node.session import Session
 from tests.depth import deep
@@ -335,16 +335,22 @@ def test_function_stats_hides_the_arguments_of_a_running_call(
     assert shown[b"command"] == [b"fcall", b"f"]
 
 
-def test_the_writes_behind_a_refused_multi_do_not_run(world: World) -> None:
+@pytest.mark.parametrize("rule", ["-multi", "-multi -exec"])
+def test_the_writes_behind_a_refused_multi_do_not_run(world: World, rule: str) -> None:
+    ann = user(world, f"~* +@all {rule}")
+    refusal = ann.error("MULTI")
+    assert refusal.startswith("NOPERM")
+    assert ann.error("SET", "k", "v").startswith(refusal)
+    assert ann.error("EXEC").startswith("EXECABORT")
+    world.advance(10_000)
+    assert (ann("GET", "k"), ann.closed) == (None, False)
+
+
+def test_a_connection_does_not_stay_in_a_refused_multi(world: World) -> None:
     ann = user(world, "~* +@all -multi")
-    assert ann.error("MULTI").startswith("NOPERM")
+    ann.error("MULTI")
+    world.advance(2000)
     assert ann.closed
-    handle = user(world, "~* +@all -multi")
-    handle("CLIENT", "SETINFO", "LIB-NAME", "marram")
-    assert handle.error("MULTI").startswith("NOPERM")
-    assert handle("SET", "k", "v") == QUEUED
-    assert handle.error("EXEC").startswith("EXECABORT")
-    assert (handle("GET", "k"), handle.closed) == (None, False)
 
 
 @pytest.mark.parametrize(("rule", "acks"), [("-acks", "1"), ("+acks", "1 DSK"), ("+acks", "")])
@@ -357,3 +363,11 @@ def test_the_write_behind_a_refused_acks_does_not_run(world: World, rule: str, a
         assert isinstance(reply, ErrorReply)
         assert refusal.partition(" ")[2] in reply.text
     assert ann("SET", "k", "v", "NX") == OK
+
+
+@pytest.mark.parametrize("rule", ["-multi", "-incr"])
+def test_a_refused_acks_ends_with_its_refused_transaction(world: World, rule: str) -> None:
+    ann = user(world, f"~* +@all -acks {rule}")
+    for line in ("ACKS 1", "MULTI", "INCR n", "EXEC"):
+        ann(*line.split())
+    assert ann("SET", "k", "v") == OK

@@ -48,6 +48,10 @@ from marram.server.shard.routing import SLOT_IN_TRANSIT, redirect, refusal_of_sl
 Ends = Callable[[], tuple[str, str]]
 """Returns the client's address and the local one, as "host:port"."""
 
+_NO_LOGIN_NEEDED: Final = (
+    " This server needs no login: if this one is a proxy's, let the proxy remove Authorization."
+)
+
 # HTTP's status and our error code, by an error reply's first word. Any other word is a bad request.
 _STATUS: Final = {
     "NOAUTH": (401, "unauthorized"),
@@ -323,7 +327,7 @@ class Calls:
         if not header:
             raise _unauthorized("this server needs a password (Basic or Bearer)")
         if (login := self._login_in(header, ends)) is None:
-            raise _unauthorized("Authorization must be Basic with Base64, or Bearer")
+            raise self._wrong_login("Authorization must be Basic with Base64, or Bearer.")
         return login
 
     def _find(self, login: Login) -> User | None:
@@ -339,7 +343,10 @@ class Calls:
             self._node.logins.refuse(session, name)
         if self._node.users.may_be_outdated(name):
             self.raise_for(ErrorReply(CATCHING_UP))
-        raise _unauthorized(WRONG)
+        raise self._wrong_login(WRONG)
+
+    def _wrong_login(self, message: str) -> Refused:
+        return _unauthorized(message if self._node.logins.required else message + _NO_LOGIN_NEEDED)
 
     def check_permission(self, user: User, command: bytes, ends: Ends) -> None:
         """Raise Refused, and record that in ACL LOG, unless `user` may run `command`."""

@@ -37,6 +37,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from marram.commands.spec import CommandError, Support
@@ -50,7 +51,6 @@ from marram.server.node.features.logins import Logins
 from marram.server.node.features.observers import Observers
 from marram.server.node.features.snapshots import Snapshots
 from marram.server.node.features.users import no_permission
-from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.maintenance.upkeep import Upkeep
 from marram.server.node.pubsub import Channels
 from marram.server.node.rows import Row, unknown_command, unknown_subcommand, wrong_arity
@@ -70,6 +70,11 @@ _DEBUG_OFF: Final = (
 )
 _NOAUTH: Final = "NOAUTH Authentication required."
 _NOT_IN_MULTI: Final = "ERR Command not allowed inside a transaction"
+_IN_REFUSED_MULTI: Final = (
+    "NOPERM this user has no permissions to run the 'multi' command, so no command runs until EXEC"
+)
+_REFUSED_MULTI_S: Final = 2.0
+"""How long a connection may stay in a MULTI that was refused, before it is closed."""
 _REDIRECTS: Final = ("MOVED ", "CROSSSLOT ", "CLUSTERDOWN ", "TRYAGAIN ")
 """The codes of the errors that a cluster client acts on. EXEC passes them on unchanged."""
 _SUBSCRIBED: Final = (
@@ -201,7 +206,10 @@ class Pipeline(Runner):
         name = args[0].lower().decode("latin-1")
         if session.queue is not None:
             # Inside MULTI, the modifiers apply to the whole transaction, so EXEC takes them.
-            writes = any(self._may_change(session, each, words) for each, words in session.queue)
+            # A refused command is not in the queue, and may have been the write.
+            writes = session.queue_refused or any(
+                self._may_change(session, each, words) for each, words in session.queue
+            )
             session.begin_request(name == "exec" and writes, name in ("exec", "discard"))
         else:
             writes = row is not None and self._may_change(session, row, args)
@@ -256,13 +264,10 @@ class Pipeline(Runner):
                 session.next_request._replace(acks=AckRequest(0, False, 0, refusal))
             )
         elif row.name == "multi" and error.code == "NOPERM":
-            if session.lib_name == OWN_CLIENT:
-                session.begin_multi()
-                session.queue_refused = True
-            else:
-                # Another client may send no EXEC after this error. All its later commands would
-                # then be queued, and it might take that for success.
-                session.close()
+            session.begin_multi()
+            session.queue_refused = True
+            # A client may send no EXEC after this error, and put the connection back into its pool.
+            self.loop.call_later(_REFUSED_MULTI_S, partial(_close_if_in, session, session.queue))
 
     def _is_held(self, session: Session, row: Row, args: list[bytes]) -> bool:
         """Whether a command must wait: for a pause, a leader, or work on a large collection."""
@@ -307,6 +312,8 @@ class Pipeline(Runner):
                 session.last_row = row
                 self.users.note(session, denied, session.user.name)
                 return no_permission(denied)
+            if session.queue_refused and not row.run_in_multi and self._lacks_multi(session):
+                return _IN_REFUSED_MULTI
         # HOT: a server that works, and the leader of the only shard, skip _check_node().
         may_refuse = (
             self.needs_checks
@@ -324,6 +331,10 @@ class Pipeline(Runner):
         if self._check_values and row.adds:
             return self.check_keys(row, args) or self._check_elements(row, args)
         return self.check_keys(row, args)
+
+    def _lacks_multi(self, session: Session) -> bool:
+        multi = self.rows.lookup(b"multi")
+        return multi is not None and session.user.denies(multi, [b"multi"]) is not None
 
     def _check_node(self, session: Session, row: Row, args: list[bytes]) -> str:
         """Return why the node's role or state refuses a command; "" if it does not."""
@@ -450,3 +461,9 @@ def _runs_during_script(row: Row, args: list[bytes]) -> bool:
     if row.name == "shutdown":
         return [word.upper() for word in args[1:]] == [b"NOSAVE"]
     return "allow_busy" in row.command.flags
+
+
+def _close_if_in(session: Session, queue: object) -> None:
+    """Close a session that is still in the MULTI with this queue."""
+    if session.queue is queue:
+        session.close()
