@@ -110,6 +110,14 @@ def test_every_reader_of_a_directory_refuses_a_cut_log() -> None:
         count_keys(disk_of(files_of(disk)))
 
 
+def test_a_copy_that_lacks_any_synced_byte_is_refused() -> None:
+    disk, offsets = crashed(4)
+    files = files_of(disk)
+    for offset in {0, *offsets[:-1], offsets[-1] - 1, *some(range(offsets[-1]))}:
+        with pytest.raises(Corruption):
+            count_keys(disk_of(files | {"logfile.0": files["logfile.0"][:offset]}))
+
+
 def test_an_open_store_finds_that_its_log_was_cut() -> None:
     disk, offsets = crashed(4)
     with marram.open(DIRECTORY, env=disk) as db:
@@ -183,12 +191,13 @@ def test_a_damaged_note_is_ignored() -> None:
         assert read_note(whole, DIRECTORY) is None
 
 
-def test_a_live_copy_whose_lock_was_copied_last_opens_after_any_power_cut() -> None:
+@pytest.mark.parametrize("later_bytes", [1, 500_000], ids=["same length", "log has grown"])
+def test_a_live_copy_whose_lock_was_copied_last_opens_after_any_power_cut(later_bytes: int) -> None:
     env = MemoryEnv(seed=SEED)
     with marram.open(DIRECTORY, env=env) as db:
         db.put(b"copied", b"1")
         files = files_of(env)
-        db.put(b"later", b"2")
+        db.put(b"later", b"2" * later_bytes)
         copy = disk_of(files | {"LOCK": env.contents(LOCK)})
 
     def check(operation: str, path: str) -> None:

@@ -30,10 +30,11 @@ from weakref import ref
 from marram.errors import Locked
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env.api import DirectoryBusy, Env, File, LockedDirectory, Task
-from marram.foundation.env.layout import LOCK, OWNER_SOCKET, log_path, size_of
+from marram.foundation.env.layout import LOCK, OWNER_SOCKET, log_path
 from marram.foundation.env.sync_note import NOTE_BYTES, SyncNote, identity_of, parse_note
 
 _TEXT_MAX = 4096
+_ZEROS = bytes(4096)
 _SHARE = "to share it, let every process open it with shared=True"
 _REUSE = (
     "use the handle that has it, or close that first. To repeat open(), as a notebook's cell "
@@ -187,9 +188,17 @@ def read_note(env: Env, directory: str) -> SyncedEnd | None:
             return SyncedEnd(number, end)
     # This directory is a copy. If the store was running, LOCK may have been copied later than the
     # log, whose frames then end early, in its preallocated zeros. That is a prefix, and no damage.
-    # So the note counts only against a file that is too short.
-    path = log_path(directory, number)
-    return SyncedEnd(number, end) if env.exists(path) and size_of(env, path) < end else None
+    return SyncedEnd(number, end) if _is_cut(env, log_path(directory, number), end) else None
+
+
+def _is_cut(env: Env, path: str, end: int) -> bool:
+    """Whether a log file ends before the offset `end`, and not in preallocated zeros."""
+    if not env.exists(path):
+        return False
+    with closing(env.open(path)) as file:
+        size_bytes = file.size()
+        last = file.read(len(_ZEROS), max(0, size_bytes - len(_ZEROS)))
+    return size_bytes < end and last != _ZEROS
 
 
 def read_close_note(env: Env, directory: str) -> SyncedEnd | None:
