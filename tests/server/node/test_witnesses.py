@@ -388,6 +388,9 @@ class Life:
 
     def replace_disk(self) -> None:
         net = self.net
+        if not net.worlds[self.primary].node.replication.levels.rules.awaits_any:
+            # While no replica keeps up, the default ack level allows the loss of the newest writes.
+            net.advance(RETRY_MS)
         empty = MemoryEnv(seed=self.rng.getrandbits(32))
         self.reboot(self.primary, self.rng.choice((empty, self.snapshot)))
         assert not self.check_reads()
