@@ -119,6 +119,24 @@ def test_from_a_marram_to_a_marram(cli, tmp_path, mode):
             assert 0 < db.keyspace(5).ttl(b"five") <= DAY_MS / 1000
 
 
+@pytest.mark.parametrize("rules", [["+@all"], ["+@read", "+multi", "+exec", "+select"]])
+def test_keys_that_a_marram_hides_from_its_user_are_not_left_out_silently(cli, tmp_path, rules):
+    with serving(tmp_path / "one") as one, redis.Redis(port=one.address()[1]) as admin:
+        admin.mset({"ann:1": "a", "bob:1": "b"})
+        admin.execute_command("ACL", "SETUSER", "ann", "on", ">pw", "~ann:*", *rules)
+        command = (
+            "import",
+            f"redis://ann:pw@127.0.0.1:{one.address()[1]}/0",
+            "--dir",
+            tmp_path / "d",
+        )
+        for match in ((), ("--match", "*:1")):
+            done = cli(*command, *match)
+            assert done.code == 1
+            assert "--match" in done.error and done.error.endswith("nothing was copied")
+        assert cli.ok(*command, "--match", "ann:*").startswith("OK (1 key copied")
+
+
 def test_fields_of_hashes_keep_their_deadlines(cli, tmp_path):
     with serving(tmp_path / "one") as one, serving(tmp_path / "two") as two:
         port, there = one.address()[1], ":".join(map(str, two.address()))

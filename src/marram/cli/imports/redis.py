@@ -183,6 +183,8 @@ def import_(
                 replaces,
                 total,
             )
+            if info is None or "marram_version" in info:
+                source.check_lists_all(plan.pattern)
             sink = _sink(stack, location, create=not no_create, engine=engine)
             on_progress = stack.enter_context(progress.show("import"))
             _Copy(source, Importer(sink, tally, replaces=replaces), plan, on_progress).run()

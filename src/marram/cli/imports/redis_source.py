@@ -26,7 +26,9 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from marram.api.client.tls import Tls, connected, reason
 from marram.cli.imports.redis_values import OLD_READS, READS, command_of, value_of
 from marram.cli.render import line_text
+from marram.commands.glob import Glob
 from marram.errors import ConnectionLost, InvalidArgument, ProtocolError, ServerError
+from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.env.current import system
 from marram.foundation.env.host_port import join_address
 from marram.foundation.env.polling import READABLE, WRITABLE, new_poll
@@ -172,6 +174,17 @@ class RedisSource:
         self._ask(b"SELECT", b"%d" % database)
         (size,) = self._exchange([(b"DBSIZE",)])
         return size if isinstance(size, int) else None
+
+    def check_lists_all(self, pattern: bytes | None) -> None:
+        """Raise ServerError if a marram's SCAN could hide matching keys from this user."""
+        prefix = Glob(pattern or b"*").prefix
+        stop = after_prefix(prefix) or b""
+        (reply,) = self._exchange([(b"SCANRANGE", prefix, stop, b"LIMIT", b"1", b"KEYS")])
+        if isinstance(reply, ErrorReply) and reply.code == "NOPERM" and "keys" in reply.text:
+            raise ServerError(
+                f"{self.address} would leave out the keys that this user may not read: use another "
+                "user, or give --match a prefix that this one may read, as in 'user:*'"
+            )
 
     def scan(self, cursor: bytes, pattern: bytes | None, count: int) -> tuple[bytes, list[bytes]]:
         """SCAN: the next cursor, b"0" at the end, and some keys."""
