@@ -61,6 +61,7 @@ from tests.guarantees.cells import (
 )
 from tests.guarantees.protocols import values_of_backup
 from tests.guarantees.trial import PATIENCE_S, Caller
+from tests.ports import free_port
 from tests.server.serving import DEADLINE_S
 
 _WRITE = WRITES | LEVEL
@@ -446,9 +447,7 @@ _AT_A_SERVER = [
     _row("cluster status", _FIGURES | RELAYS | LOCAL, lambda it: it.run("cluster", "status")),
     _row("shell, CONFIG SET", _FIGURES, _configure),
     _row("promote", OPERATES, lambda it: it.run("promote")),
-    _row(
-        "follow", OPERATES, lambda it: it.run("follow", it.trial.server.server.addresses["frame"])
-    ),
+    _row("follow", OPERATES, lambda it: it.run("follow", f"127.0.0.1:{free_port()}")),
     _row("cluster handover", OPERATES, lambda it: it.run("cluster", "handover")),
     _row("cluster rebalance", OPERATES, lambda it: it.run("cluster", "rebalance", "--yes")),
     _row("cluster remove", OPERATES, lambda it: it.run("cluster", "remove", "ab")),

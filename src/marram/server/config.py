@@ -215,10 +215,9 @@ class ServerConfig:
         "after a restart",
     )
     cluster: str = option(
-        "", "be a node of a cluster. HOST,HOST,HOST: join the shard of these nodes; if they are in "
-        "none, and all have this list, they found a cluster together. A HOST without :PORT has "
-        "this node's frame port. HOST:PORT: join the shard of the node with that frame port. new: "
-        "found a cluster alone, with the data of this store. A node stays one without this option",
+        "", "be a node of a cluster. HOST,HOST,HOST: join the shard of these nodes, or found it if "
+        "all have this list and no shard. HOST:PORT: join that frame port's shard. new: found one "
+        "alone. A node stays one without this option",
     )
     shard: str = option(
         "", "be a node of a further shard in the cluster that `cluster` names. HOST,HOST,HOST: the "

@@ -89,16 +89,14 @@ def run(net: Net, world: World, *command: str | int) -> None:
 def promote(net: Net, name: str) -> None:
     """Take the way out that the advice names."""
     run(net, net.worlds[name], "REPLICAOF", "NO", "ONE")
-    others = [each for each in net.worlds if each != name]
-    for other in others:
-        if net.worlds[other].node.replication.upstream != f"{name}:{port_of(name)}":
-            run(net, net.worlds[other], "REPLICAOF", name, port_of(name))
-    net.advance(2 * RETRY_MS)
-    for other in others:
-        if state(net.worlds[other]).startswith("FOREIGN_STORE"):
+    store_id = net.worlds[name].store.store_id
+    for other, world in list(net.worlds.items()):
+        if world.store.last and world.store.store_id != store_id:
             net.stop(other)
             net.world(other, name, machine=MemoryEnv(seed=net.now_ms))
-    net.advance(1000)
+        elif other != name and world.node.replication.upstream != f"{name}:{port_of(name)}":
+            run(net, world, "REPLICAOF", name, port_of(name))
+    net.advance(2 * RETRY_MS + 1000)
 
 
 @pytest.mark.parametrize("chain", ["ab", "abc", "abcd"])

@@ -68,7 +68,7 @@ def follow(location: Location, as_json: bool, upstream: str) -> None:
 
     The server refuses writes from then on, also after a restart. If it has data, it can only follow
     a server whose history starts like its own. Writes that only it has are rolled back and saved to
-    a diverged-*.log file.
+    a diverged-*.log file. If the address is its own, or that of another store, nothing changes.
     """
     from marram.foundation.env.host_port import checked_address
 

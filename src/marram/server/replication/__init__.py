@@ -6,6 +6,7 @@ state.py                what all links share
 hooks.py                what it needs of the server around it
 admission.py            whether a further replica is accepted
 replica_connection.py   the link to a replica, at its upstream
+trial.py                whether a new upstream can ever be followed
 upstream_connection.py  the link to the upstream, at a replica
 kept_writes.py          which batches a replica keeps if its primary has lost them
 witnesses.py            which replicas contradict this primary, so that it serves nothing

@@ -32,13 +32,14 @@ def accept(
     Raises CommandError if it is refused.
     """
     try:
-        decode_hello(value)
+        hello = decode_hello(value)
     except ProtocolError as error:
         raise CommandError(f"ERR {error}") from None
     node, links = role.node, role.replica_connections
     unauthenticated = [link for link in links if not link.feed.node_id]
     refusal = _refusal(role, len(links) - len(unauthenticated))
-    if refusal is not None:
+    # A server that has dialled itself must learn that from the handshake, whatever its state.
+    if refusal is not None and hello.run_id != role.run_id:
         raise CommandError(refusal_line(refusal))
     if len(unauthenticated) >= UNAUTHENTICATED_MAX:
         unauthenticated[0].stop(

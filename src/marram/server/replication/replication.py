@@ -14,18 +14,23 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from marram.commands.spec import CommandError
 from marram.errors import Corruption, InvalidArgument
 from marram.foundation.coding.slots import SLOTS, Slots
+from marram.foundation.env.host_port import join_address
 from marram.foundation.env.layout import MEMBER
+from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.clients import reads_keys
+from marram.server.node.deferred import Answer, Deferred
 from marram.server.node.pipeline import Pipeline
 from marram.server.node.reports.problems import Problem, Problems
 from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.replication.problems import find_problems
-from marram.server.replication.record import copied_from, read_record
+from marram.server.replication.record import copied_from, read_record, write_record
 from marram.server.replication.role import NO_ONE, ServerRole
 from marram.server.replication.shard_copy import part_held, refusal_at_replica
 from marram.server.replication.waits import Waits
@@ -34,6 +39,7 @@ from marram.storage.store.history import FIRST_EPOCH
 if TYPE_CHECKING:
     from marram.cluster.replication.messages import Testimony
     from marram.server.replication.replica_connection import ReplicaConnection
+    from marram.server.replication.trial import RoleOnTrial
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -55,6 +61,8 @@ class Replication(ServerRole):
         self.problems: Problems = Problems(
             node, self.room.memory, self._find_problems, count_rejected
         )
+        self._is_trying = False  # True while REPLICAOF waits for its Trial
+        self._on_trial: RoleOnTrial | None = None
         self.witnesses.on_change = self._stop_changed
         self.expected.on_claim = self._claimed
 
@@ -95,6 +103,45 @@ class Replication(ServerRole):
         """The server is stopping: call then() once the links' jobs and the records are done."""
         super().stop(lambda: self.witnesses.when_saved(then))
 
+    def _take_recorded_role(self, upstream: str) -> None:
+        former = read_record(self._store.env, self._store.directory)
+        super()._take_recorded_role(upstream)
+        if self.upstream_connection is not None and upstream not in ("", former.upstream):
+            from marram.server.replication.trial import RoleOnTrial
+
+            self._on_trial = RoleOnTrial(self.upstream_connection, former)
+
+    def follow(self, host: str, port: int) -> Answer:
+        """REPLICAOF host port, by rule refused-role-leaves-nothing. Raises CommandError."""
+        self._check_may_follow()
+        upstream, follow = join_address(host, port), super().follow
+        if upstream == self.upstream:
+            return follow(host, port)
+        from marram.server.replication.trial import Trial
+
+        def tried(why_not: str) -> None:
+            self._is_trying = False
+            answer: Answer = ErrorReply(
+                f"ERR this server keeps its role, and does not follow {upstream}: {why_not}"
+            )
+            try:
+                answer = answer if why_not else follow(host, port)
+            except CommandError as error:
+                answer = ErrorReply(str(error))
+            if isinstance(answer, Deferred):
+                answer.on_done(partial(self.node.settle, deferred))
+            else:
+                self.node.settle(deferred, answer)
+
+        deferred, self._is_trying = Deferred(), True
+        Trial(self, host, port, tried).start()
+        return deferred
+
+    def _check_change(self) -> None:
+        super()._check_change()
+        if self._is_trying:
+            raise CommandError("ERR the role of this server is being changed already")
+
     def tick(self) -> None:
         """Drive the links and the timeouts. Called every 100 ms."""
         now_ns = self.node.env.monotonic_ns()
@@ -104,10 +151,14 @@ class Replication(ServerRole):
             self._update_refusals()
 
     def _tick_role(self, now_ns: int, *, has_checked: bool) -> None:
-        """Do nothing: outside a cluster, only an operator changes the role.
+        """Take back the record of a --replica-of that is refused. No role changes by itself.
 
         has_checked: True if the periodic check for problems ran in this tick.
         """
+        on_trial, store = self._on_trial, self._store
+        is_current = on_trial is not None and on_trial.link is self.upstream_connection
+        if on_trial and is_current and self.is_steady and (record := on_trial.due()) is not None:
+            self._work.do(partial(write_record, store.env, store.directory, record), self._recorded)
 
     def _find_problems(self) -> Iterator[Problem]:
         return find_problems(self, self.problems.own())
