@@ -167,8 +167,10 @@ class Embedded:
         # Refuse writes: a replica would roll them back, and a node's longer log could win an
         # election.
         if self._is_replicated:
-            why = f"{path} belongs to a cluster node or a replica: serve it, and connect"
-            self._store.writer.refuse(why)
+            self._store.writer.refuse(
+                f"{path} belongs to a cluster node or a replica: serve it, and connect. If it is a "
+                "replica that will never follow again, delete its file `role`"
+            )
         catch_up(self._store)
         self._loop = _EventLoop(env)
         self._node = Node(
