@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 
 from marram.errors import Corruption, StoreFull
@@ -89,6 +91,32 @@ def test_batches_that_the_log_no_longer_has_are_reported_as_left_out(
     assert save_diverged(store, 0) is None, "nothing is left of them"
     assert "batches 1 to 3" in caplog.text
     assert "not in the log any more" in caplog.text
+
+
+@pytest.mark.parametrize("engine", ["memory", "lsm"])
+def test_all_rows_are_saved_if_the_log_lacks_batches_that_may_be_acknowledged(engine: str) -> None:
+    env = MemoryEnv()
+    store = open_store(env, engine)
+    put(store, b"a", b"b")
+    assert save_diverged(store, 1, may_be_acked=True) == layout.diverged_path(DIRECTORY, 1, 2, 2)
+    store.checkpoint()
+    put(store, b"c")
+    path = save_diverged(store, 1, may_be_acked=True)
+    assert path == layout.diverged_path(DIRECTORY, 1, 0, 3)
+    with closing(env.crash_clone(0.0, 1).open(path)) as file:
+        saved = [each[2] for it in LogReader(file, read_header(file)) for each in it.changes]
+    assert saved == [b"a", b"b", b"c"]
+
+
+def test_a_store_that_cannot_save_its_rows_says_so_and_leaves_no_part_of_them() -> None:
+    env = MemoryEnv()
+    store = open_store(env)
+    put(store, *(b"%d" % number for number in range(80)), value=env.random_bytes(100_000))
+    store.checkpoint()
+    env.capacity = env.used_bytes() + 500_000
+    with pytest.raises(StoreFull, match="no disk space to save them"):
+        save_diverged(store, 0, may_be_acked=True)
+    assert not any(map(layout.is_diverged, env.list_dir(DIRECTORY)))
 
 
 def test_diverged_batches_are_checked_while_they_are_copied() -> None:

@@ -110,7 +110,8 @@ def _list(directory: str, as_json: bool) -> None:
     elif not found:
         click.echo("No writes were rolled back")
     for each in [] if as_json else found:
-        click.echo(f"{each['file']}: batches {each['first']} to {each['last']}")
+        what = f"batches {each['first']} to" if each["first"] else "all keys as of batch"
+        click.echo(f"{each['file']}: {what} {each['last']}")
 
 
 def _batches(env: Env, path: str) -> Iterator[tuple[int, list[Change]]]:
