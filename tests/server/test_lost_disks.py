@@ -1,4 +1,4 @@
-"""A primary with --min-acks, --backup-to and --restore-from starts without its directory."""
+"""A primary with --backup-to and --restore-from starts without its directory."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from marram.foundation.protocol.replies import OK
+from marram.foundation.protocol.replies import OK, ErrorReply
 from tests.polling import until
 from tests.server.serving import DEADLINE_S, Running
 from tests.server.test_bucket import ask, figures
@@ -136,12 +136,39 @@ def test_the_bucket_alone_brings_all_servers_back(site: Site, seeds_replica: boo
     site.check_goes_on(new, replica, ONLY_EARLY)
 
 
-def test_one_start_without_min_acks_discards_the_positions_of_lost_writes(site: Site) -> None:
+@pytest.mark.parametrize("side", ["replica", "primary"])
+@pytest.mark.parametrize("starts", [1, 2])
+def test_a_takeover_without_min_acks_rolls_no_replica_back(
+    site: Site, side: str, starts: int
+) -> None:
+    old, replica = site.pair()
+    port = old.address("frame")[1]
+    site.crash(old)
+    for _ in range(starts - 1):
+        site.container(min_acks=0).stop()
+    new = site.container(min_acks=0, frame_port=port)
+    until(lambda: "writes_missing" in str(figures(new)["server"]["problems"]))
+    assert values(replica) == BOTH
+    assert isinstance(values(new), ErrorReply)
+    chosen, other = (replica, new) if side == "replica" else (new, replica)
+    assert ask(chosen, b"REPLICAOF", b"NO", b"ONE") == OK
+    follow(other, chosen)
+    site.check_goes_on(chosen, other, BOTH if side == "replica" else ONLY_EARLY)
+
+
+def test_a_replica_that_has_no_more_than_the_bucket_follows_a_takeover(site: Site) -> None:
+    old, replica = site.pair()
+    old.stop()
+    new = site.container(min_acks=0)
+    follow(replica, new)
+    site.check_goes_on(new, replica, BOTH)
+
+
+def test_a_primary_that_restores_itself_reuses_no_position(site: Site) -> None:
     old, replica = site.pair()
     lost = b"%d-%d" % tuple(ask(old, b"POSITION"))
     replica.stop()
     site.crash(old)
-    site.container(min_acks=0).stop()
     new = site.container()
     site.container(new)
     until(lambda: ask(new, b"SET", b"next", b"v") == OK)

@@ -286,7 +286,7 @@ def test_the_asynchronous_client_has_the_same(pair: Pair) -> None:
             waiting.cancel()
             env.open_gate()
             promoted = await reader.promote()
-            assert promoted.epoch == 2
+            assert promoted.epoch > 1
             await db.follow(*replica.address("frame"))
 
     asyncio.run(work())

@@ -330,12 +330,13 @@ class ModelStore:
             self.write(Batch(None, []))
         return []
 
-    def save_diverged(self, after: int) -> str | None:
+    def save_diverged(self, after: int, *, may_be_acked: bool = False) -> str | None:
         kept = Tail(self, max(after, self.oldest)).read(1 << 30)
-        if not kept:
-            return None
-        self.disk.aside.append(kept)
-        return f"diverged-{len(self.disk.aside)}"
+        if kept:
+            self.disk.aside.append(kept)
+        if may_be_acked and after < self.oldest:
+            return f"diverged-{self.epoch}-0-{self.last}"
+        return f"diverged-{len(self.disk.aside)}" if kept else None
 
     def truncate(self, after: int) -> None:
         """Take the batches after a position back."""

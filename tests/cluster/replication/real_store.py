@@ -146,8 +146,8 @@ class RealStore:
         origin = Origin(store_id, mark.epoch, mark.sequence, time_ms, mark.chain)
         return Installation(self.store, origin, epoch)
 
-    def save_diverged(self, after: int) -> str | None:
-        return save_diverged(self.store, after)
+    def save_diverged(self, after: int, *, may_be_acked: bool = False) -> str | None:
+        return save_diverged(self.store, after, may_be_acked=may_be_acked)
 
     def truncate(self, after: int) -> None:
         truncate(self.store, after, is_committed=False)

@@ -233,7 +233,9 @@ class UpstreamConnection:
                 self.report(lambda: follower.epoch_raised(epoch, node.now))
             case fx.SaveDiverged(after):
                 node.flush()
-                if store.save_diverged(after) is not None:
+                path = store.save_diverged(after, may_be_acked=not node.is_member)
+                node.note_saved(after, has_rows=path is not None and "-0-" in path)
+                if path is not None:
                     node.world.counts["set aside"] += 1
                 self.report(lambda: follower.diverged_saved(after, node.now))
             case fx.RollBack(after):
@@ -271,6 +273,7 @@ class UpstreamConnection:
     def cut(self, after: int) -> list[fx.Effect]:
         self.node.flush()
         try:
+            self.node.note_saved(after)
             self.node.store.truncate(after)
         except LogGone:
             return self.follower.failed("a checkpoint came between", self.node.now)
@@ -324,6 +327,7 @@ class Node:
         self.tip = Mark(0, 0, 0)  # the last batch of its history, and
         self.marks: dict[int, Mark] = {}  # the way there, as the world saw it
         self.safe = Mark(0, 0, 0)  # its last durable batch
+        self.saved: set[Mark] = set()  # the batches whose writes are in its `diverged` files
         self.downlinks: list[ReplicaConnection] = []
         self.uplink: UpstreamConnection | None = None
         self.rules = AckRules()
@@ -546,6 +550,11 @@ class Node:
             mark = self.world.parent.get(mark)
         return found
 
+    def note_saved(self, after: int, *, has_rows: bool = False) -> None:
+        """The batches after this one were saved, as far as the log has them, or with all rows."""
+        after = after if has_rows else max(after, self.store.oldest)
+        self.saved |= {mark for mark in self.lineage() if mark.sequence > after}
+
     def made_safe(self) -> None:
         """Note what is durable now, for the checks."""
         safe = self.marks.get(self.store.durable)
@@ -553,6 +562,7 @@ class Node:
         self.safe = safe
         mark: Mark | None = safe
         while mark is not None and self.name not in self.world.holders[mark]:
+            self.world.check_position(mark)
             self.world.holders[mark].add(self.name)
             mark = self.world.parent.get(mark)
 
@@ -562,7 +572,9 @@ class Node:
         self.end_replies()
         self.marks = {}
         self.group = None
+        before = self.lineage()
         self.took_over(mark)
+        self.world.check_saved(self, before)
         assert self.store.newest() == mark and self.store.last == mark.sequence
         self.made_safe()
         self.opened_at = mark.sequence  # it may hold batches that are not committed yet
@@ -577,7 +589,9 @@ class Node:
         self.group = None
         tip = self.store.newest()
         self.marks = {sequence: m for sequence, m in self.marks.items() if sequence <= tip.sequence}
+        before = self.lineage()
         self.took_over(tip)
+        self.world.check_saved(self, before)
         self.made_safe()
         self.opened_at = tip.sequence
         self.timeline = Timeline(tip.sequence, self.now)

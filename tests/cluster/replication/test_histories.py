@@ -15,6 +15,7 @@ from marram.cluster.replication.effects import Effect, LogFrame
 from marram.cluster.replication.primary import ReplicaFeed
 from marram.cluster.replication.replica import Follower
 from tests.cluster.replication.model_store import Frame, ModelStore, split
+from tests.cluster.replication.shell import Node
 from tests.cluster.replication.world import World
 from tests.depth import SEED, deep
 from tests.slow_disks import slow_sync_ms
@@ -64,6 +65,7 @@ def test_replicas_agree_and_nothing_acknowledged_is_lost(part: int) -> None:
             "promotion",
             "deposed",
             "set aside",
+            "acked and saved",
             "full sync",
             "full sync cut short",
             "end: LOG_GONE",
@@ -123,6 +125,20 @@ class ForgetsItsEpoch(ModelStore):
         self.epoch = epoch
 
 
+class SavesOnlyItsLog(ModelStore):
+    """Discards the diverged batches that its log no longer has."""
+
+    def save_diverged(self, after: int, *, may_be_acked: bool = False) -> str | None:
+        return super().save_diverged(after)
+
+
+class CountsEpochs(World):
+    """Promotes a node to the epoch after its own."""
+
+    def epoch_of_promotion(self, node: Node, known: int = 0) -> int:
+        return max(node.store.epoch, known) + 1
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("planted", "found_by"),  # the history that found it goes first
@@ -135,12 +151,16 @@ class ForgetsItsEpoch(ModelStore):
             65,
             id="epoch not durable",
         ),
+        pytest.param({"store_class": SavesOnlyItsLog}, 0, id="old batches not saved"),
+        pytest.param({"world": CountsEpochs}, 0, id="one epoch for two promotions"),
     ],
 )
 def test_a_planted_bug_is_found(planted: dict[str, Any], found_by: int) -> None:
+    options = dict(planted)
+    world = options.pop("world", World)
     for seed in (found_by, *range(PLANTED_MAX)):
         try:
-            World(seed, **planted).run()
+            world(seed, **options).run()
         except AssertionError:
             return
     pytest.fail(f"not found in {PLANTED_MAX} histories")

@@ -7,6 +7,8 @@
   of one disk or more every failover keeps it, though one node is lost for ever.
 * When all is well again, all nodes come to the same batches, chain and rows, and a primary
   takes writes.
+* No position names two batches that have reached a disk, whatever the operator does.
+* A node that gives up an acknowledged write has saved it, in a rollback and in a full sync.
 * A node comes back from a power cut with all that was durable, and raised epochs stay raised.
 
 A *careful* operator fails over as docs/internals/replication.md says; a careless one promotes
@@ -28,6 +30,7 @@ from marram.cluster.replication.primary import ReplicaFeed
 from marram.cluster.replication.replica import Follower
 from marram.foundation.coding.batch import delete, encode, put
 from marram.foundation.options import Options
+from marram.storage.store import epochs
 from marram.storage.store.history import Mark
 from tests.cluster.replication.model_store import START, Disk, ModelStore
 from tests.cluster.replication.network import MS, Loop, Network, Weather
@@ -37,6 +40,7 @@ from tests.simulated.disk import MemoryEnv
 
 KEYS = [b"k%d" % number for number in range(6)]
 TROUBLE_NS = 1_200 * MS  # how long the trouble lasts
+WALL_MS = 1_700_000_000_000  # the wall clock when a history begins
 CALM_NS = 30_000 * MS  # how long they may take to agree afterwards
 
 
@@ -87,6 +91,7 @@ class World:
         self.parent: dict[Mark, Mark] = {}
         self.holders: defaultdict[Mark, set[str]] = defaultdict(set)  # nodes that had it on disk
         self.havers: defaultdict[Mark, set[str]] = defaultdict(set)  # nodes that had applied it
+        self.named: dict[tuple[int, int], Mark] = {}  # the durable batch of each position
         self.epochs: dict[str, int] = {}  # that were raised durably
         self.ops: list[Op] = []
         self.is_chain = rng.random() < 0.25
@@ -169,6 +174,19 @@ class World:
     def check_prefix(self, node: Node, tip: Mark) -> None:
         """Some node has it on disk, so a primary wrote it, and synced it before it sent it."""
         assert tip == START or self.holders[tip], f"{node.name} has {tip}, which no disk has"
+
+    def check_position(self, mark: Mark) -> None:
+        """A batch has reached a disk, so clients may know its position."""
+        first = self.named.setdefault((mark.epoch, mark.sequence), mark)
+        assert first == mark, f"one position names {first} and {mark}"
+
+    def check_saved(self, node: Node, before: set[Mark]) -> None:
+        """A node's history has been replaced. before: the batches that it had."""
+        gone = before - node.lineage()
+        for op in self.ops:
+            if op.outcome == "acked" and op.mark in gone:
+                assert op.mark in node.saved, f"{node.name} has discarded write {op.number}"
+                self.counts["acked and saved"] += 1
 
     def check_recovered(self, node: Node) -> None:
         """After a power cut a node has all that was durable, and its raised epoch."""
@@ -380,12 +398,17 @@ class World:
         self._epoch += 1
         return self._epoch
 
+    def epoch_of_promotion(self, node: Node, known: int = 0) -> int:
+        return epochs.of_promotion(WALL_MS + self.loop.now_ns // MS, node.store.epoch, known)
+
     def do_operate(self) -> None:
         if not self.careful:
+            # Promotions within four milliseconds may get the same epoch.
+            self.loop.run_until(self.loop.now_ns + 4 * MS)
             nodes = [node for node in self.live() if not node.paused and node.store.last]
             if nodes and self.rng.random() < 0.7:
                 node = self.rng.choice(nodes)
-                node.promote(node.store.epoch + 1)
+                node.promote(self.epoch_of_promotion(node))
                 self.current = node.name
             else:
                 self.point_at_current()
@@ -498,7 +521,7 @@ class World:
             for node in live:
                 if node is not current:
                     node.follow(None)
-            current.promote(max(highest, self._epoch) + 1)
+            current.promote(self.epoch_of_promotion(current, highest))
         return current
 
     def is_settled(self, final: Op | None) -> bool:

@@ -39,6 +39,7 @@ from marram.storage.bucket.restore import restore as restore_archive
 from marram.storage.bucket.uploader import Replaced, Uploader, upload_once
 from marram.storage.log.format import SPAN_BITS
 from marram.storage.log.tail import Frame
+from marram.storage.store import epochs
 from marram.storage.store.directory import make_directory
 from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
@@ -480,7 +481,7 @@ class TwoWriters:
         for each in self.writes:
             if each.lost_ms is None and each.sequence > new.last:
                 each.lost_ms = now_ms
-        new.raise_epoch(old.epoch + 1)
+        new.raise_epoch(epochs.of_promotion(new.env.wall_ms(), old.epoch))
         new.lead()
         new.wait(new.last)
         self.primary, self.other, self.has_failed_over = new, old, True

@@ -97,4 +97,7 @@ def _host(role: ServerRole) -> Host:
         source_of(role),
         verdicts_at(role),
         "" if (stop := role.witnesses.stop) is None else stop.text,
+        None if role.node.is_member else role.chosen_epoch,
+        0 if role.node.is_member else role.opened_epoch,
+        role.fed,
     )

@@ -70,7 +70,7 @@ def relayed(role: ServerRole, link: ReplicaConnection, testimony: Testimony) -> 
     def compared(ours: Mark | None) -> None:
         # Without a mark, the log either ends before that position, or was deleted there.
         differs = newest.sequence > store.last if ours is None else ours != newest
-        is_lost = differs and newest.epoch == store.epoch
+        is_lost = differs and role.chosen_epoch <= newest.epoch <= store.epoch
         link.answer(Verdict(newest, is_lost))
         if is_lost:
             stop()

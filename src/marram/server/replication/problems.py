@@ -66,7 +66,7 @@ def find_problems(replication: ServerRole, own: Iterable[Problem]) -> Iterator[P
     yield from _of_primary(replication)
     yield from of_replica(replication, _advice_for_replica(replication), "this replica")
     if replication.why_no_data and not replication.is_verified:
-        advice = "Send it no reads until its first copy is complete: it reports all keys as missing"
+        advice = "It serves reads once its first copy is complete"
         yield Problem("not_joined", replication.why_no_data, advice)
 
 
@@ -106,7 +106,7 @@ def of_replica(
         may_promote = not (replication.node.is_member or replication.why_no_data or link.is_ahead)
         last_resort = _PROMOTE if may_promote and not link.follower.is_answered else ""
         yield Problem("upstream_down", text, advice, node_id, last_resort=last_resort)
-    if replication.read_refusal:
+    if replication.read_refusal and (replication.node.is_member or not replication.lacks_copy):
         advice = "It serves reads once it has caught up"
         kind = CatchingUp if replication.node.is_member else Problem
         yield kind("commit_unknown", replication.read_refusal, advice, node_id)
@@ -120,8 +120,8 @@ def _of_lost_writes(replication: ServerRole) -> Iterator[Problem]:
     if (path := replication.forgotten_file) and replication.node.store.env.exists(path):
         yield Note(
             "rolled_back",
-            f"this replica has rolled back writes that its primary had lost, {CAUSE}: see {path}",
-            "`marram diverged` shows and replays them. Then delete that file",
+            f"this replica has saved writes that its primary may have lost, {CAUSE}: see {path}",
+            "If that has happened, `marram diverged` shows and replays them. Then delete that file",
         )
 
 

@@ -28,6 +28,7 @@ from marram.server.replication.role_option import RoleOption
 from marram.server.replication.secrets import Secrets
 from marram.server.replication.witnesses import Witnesses
 from marram.storage.log.tail import Frame
+from marram.storage.store import epochs
 from marram.storage.store.write.frames import batches_of, may_change_own_row
 
 _OLD_RUNS_MAX: Final = 1024
@@ -53,19 +54,29 @@ class ReplicationState:
         self.expected: Expectation = Expectation(node)
         self.option: RoleOption = RoleOption(store.env, store.directory)
         self.witnesses: Witnesses = Witnesses(node)
+        self.opened_epoch: int = store.epoch
+        self.fed: set[bytes] = set()
+        """The node ids of the replicas that this process has fed (rule save-unless-proved)."""
         self.received_bytes = 0
         self.received_batches = 0
         self.diverged_files: list[str] = []
         self.forgotten_file: str = ""
         """The newest of `diverged_files` that has writes of the primary's current epoch, or "".
 
-        Such a file shows that the primary has lost those writes.
+        The primary has lost those writes, or could not show that it has them.
         """
         self.may_lack_rows: bool = store.engine.drops_expired
         """True while this replica may lack expired rows that the upstream's log still changes.
 
         It is cleared once the replica has caught up. See storage/store/earlier/dropped_rows.py.
         """
+
+    @property
+    def chosen_epoch(self) -> int:
+        """The newest epoch here that no server began by restoring itself (rule own-epoch-stays)."""
+        store = self.node.store
+        known = store.epoch, store.positions.newest_epoch, *epochs.ends(store.engine)
+        return epochs.last_chosen(known)
 
     def write_frame(self, frame: Frame) -> None:
         """Apply batches from the upstream, and notify the clients that observe their keys.

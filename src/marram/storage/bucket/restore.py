@@ -43,6 +43,7 @@ from marram.storage.log.writer import LogWriter
 from marram.storage.store.clock import write_ahead
 from marram.storage.store.compression import write_compression
 from marram.storage.store.directory import new_directory, remove_store
+from marram.storage.store.epochs import of_restore
 from marram.storage.store.recovery import header_at, is_store
 from marram.storage.tools.convert import convert_generation
 from marram.storage.tools.order import history_of
@@ -53,7 +54,6 @@ from marram.storage.tools.restore import (
     RestorePoint,
     TakeoverCheck,
     cut_log,
-    epoch_of_restore,
     finish_store,
     time_text,
 )
@@ -68,7 +68,8 @@ class Purpose(Enum):
     """What a restored store is for."""
 
     NEW_HISTORY = "it goes on by itself, in a later epoch"
-    TAKE_OVER = "likewise, and it replaces the archive's writer"
+    RESUME = "likewise, but no operator has given up the writes that the archive lacks"
+    TAKE_OVER = "like RESUME, and it replaces the archive's writer at once"
     FOLLOW = "it follows the original store, so it keeps that one's epoch"
 
 
@@ -336,7 +337,8 @@ class _Restore:
                         break
             if self._end.mark.sequence < origin.sequence:
                 raise Corruption("the log ends before the copy's position", segment.path)
-            epoch = epoch_of_restore(env, self._newest.epoch)
+            is_chosen = purpose is Purpose.NEW_HISTORY
+            epoch = of_restore(env.wall_ms(), self._newest.epoch, is_chosen=is_chosen)
             if purpose is Purpose.TAKE_OVER:
                 epoch = self._fence()
             log.reserve(0, 0)
@@ -417,7 +419,7 @@ class _Restore:
             fence = end._replace(
                 number=number,
                 series=end.series if end == self._newest else number,
-                epoch=epoch_of_restore(env, self._newest.epoch),
+                epoch=of_restore(env.wall_ms(), self._newest.epoch, is_chosen=False),
                 token=env.random_bytes(TOKEN_BYTES),
                 packed_ms=max(self._newest.packed_ms, env.wall_ms() + end.ahead_ms),
             )

@@ -62,9 +62,6 @@ _logger = logging.getLogger("marram.store")
 FIRST_EPOCH: Final = 1
 """The epoch of a store that was never promoted or restored."""
 
-SKIPPED_EPOCHS: Final = 1000
-"""A restored store skips at least this many epochs, which the original may have used since."""
-
 _NO_END = 2**62
 # The sparse index has at most one entry for this many bytes of log.
 _NOTED_EVERY = knob("store.history.noted_every", 64 * 1024)
@@ -111,14 +108,6 @@ def batches_in(frame: Frame, chain: int) -> Iterator[tuple[Mark, int, int]]:
         yield Mark(frame.epoch, sequence, chain), at, end
         at = end
     yield mark_after(frame), at, len(payload)
-
-
-def is_newly_restored(epoch: int, newest_epoch: int) -> bool:
-    """Whether a store was restored, and has written no batch since.
-
-    newest_epoch: the epoch of its newest batch.
-    """
-    return epoch - newest_epoch >= SKIPPED_EPOCHS
 
 
 def mark_of(not_durable: tuple[Point, list[bytes], int], sequence: int) -> Mark:

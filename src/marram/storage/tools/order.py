@@ -26,7 +26,6 @@ from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.storage.log.tail import Frame
 from marram.storage.store import epochs
-from marram.storage.store.history import SKIPPED_EPOCHS
 from marram.storage.store.store import Store
 
 _logger = logging.getLogger("marram.backup")
@@ -67,8 +66,8 @@ class Order(NamedTuple):
 
 
 def history_of(store_id: bytes, epoch: int) -> tuple[bytes, int]:
-    """Identify a store. A restored copy has the same store id, but much higher epochs."""
-    return store_id, epoch // SKIPPED_EPOCHS
+    """Identify a store. A restored copy has the same store id, but another history."""
+    return store_id, epochs.history(epoch)
 
 
 def frame_after(store: Store, sequence: int) -> Frame | None:

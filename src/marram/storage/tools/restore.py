@@ -48,7 +48,7 @@ from marram.storage.store.backup_end import (
 from marram.storage.store.clock import read_ahead, store_time, wall_time, write_ahead
 from marram.storage.store.directory import new_directory
 from marram.storage.store.earlier.upgrade import readable
-from marram.storage.store.history import SKIPPED_EPOCHS
+from marram.storage.store.epochs import of_restore
 from marram.storage.tools.backup import make_folder
 from marram.storage.tools.long_log import flush_long_log
 from marram.storage.tools.verify import verify_files
@@ -68,16 +68,6 @@ SET_BACK: Final = (
     "clock was ahead, restore by position"
 )
 """The warning if the clock was set back, so that the requested time may have occurred twice."""
-
-
-def epoch_of_restore(env: Env, last_epoch: int) -> int:
-    """Return the epoch for a store that is restored now.
-
-    The epoch is derived from the time, so that two restores differ, and is at least SKIPPED_EPOCHS
-    above `last_epoch`. Each millisecond gets SKIPPED_EPOCHS epochs, because series.py identifies a
-    history by `epoch // SKIPPED_EPOCHS`. The result fits JavaScript's integers until the year 2255.
-    """
-    return max(last_epoch + SKIPPED_EPOCHS, env.wall_ms() * SKIPPED_EPOCHS)
 
 
 class RestorePoint(NamedTuple):
@@ -330,7 +320,8 @@ def _copy_store(
         layout.copy_file(env, f"{source}/{name}", f"{target}/{name}", stop, on_copied)
     write_ahead(env, target, logs.ahead_ms)
     _end_at(env, target, cut)
-    finish_store(env, target, generation, cut.header, epoch_of_restore(env, logs.headers[-1].epoch))
+    epoch = of_restore(env.wall_ms(), logs.headers[-1].epoch)
+    finish_store(env, target, generation, cut.header, epoch)
     return cut.reached
 
 
