@@ -83,3 +83,17 @@ def test_a_crowd_on_any_port_leaves_the_store_its_descriptors(
         text = log.result(DEADLINE_S)
     assert "too few file descriptors are left for the store" in text
     assert "Traceback" not in text
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it changes the limit of another process")
+def test_a_limit_that_is_raised_at_run_time_admits_more_clients(tmp_path: Path) -> None:
+    def few() -> None:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (LIMIT, 2 * LIMIT))
+
+    options = "maxclients=10", "http_max_connections=10"
+    with process(tmp_path, *options, preexec_fn=few) as running, ExitStack() as stack:
+        fields = running.ready()
+        resource.prlimit(running.child.pid, resource.RLIMIT_NOFILE, (2 * LIMIT, 2 * LIMIT))
+        for _ in range(CROWD):
+            client = stack.enter_context(running.connect(fields))
+            assert client.ask(b"CONFIG", b"SET", b"maxclients", b"1000") == OK

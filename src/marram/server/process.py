@@ -71,7 +71,7 @@ def serve(config: ServerConfig, live: Life | None = None) -> int:
             config.check_exposure()
             warn_of_padded_passwords(config)
             config = _raise_file_limit(config)
-            BUDGET.most = _descriptors_for_connections(config)
+            BUDGET.kept = _descriptors_for_store(config)
             tune_heap()
             with asyncio.Runner(loop_factory=_loop_factory(config.loop)) as runner:
                 return runner.run((live or _main)(config))
@@ -248,14 +248,10 @@ def _raise_file_limit(config: ServerConfig) -> ServerConfig:
     return lowered
 
 
-def _descriptors_for_connections(config: ServerConfig) -> int | None:
-    """Return what the store leaves of the limit on open files (rule one-descriptor-budget)."""
-    if system.SOCKETS_MAX is not None:
-        # On such a system, sockets don't count as open files.
-        return None
-    limit = max_descriptors()
+def _descriptors_for_store(config: ServerConfig) -> int:
+    """Return how many open files no connection may take (rule one-descriptor-budget)."""
     tables = config.max_open_tables if _may_have_tables(config) else 0
-    return limit - min(_SPARE_FILES, limit // 4) - tables
+    return min(_SPARE_FILES, max_descriptors() // 4) + tables
 
 
 def _may_have_tables(config: ServerConfig) -> bool:

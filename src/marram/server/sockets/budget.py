@@ -17,10 +17,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import socket
 from typing import Final
 
+from marram.foundation.env.current import system
+from marram.foundation.env.limits import max_descriptors
 from marram.server.logs import event
 from marram.server.sockets.socket_info import address_of
 from marram.server.sockets.transport import SocketInfo
@@ -41,11 +42,11 @@ _NO_DESCRIPTORS: Final = (
 class DescriptorBudget:
     """Counts the accepted sockets that are open.
 
-    most: how many may be open; None to refuse only those that take the process's last descriptors.
+    kept: how many descriptors they must leave; None to refuse only those that take the last ones.
     """
 
     def __init__(self) -> None:
-        self.most: int | None = None
+        self.kept: int | None = None
         self._sockets: dict[int, socket.socket] = {}
         self._recount_at_s = 0.0
 
@@ -59,15 +60,19 @@ class DescriptorBudget:
 
     def take(self, sock: socket.socket) -> bool:
         """Count a socket until it is closed, if there is room. Asking twice counts it once."""
-        number = sock.fileno()
-        if _is_among_the_last(number):
+        if system.SOCKETS_MAX is not None:
+            # On such a system, sockets don't count as open files.
+            return True
+        # Ask for the limit each time, because an operator may raise it while the server runs.
+        number, limit = sock.fileno(), max_descriptors()
+        if _is_among_the_last(number, limit):
             return False
-        if self.most is None:
+        if self.kept is None:
             return True
         self._sockets.pop(number, None)
-        if len(self._sockets) >= self.most:
+        if len(self._sockets) + self.kept >= limit:
             self._forget_closed()
-            if len(self._sockets) >= self.most:
+            if len(self._sockets) + self.kept >= limit:
                 return False
         self._sockets[number] = sock
         return True
@@ -89,11 +94,10 @@ def log_refusal(transport: SocketInfo, reason: str) -> None:
     event(_logger, logging.WARNING, "connection refused", client=client, reason=reason)
 
 
-def _is_among_the_last(number: int) -> bool:
+def _is_among_the_last(number: int, limit: int) -> bool:
     """Whether the process was nearly out of descriptors when it got this one.
 
     The number shows that, because POSIX gives a new socket the lowest free one.
     """
-    limit = os.sysconf("SC_OPEN_MAX") if hasattr(os, "sysconf") else 0
     # A very low limit has fewer descriptors to spare.
-    return 0 < limit - min(_LAST_DESCRIPTORS, limit // _LAST_DESCRIPTORS) <= number
+    return number >= limit - min(_LAST_DESCRIPTORS, limit // _LAST_DESCRIPTORS)
