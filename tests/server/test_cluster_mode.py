@@ -174,7 +174,11 @@ def test_the_close_waits_for_the_commit_of_an_earlier_write(tmp_path: Path) -> N
         until(lambda: b'"healthy": true' in client.ask(b"CLUSTER", b"STATUS"), "three voters")
         for disk in disks.values():
             disk.close_gate()
-        client.send(wires("INCR n; CLIENT PAUSE 60000 WRITE; INCR n; PING"))
+        client.send(wires("INCR n; CLIENT PAUSE 60000 WRITE"))
+        # The pause counts as blocked too, until the leader has synced the first write.
+        until(lambda: node.call(lambda at: at.node.clients.is_in_pause), "the pause")
+        await_blocked(node, 0)
+        client.send(wires("INCR n; PING"))
         await_blocked(node, 1)
         client.socket.shutdown(socket.SHUT_WR)
         await_blocked(node, 0)

@@ -29,9 +29,13 @@ def pair(net: Net, option: str = "") -> tuple[World, World]:
 def test_a_pause_replies_once_the_earlier_writes_are_in_the_history_mark(net: Net) -> None:
     world = net.world("a", options={"engine": "memory"})
     world.client()("SET", "k", "v")
-    pause = world.node.execute(world.client().session, b"CLIENT PAUSE 60000 WRITE".split())
+    session = world.client().session
+    pause = world.node.execute(session, b"CLIENT PAUSE 60000 WRITE".split())
     net.unsynced.add(world)
     net.settle()
+    # Neither the end of the client's requests nor CLIENT UNBLOCK ends the wait.
+    assert not world.node.clients.give_up(session)
+    assert not world.node.clients.unblock(session, with_error=False)
     assert isinstance(pause, Deferred) and not pause.done
     net.unsynced.clear()
     net.advance(100)
