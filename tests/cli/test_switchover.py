@@ -259,6 +259,18 @@ def test_a_primary_that_only_the_replica_reaches_is_not_taken_for_dead(
     assert "still hears its primary" in site.promote(new).error
 
 
+def test_a_primary_without_a_resp_port_is_not_taken_for_dead(
+    site: Installation, monkeypatch: Any
+) -> None:
+    old = site.serve(resp_port="off")
+    new = site.serve(old)
+    with monkeypatch.context() as patch:
+        patch.setattr(switchover, "_wait", lambda is_met, limit_s: is_met())
+        assert "has no RESP port" in site.promote(new).error
+    old.stop()
+    assert site.promote(new).code == 0
+
+
 def test_a_server_with_another_store_at_the_primarys_address_is_left_alone(
     site: Installation,
 ) -> None:

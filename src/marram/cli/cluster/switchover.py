@@ -150,10 +150,13 @@ def _find_primary(new: _Server) -> _Server | None:
     """Return the primary that serves a replica's history, also if step 3 has demoted it."""
     _wait(lambda: not _is_dialling(new.info()), _SILENT_S)
     ours = new.info()
-    address = read_addresses(ours.get("primary_address", "")).get("resp")
-    if address is None or new.is_in_cluster:
+    addresses = read_addresses(ours.get("primary_address", ""))
+    if not addresses or new.is_in_cluster:
         return None
+    address = addresses.get("resp")
     try:
+        if address is None:
+            raise ConnectionLost("the primary has no RESP port, which a switchover needs")
         old = new.other(address)
         if old.is_in_cluster:
             return None
