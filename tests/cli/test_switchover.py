@@ -149,6 +149,14 @@ def test_a_replica_that_cannot_be_redirected_is_named(site: Installation) -> Non
     assert done.code == 0 and f"{at(sibling)} does not follow the new primary" in done.error
 
 
+def test_a_new_primary_that_lacks_replicas_for_its_ack_level_is_named(
+    site: Installation, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr(switchover, "_FOLLOW_S", 0.2)
+    done = site.promote(site.serve(site.pair()[0], min_acks=3))
+    assert done.code == 0 and "the new primary does not serve yet: NOREPLICAS" in done.error
+
+
 @pytest.mark.parametrize("step", ["CLIENT PAUSE", "REPLICAOF 1", "REPLICAOF NO", "CLIENT UNPAUSE"])
 def test_a_killed_command_leaves_one_writable_server_at_most_and_can_be_repeated(
     site: Installation, monkeypatch: Any, step: str

@@ -68,7 +68,8 @@ class Outcome:
     """A finished switchover.
 
     position: where the new primary's epoch begins. former: the old primary's address.
-    warnings: one for each server that does not follow the new primary.
+    warnings: one for each server that does not follow the new primary, and one if that refuses
+        its clients.
     """
 
     position: Position
@@ -101,6 +102,8 @@ def switch_over(replica: Target) -> Outcome | None:
         for server in followers:
             if trouble := _why_not_following(server):
                 outcome.warnings.append(_not_following(server.address, trouble))
+        if refusal := _why_not_serving(new, 0 if outcome.warnings else _FOLLOW_S):
+            outcome.warnings.append(f"the new primary does not serve yet: {refusal}")
         return outcome
 
 
@@ -334,6 +337,15 @@ def _why_not_following(server: _Server) -> str:
         if _wait(lambda: server.info().get("link_state") in ("connected", "sync"), _FOLLOW_S):
             return ""
         return str(server.info().get("link_trouble") or "it has not connected")
+    except Error as error:
+        return str(error)
+
+
+def _why_not_serving(new: _Server, limit_s: float) -> str:
+    """Wait until enough replicas have confirmed the new epoch. Return the refusal so far, or ""."""
+    try:
+        _wait(lambda: not new.info()["reads_refused"], limit_s)
+        return str(new.info()["reads_refused"])
     except Error as error:
         return str(error)
 
