@@ -199,7 +199,8 @@ class ServerConfig:
         "info", "the lowest severity that is logged", choices=("debug", "info", "warning", "error"),
     )
     shutdown_timeout_s: float = option(
-        10.0, "how long running commands may take to finish when the server stops", **_SECONDS,
+        10.0, "how long running commands may take to finish, and replicas to catch up, when the "
+        "server stops", **_SECONDS,
     )
     loop: str = option(
         "auto", "the event loop; auto: uvloop if it is installed. uvloop opens an io_uring, and "
