@@ -97,14 +97,12 @@ def test_a_primary_that_has_chosen_speed_does_not_wait(net: Net, how: dict[str, 
     assert (awaited(primary), notes(primary)) == (0, [])
 
 
-@pytest.mark.parametrize(("timeout_ms", "delay_ms"), [(5000, 1000), (200, 200)])
-def test_a_silent_replica_delays_one_write_and_fails_none(
-    net: Net, timeout_ms: int, delay_ms: int
-) -> None:
+@pytest.mark.parametrize("timeout_ms", [5000, 200])
+def test_a_silent_replica_delays_one_write_and_fails_none(net: Net, timeout_ms: int) -> None:
     primary, replica = pair(net, ack_timeout_ms=timeout_ms)
     freeze(net, replica)
     (delay,) = delays_ms(net, primary, 3000)
-    assert delay_ms <= delay <= delay_ms + 100
+    assert 1000 <= delay <= 1100
     assert (awaited(primary), notes(primary)) == (0, ["no_replica_keeps_up"])
     freeze(net, replica, False)
     assert not delays_ms(net, primary, 5400)
@@ -172,6 +170,21 @@ def test_the_primarys_own_slow_sync_is_not_blamed_on_the_replica(net: Net) -> No
     net.advance(2000)
     net.unsynced.clear()
     assert awaited(primary) == 1
+
+
+def test_a_long_script_at_the_primary_is_not_blamed_on_the_replica(net: Net) -> None:
+    primary, _ = pair(net)
+    freeze(net, primary)
+    primary.client()("INCR", "n")
+    net.advance(200)
+    # After the script, the overdue tick comes before the replica's acknowledgement is read.
+    primary.machine.advance(6000)
+    primary.node.tick()
+    assert primary.store.committed < primary.store.last
+    freeze(net, primary, False)
+    net.run()
+    assert primary.store.committed == primary.store.last
+    assert (awaited(primary), primary.node.replication.hooks.given_up) == (1, [])
 
 
 def test_a_stopping_primary_acknowledges_nothing_for_closing_its_links(net: Net) -> None:

@@ -44,11 +44,7 @@ class _Probation:
 
 
 class KeepingUp:
-    """The replicas that keep up with one primary.
-
-    Several methods take `positions`: by node id, the newest batch that each connected replica has
-    acknowledged at the ack level.
-    """
+    """The replicas that keep up with one primary."""
 
     def __init__(self, durable: int) -> None:
         """durable: the primary's newest durable batch."""
@@ -72,7 +68,11 @@ class KeepingUp:
         self.replicas.discard(replica)
 
     def tick(self, durable: int, positions: Mapping[bytes, int]) -> None:
-        """Let 100 ms pass. durable: the primary's newest durable batch."""
+        """Let 100 ms pass.
+
+        durable: the primary's newest durable batch.
+        positions: by node id, the newest batch that each connected replica has at the ack level.
+        """
         self._now += 1
         self._durable.append(durable)
         due = self._durable[0]
@@ -80,17 +80,13 @@ class KeepingUp:
             if probation.left_ticks:
                 keeps_up = positions.get(replica, -1) >= due
                 probation.left_ticks = probation.left_ticks - 1 if keeps_up else probation.ticks
-        self.drop_behind(due, positions)
-        for replica, position in positions.items():
-            self.acked(replica, position)
-
-    def drop_behind(self, due: int, positions: Mapping[bytes, int]) -> None:
-        """Stop counting the replicas that lack batch `due`, which has waited long enough."""
         late = {replica for replica in self.replicas if positions[replica] < due}
         self.replicas -= late
         # If another replica has kept up, the late ones have delayed no write.
         if late and not self.replicas:
             self._begin_probations(late)
+        for replica, position in positions.items():
+            self.acked(replica, position)
 
     def _begin_probations(self, replicas: set[bytes]) -> None:
         recent = {

@@ -137,12 +137,6 @@ class AckLevels:
             self._keeping_up.tick(self._store.positions.durable, self.rules.positions())
             self._await_any(self._keeping_up)
 
-    def drop_behind(self, sequence: int) -> None:
-        """A batch is about to time out: the default level must stop waiting for it."""
-        if self._keeping_up is not None:
-            self._keeping_up.drop_behind(sequence, self.rules.positions())
-            self._await_any(self._keeping_up)
-
     def _await_any(self, keeping_up: KeepingUp) -> None:
         awaits_any = bool(keeping_up.replicas)
         if awaits_any != self.rules.awaits_any:
