@@ -109,8 +109,9 @@ def test_a_replica_whose_disk_is_full_serves_what_it_has_and_goes_on_when_there_
         write(primary, range(3000))
         said = until(lambda: _trouble(cluster), "the replica to say that its disk is full")
         assert said.startswith("FAILED: no room for")
-        assert cluster.info("b")["master_link_status"] == "down"
-        assert cluster.ask("b", b"ROLE")[3] != b"connected"
+        # The replica tries again and again, and its link is up for a moment each time.
+        until(lambda: cluster.info("b")["master_link_status"] == "down", "the link to end")
+        until(lambda: cluster.ask("b", b"ROLE")[3] != b"connected", "ROLE to say so")
         assert cluster.ask("b", b"GET", b"k7") == VALUE + b"7"
         assert cluster.ask("a", b"GET", b"k2999") == VALUE + b"2999"
         write(primary, range(3000, 3010))  # which the primary takes all the same
