@@ -188,12 +188,16 @@ def test_members_of_the_last_release_and_of_today_meet(tmp_path: Path) -> None:
             assert len(list(said)) == 2
         with (
             serving(tmp_path / "joins", frame_port=0, cluster=f"127.0.0.1:{port}"),
-            listener.accept()[0] as sock,
+            listener.accept()[0] as first,
         ):
-            said = Peer(sock, knows).play([hello, challenge, introduction, reception, pulse], "<")
-            assert message_in(list(said)[1]).is_joining
-            with listener.accept()[0] as link:  # it asks the leader for a copy
-                Peer(link, knows).read(Op.REPLICATE)
+            # A new node looks at its contact before it asks to join.
+            said = Peer(first, knows).play([hello, challenge, introduction, reception], "<")
+            assert not message_in(list(said)[1]).is_joining
+            with listener.accept()[0] as sock:
+                frames = [hello, challenge, introduction, reception, pulse]
+                assert message_in(list(Peer(sock, knows).play(frames, "<"))[1]).is_joining
+                with listener.accept()[0] as link:  # it asks the leader for a copy
+                    Peer(link, knows).read(Op.REPLICATE)
 
 
 def owner_of_slot_0(slot_map: bytes) -> bytes:

@@ -128,7 +128,8 @@ def test_a_node_with_old_data_joins_only_the_shard_that_it_names(net: Net, conta
     net.world("x", cluster="new")
     net.world("n", cluster=contact, machine=backup_of(net, "b"))
     net.advance(10_000)
-    assert [name for name in "abx" if size_of(net, name) > 1] == [contact]
+    # Only its own shard can take its data, and no other may count it as a learner.
+    assert [name for name in "abx" if size_of(net, name) > 1] == ["b"] * (contact == "b")
     if contact == "b":
         assert shard(net, "n").shard_id == shard(net, "b").shard_id
     else:
