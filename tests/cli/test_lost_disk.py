@@ -24,7 +24,9 @@ def test_doctor_names_two_ways_out_and_each_works(
         old, replica = site.pair()
         old.stop()
         primary = site.serve(resp_port=old.address()[1], frame_port=old.address("frame")[1])
-        until(lambda: "serves nothing" in str(ask(primary, "GET k")))
+        # Don't poll as a client: the primary closes its connections when it stops serving.
+        until(lambda: primary.call(lambda it: it.node.replication.witnesses.stop))
+        assert "serves nothing" in ask(primary, "GET k").text
         done = cli("doctor", "--connect", at(primary))
         advice = " ".join(done.text.split())
         assert done.code == 1

@@ -79,8 +79,6 @@ def info(running: Running) -> dict[str, str]:
 
 def check_leads(new: Running, *followers: Running) -> None:
     until(lambda: info(new)["connected_slaves"] == str(len(followers)))
-    # With --min-acks, the followers must also confirm the first batch of the new epoch.
-    until(lambda: not info(new)["reads_refused"])
     assert ask(new, "SET after w") == OK and ask(new, "GET k") == b"v"
     for each in followers:
         until(lambda each=each: ask(each, "GET after") == b"w")

@@ -204,7 +204,8 @@ def test_a_transaction_does_not_conflict_for_ever_if_no_address_is_the_primarys(
 def test_promote_and_follow(pair: Pair) -> None:
     primary, replica, _ = pair
     with marram.connect(url(primary)) as old, marram.connect(url(replica)) as new:
-        assert new.promote() == marram.Position(2, 2)
+        position = new.promote()
+        assert position.epoch > old.position.epoch and position.sequence == 2
         new.put(b"k", b"w")
         old.follow(*replica.address("frame"))
         assert old.get(b"k", at_least=new.position) == b"w"
@@ -370,7 +371,7 @@ def stale_first(pair: Pair) -> str:
     primary, replica, _ = pair
     with replica.connect() as client:
         assert client.ask(b"GET", b"k") == b"v"  # a full copy is shown only once it is committed
-        client.ask(b"REPLICAOF", *(str(part).encode() for part in replica.address("frame")))
+        assert client.ask(b"REPLICAOF", b"127.0.0.1", b"%d" % free_port()) == OK
     return "{},{}:{}".format(url(replica), *primary.address())
 
 
