@@ -100,6 +100,8 @@ def test_a_watch_and_a_take_wait_for_a_restarted_primary_to_have_its_replica(
 
         with serving(tmp_path / "p", **options) as primary:
             event, job = threads.submit(next, watch), threads.submit(jobs(db).take, DEADLINE_S)
+            witnesses = primary.server.node.replication.witnesses
+            until(lambda: not witnesses.is_holding, "the end of the hold")
             with pytest.raises(marram.NoReplicas):
                 next(hasty_watch)
             until(lambda: marram.NoReplicas in outages or job.done(), "a refusal")
