@@ -44,7 +44,9 @@ def test_it_serves_by_no_protocol_and_handles_find_the_promoted_replica(servers:
     port = old.address("frame")[1]
     old.stop()
     primary = servers.start("new", frame_port=port, http_port=0, grpc_port=0)
-    until(lambda: "serves nothing" in str(ask(primary, b"GET", b"k")))
+    # Don't poll as a client: the primary closes its connections when it stops serving.
+    until(lambda: primary.call(lambda it: it.node.replication.witnesses.stop))
+    assert "serves nothing" in ask(primary, b"GET", b"k").text
 
     assert ask(primary, b"SET", b"k", b"lost").code == "MASTERDOWN"
     with Web(primary) as web:
