@@ -11,7 +11,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 
@@ -19,6 +19,7 @@ import pytest
 
 import marram
 from benchmarks.kit.seaweed import KEYS, READ_ONLY_KEYS, key_variables
+from marram.api.client.refusals import ReadsRefused
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
 from marram.foundation.options import Options
@@ -152,7 +153,13 @@ def test_an_encrypted_replica_needs_only_the_bucket(tmp_path: Path) -> None:
         until(lambda: "series 1" in replica.run(listing), "the first upload")
         with replica.serving(f"{serve} --replica-of s3://bucket/app") as copy:
             db[b"a"] = b"1"
-            until(lambda: copy.get(b"a"), "the replica")
+
+            def is_copied() -> bool:
+                with suppress(ReadsRefused):
+                    return b"a" in copy
+                return False
+
+            until(is_copied, "the replica")
         assert "is encrypted" in replica.run("marram backup --list s3://bucket/app", 1)
 
 
