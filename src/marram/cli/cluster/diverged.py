@@ -8,6 +8,7 @@ Threading: the main thread.
 from __future__ import annotations
 
 import os
+import re
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import closing
@@ -38,6 +39,7 @@ from marram.foundation.coding.batch import (
 )
 from marram.foundation.env import Env, posix_env
 
+_ALL_KEYS = re.compile(r"diverged-\d+-0-\d+\.log\Z")
 _SHOWN_BYTES = 60
 _KINDS = {
     PUT: "put",
@@ -83,6 +85,11 @@ def diverged(
         return
     batches = _batches(posix_env(), os.path.join(directory, os.path.basename(name)))
     if address is not None:
+        if not missing and _ALL_KEYS.search(name):
+            raise click.UsageError(
+                f"{name} has all keys of its server, so a replay would undo every later write to "
+                "them. Add --missing, which writes only the keys that don't exist"
+            )
         whole, skipped = _outcome(batches)
         _report(_replay(whole, address, missing=missing), skipped, as_json)
         return
