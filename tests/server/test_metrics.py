@@ -106,5 +106,5 @@ def test_options_in_the_files_to_deploy_exist() -> None:
         named |= set(re.findall(r"\bMARRAM_[A-Z_]+\b", text))
         for line in re.findall(r"marram serve.*|\[serve.*", text):
             named |= set(re.findall(r"--[a-z][a-z-]+", line))
-    assert {"--cluster", "--announce", "MARRAM_PASSWORD"} <= named
+    assert {"MARRAM_CLUSTER", "--announce", "MARRAM_PASSWORD"} <= named
     assert named - {"MARRAM_REQUIRE_COMPILED"} <= known
