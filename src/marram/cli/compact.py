@@ -206,7 +206,7 @@ def convert(
 
     The copy has the same keys, values, times to live, keyspaces and position. The store in --dir
     must not be open, and is not changed. The copy gets a new identity, because the two stores may
-    diverge from here on.
+    diverge from here on. So the store's replicas can follow the copy only with empty directories.
     """
     from marram.foundation.env import posix_env
     from marram.storage.tools.convert import convert as convert_store

@@ -94,7 +94,7 @@ def test_the_copy_holds_the_same_rows_at_the_same_position(engine: str) -> None:
     assert rows_of(copy) == wanted
     assert copy.position == position
     copy.wait(copy.write(Batch(None, [put(0, b"new", b"v")])))
-    assert copy.position == Position(position.epoch, position.sequence + 1)
+    assert copy.position == Position(position.epoch + 1, position.sequence + 1)
     copy.close()
 
 

@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.store")
 
 FIRST_EPOCH: Final = 1
-"""The epoch of a store that was never promoted or restored."""
+"""The epoch of a store that was never promoted, restored or converted."""
 
 _NO_END = 2**62
 # The sparse index has at most one entry for this many bytes of log.

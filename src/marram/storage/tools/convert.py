@@ -38,6 +38,7 @@ from marram.storage.store.compression import with_compression
 from marram.storage.store.creation import write_first_generation
 from marram.storage.store.directory import new_directory
 from marram.storage.store.earlier.upgrade import readable
+from marram.storage.store.history import FIRST_EPOCH
 
 _NO_LOCK = contextlib.nullcontext()
 
@@ -153,6 +154,9 @@ def _write(
         slices = rows_of(pin, 0, _NO_LOCK, check, progress)
         # The copy gets a new store id, so that it is never mistaken for a replica of the source.
         own = origin._replace(store_id=env.random_bytes(16))
+        # In its first epoch, a store with a new id looks to the source's replicas like a primary
+        # that has lost its disk, and they would stop it (rule contradicted-server-stops).
+        epoch = max(epoch, FIRST_EPOCH + 1)
         write_first_generation(env, target, options, own, map(counted, slices), epoch)
     finally:
         engine.release(pin)
