@@ -85,7 +85,7 @@ class Witnesses:
         advice = (
             "To keep those writes, `marram promote` the replica with the newest history_mark, and "
             "`marram follow` it at all other servers. To discard them, run `marram promote` here. "
-            "A server that has another store needs an empty directory instead"
+            "A server that has another store needs an empty directory and --replica-of instead"
         )
         return Stop("writes_missing", text, advice)
 
