@@ -15,6 +15,7 @@ from marram.errors import Corruption
 from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.server.replication.record import Ballot, write_ballot
 from marram.server.replication.witnesses import HOLD_S
+from marram.storage.tools.convert import convert
 from marram.storage.tools.restore import restore
 from tests.depth import SEED, deep
 from tests.server.node.harness import PENDING, World
@@ -152,6 +153,7 @@ def test_the_error_the_log_and_doctor_name_each_way_out(caplog: pytest.LogCaptur
     advice = " ".join(each.advice for each in findings)
     for text in (primary.client().error("GET", "k"), caplog.text, advice):
         assert "`marram promote` the replica" in text and "`marram promote` here" in text
+        assert "an empty directory and --replica-of" in text
 
 
 def test_a_stopped_primary_feeds_no_replica_and_serves_once_all_witnesses_are_emptied() -> None:
@@ -258,6 +260,18 @@ def test_a_restore_of_another_store_is_the_operators_choice() -> None:
     assert (keys_of(primary), reasons(primary)) == ([b"restored"], [])
 
 
+@pytest.mark.parametrize("chain", ["ab", "abc"])
+def test_a_primary_that_was_converted_serves_beside_its_old_replicas(chain: str) -> None:
+    net = Net()
+    disks = lose_disks(net, chain, "empty") | {"a": net.worlds["a"].machine}
+    disks["a"].rename("/data", "/old")
+    convert(disks["a"], "/old", "/data", None, compression="zlib")
+    primary = start_chain(net, chain, disks)
+    net.advance(3 * RETRY_MS)
+    assert state(net.worlds[chain[-1]]).startswith("FOREIGN_STORE")
+    assert (keys_of(primary), reasons(primary)) == ([b"early", b"later"], [])
+
+
 def test_a_replica_on_a_copy_of_a_nodes_directory_restarts_after_its_promotion() -> None:
     net = Net()
     write(net, net.world("a"), "k")
@@ -293,6 +307,16 @@ def test_clients_wait_until_the_witness_has_redialled(disk: str, down_ms: int) -
     disks = lose_disks(net, "ab", disk)
     net.advance(down_ms)
     assert "serves nothing" in str(held_ms(net, start(net, "a", machine=disks["a"]))[1])
+
+
+def test_a_subscriber_that_came_during_the_hold_is_disconnected_by_the_stop() -> None:
+    net = Net()
+    primary = start(net, "a", machine=lose_disks(net, "ab", "empty")["a"])
+    subscriber = primary.client()
+    subscriber("SUBSCRIBE", "c")
+    assert not subscriber.closed
+    assert "serves nothing" in str(held_ms(net, primary)[1])
+    assert subscriber.closed
 
 
 def test_a_lagging_replica_does_not_end_the_hold() -> None:

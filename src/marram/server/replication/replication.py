@@ -199,6 +199,8 @@ class Replication(ServerRole):
         self._update_refusals()
         self._restart_links("this server has stopped serving, or serves again")
         if self.witnesses.is_holding:
+            # The held commands now get the refusal. SUBSCRIBE is not held, and has succeeded.
+            self._disconnect_subscribers()
             self.witnesses.release()
         elif self._is_stopped:
             # Subscribers, snapshots and the clients' caches would otherwise go on with this data.
