@@ -82,7 +82,8 @@ spec:
               valueFrom:
                 fieldRef: {fieldPath: metadata.namespace}
             # These pods found the cluster together, once all three run and none is in a cluster.
-            # Further pods, and a pod that has lost its volume, join it. For one replica, write: new
+            # Further pods, and a pod that has lost its volume, join it. A single replica needs
+            # `new` here, but only for its first start.
             - name: MARRAM_CLUSTER
               value: >-
                 marram-0.marram.$(NAMESPACE).svc, marram-1.marram.$(NAMESPACE).svc,
