@@ -368,9 +368,9 @@ def test_a_first_copy_that_requires_a_login_ends_the_sessions_without_one() -> N
     early = replica.client()
     while not replica.node.clients.is_loading:
         assert net.step()
-    waiting = replica.node.execute(early.session, [b"GET", b"k"])
+    assert replica.node.execute(early.session, [b"GET", b"k"]).code == "MASTERDOWN"
     net.settle()
-    assert early.closed and not waiting.done
+    assert early.closed
     assert replica.client().error("GET", "k").startswith("NOAUTH")
 
 
