@@ -324,7 +324,8 @@ def test_no_connection_fills_the_memory_or_harms_another_client(
         resource.prlimit(server.pid, resource.RLIMIT_DATA, (cap, cap))
         for load in LOADS:
             Path(f"/proc/{server.pid}/clear_refs").write_text("5")  # resets VmHWM
-            before_mib = status_mib(server, "VmRSS")
+            # VmRSS may have fallen since, if the server has just trimmed its heap.
+            before_mib = status_mib(server, "VmHWM")
             with Client(address, window_bytes=0) as client:
                 load(server, client)
                 # Calls begin in their order, so the others have begun once this one has a reply.
