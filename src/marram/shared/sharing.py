@@ -419,6 +419,7 @@ class Sharing(OwnerConnector, Resource):
                 "role": "master",
                 "connected_slaves": 0,
                 "epoch": store.epoch,
+                "own_address": "",
                 "history_mark": "{}-{}-{:08x}".format(*store.history.newest()),
                 "deposed_by_epoch": 0,
                 "min_acks": 0,
