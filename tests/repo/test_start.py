@@ -109,6 +109,7 @@ print(*sys.modules)
     assert {name for name in loaded if name.startswith("marram.cluster.")} == {
         "marram.cluster.replication",
         "marram.cluster.replication.acks",
+        "marram.cluster.replication.keeping_up",
         "marram.cluster.replication.lag",
         "marram.cluster.replication.quorum",
     }
