@@ -124,6 +124,7 @@ def install_marram() -> int:
         wheel = build_wheel(Path(folder))
         wanted = f"{wheel}[test-windows]"
         command = [*PIP, "download", "--platform", "win_amd64", "--python-version", VERSION]
+        command += ["--constraint", ROOT / "tests" / "constraints.txt"]
         subprocess.run(
             [*command, "--only-binary", ":all:", "-d", folder, wanted, "pip"], check=True
         )
