@@ -29,6 +29,7 @@ MEMORY_ALONE = {
     "test_saves_share_a_checkpoint_that_has_not_begun",
     "test_bgsave_starts_a_checkpoint",
     "test_debug_describes_and_reloads",
+    "test_an_upstream_that_can_never_be_followed_leaves_nothing_behind",
     # Leave a group unsynced, which such a flush would sync.
     "test_followers_sync_beside_the_leader_which_commits_only_after_its_own_sync",
     "test_a_primary_without_elections_sends_nothing_before_its_sync",

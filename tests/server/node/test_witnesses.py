@@ -84,6 +84,9 @@ def run(net: Net, world: World, *command: str | int) -> None:
     client = world.client()
     reply = client(*command)
     net.advance(100)
+    if reply is PENDING and client.result() is PENDING:
+        # Over a slow link, REPLICAOF takes up to a second to try its new upstream.
+        net.advance(1000)
     assert (client.result() if reply is PENDING else reply) == OK
 
 
