@@ -8,6 +8,7 @@ import random
 import re
 import resource
 import sys
+import zlib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -28,7 +29,7 @@ from marram.grpc import (  # noqa: E402
     WatchRequest,
 )
 from marram.server.listeners.grpc import http2  # noqa: E402
-from marram.server.listeners.grpc.wire import Status, has_more_fields  # noqa: E402
+from marram.server.listeners.grpc.wire import MessageReader, Status, has_more_fields  # noqa: E402
 from marram.server.listeners.operations import OPS_MAX  # noqa: E402
 from tests.depth import SEED  # noqa: E402
 from tests.e2e.cluster import ask  # noqa: E402
@@ -337,3 +338,14 @@ def test_no_connection_fills_the_memory_or_harms_another_client(
                 grown_mib = status_mib(server, "VmHWM") - before_mib
             print(f"{load.__name__}: {grown_mib} MiB")
             assert grown_mib < 128, load.__name__
+
+
+@pytest.mark.parametrize("size_bytes", [0, 32 << 10, (32 << 10) + 1, 64 << 10, 2 * MIB])
+@pytest.mark.parametrize("encoding", [b"gzip", b"deflate"])
+def test_a_call_without_room_has_decompressed_little(encoding: bytes, size_bytes: int) -> None:
+    """It stops at the first piece beyond a short message, and hundreds of calls may do so."""
+    compress = gzip.compress if encoding == b"gzip" else zlib.compress
+    for data in (bytes(size_bytes), random.Random(size_bytes).randbytes(size_bytes)):
+        pieces = list(MessageReader(2 * MIB, encoding).inflate(compress(data)))
+        assert b"".join(pieces) == data
+        assert max(map(len, pieces)) <= 32 << 10

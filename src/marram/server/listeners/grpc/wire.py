@@ -32,8 +32,11 @@ METADATA_BYTES: Final = 16 << 10
 _PREFIX: Final = struct.Struct(">BI")
 # Besides one message of the largest allowed size, this many bytes may wait to be read.
 _BACKLOG_BYTES: Final = 64 << 10
-# Deflate expands at most about a thousandfold, so this much becomes at most 1 MiB.
+# One step of decompression reads this much at most.
 _INFLATE_STEP_BYTES: Final = 1024
+# One step makes this much at most. A call that finds no room drops its pieces, and long ones would
+# leave holes in the heap that later pieces don't fit into.
+_PIECE_BYTES: Final = 32 << 10
 # zlib's `wbits` for each grpc-encoding.
 _WINDOW_BITS: Final = {b"deflate": zlib.MAX_WBITS, b"gzip": 16 + zlib.MAX_WBITS}
 # gRPC-Web's type begins like gRPC's, but its clients would find no status in our responses.
@@ -257,9 +260,13 @@ class MessageReader:
         if self._encoding not in _WINDOW_BITS:
             raise Failure(Status.UNIMPLEMENTED, "grpc-encoding must be gzip, deflate or identity")
         inflater, room = zlib.decompressobj(_WINDOW_BITS[self._encoding]), self._max_bytes
-        for start in range(0, len(data), _INFLATE_STEP_BYTES):
+        steps = (
+            data[start : start + _INFLATE_STEP_BYTES]
+            for start in range(0, len(data), _INFLATE_STEP_BYTES)
+        )
+        while step := inflater.unconsumed_tail or next(steps, b""):
             try:
-                piece = inflater.decompress(data[start : start + _INFLATE_STEP_BYTES], room + 1)
+                piece = inflater.decompress(step, _PIECE_BYTES)
             except zlib.error as error:
                 raise Failure(Status.INTERNAL, f"cannot decompress the message: {error}") from None
             room -= len(piece)
