@@ -308,7 +308,8 @@ class Calls:
         found: asyncio.Future[User | None] = asyncio.get_running_loop().create_future()
 
         def judge() -> None:
-            if not found.done():  # the request may have been cancelled
+            # The request may have been cancelled.
+            if not found.done():
                 found.set_result(self._find(login))
 
         if not logins.guesses.wait(login.attempt, judge):

@@ -61,7 +61,8 @@ class Replication(ServerRole):
         self.problems: Problems = Problems(
             node, self.room.memory, self._find_problems, count_rejected
         )
-        self._is_trying = False  # True while REPLICAOF waits for its Trial
+        # This is True while REPLICAOF waits for its Trial.
+        self._is_trying = False
         self._on_trial: RoleOnTrial | None = None
         self.witnesses.on_change = self._stop_changed
         self.expected.on_claim = self._claimed

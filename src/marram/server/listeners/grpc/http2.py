@@ -290,7 +290,8 @@ class Connection(asyncio.Protocol):
         self.draining: dict[int, asyncio.Future[None]] = {}
         self.answered_early: set[Stream] = set()  # finished before their request had ended
         self.is_narrow = False
-        self._unacknowledged_bytes = 0  # parsed since narrow(), and before the client obeyed it
+        # These bytes were parsed after narrow(), and before the client obeyed it.
+        self._unacknowledged_bytes = 0
         self._owner = owner
         self._backlog = backlog
         self._config = config
