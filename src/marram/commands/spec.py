@@ -213,7 +213,7 @@ class Command:
     find_writes: Callable[[Args], list[bytes]] | None = field(default=None)  # a call's keywords
     # It changes what all users share. So a category allows it only together with all keys.
     changes_all: bool = False
-    # No ACL rule can deny the command, because it does nothing and clients send it.
+    # No ACL rule can deny the command, because clients send it unasked, and it touches no data.
     is_for_all: bool = False
     skips_queue: bool = False  # after MULTI it runs at once and is not queued
     while_subscribed: bool = False  # a RESP2 client may send it while it has subscriptions

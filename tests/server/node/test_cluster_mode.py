@@ -93,17 +93,16 @@ def test_a_former_leader_runs_no_transaction_that_reads_without_a_key(net: Net) 
     assert clients["ECHO nothing"]("EXEC") == [b"nothing"]
 
 
-def test_a_follower_disconnects_a_client_that_may_not_send_its_name(net: Net) -> None:
-    """It may be redis-py, which would keep retrying here."""
+def test_a_follower_recognizes_marrams_clients_whatever_their_users_rules(net: Net) -> None:
     three_nodes(net)
-    for rules, is_closed in ("+@read", True), ("+@read +client|setinfo", False):
-        net.worlds["a"].client()("ACL", "SETUSER", "app", "on", "nopass", "~*", *rules.split())
-        net.advance(300)
-        client = net.worlds["b"].client()
-        assert client("AUTH", "app", "any") == OK
-        assert client.error("GET", "k").startswith("MOVED ")
-        net.advance(10)
-        assert client.closed == is_closed, rules
+    net.worlds["a"].client()("ACL", "SETUSER", "app", "on", "nopass", "~*", "+@read", "-client")
+    net.advance(300)
+    client = net.worlds["b"].client()
+    assert client("AUTH", "app", "any") == OK
+    assert client("CLIENT", "SETINFO", "LIB-NAME", "marram") == OK
+    assert client.error("GET", "k").startswith("MOVED ")
+    net.advance(10)
+    assert not client.closed
 
 
 def test_sentinels_replies_have_the_fields_of_redis(net: Net) -> None:

@@ -348,6 +348,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 "(attr: LIB-NAME libname|LIB-VER libver)",
                 "Notes the client library's name or version.",
                 since="7.2.0",
+                is_for_all=True,
             ),
             _row(
                 "client|reply",

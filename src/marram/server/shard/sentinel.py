@@ -44,7 +44,6 @@ or a script's own error reply.
 """
 _INTERRUPTED: Final = (NOT_RUN, CATCHING_UP, CLOSED, f"ERR {STOPPING}")
 """The errors that reconnecting cures, whatever this node's role is now."""
-_SET_NAME: Final = [b"CLIENT", b"SETINFO", b"LIB-NAME", b"redis-py"]
 _LOG_EVERY_NS: Final = 10 * 10**9
 
 
@@ -75,7 +74,7 @@ class Sentinel:
 
     def refused(self, session: Session) -> None:
         """Disconnect a redis-py client whose command was refused because this is not the leader."""
-        if self._may_be_redis_py(session) and not session.is_readonly:
+        if session.lib_name.startswith(b"redis-py") and not session.is_readonly:
             # Close later, so that the rest of the client's pipeline is answered first.
             self._node.loop.call_later(0, session.close)
 
@@ -89,13 +88,6 @@ class Sentinel:
             return False
         self._log_withheld(session, cause)
         return True
-
-    def _may_be_redis_py(self, session: Session) -> bool:
-        """Whether the client calls itself redis-py, or its ACL forbids sending a library name."""
-        if session.lib_name:
-            return session.lib_name.startswith(b"redis-py")
-        row = self._node.find(_SET_NAME)
-        return row is not None and session.user.denies(row.command, _SET_NAME) is not None
 
     def _log_withheld(self, session: Session, cause: str) -> None:
         self._withheld += 1
