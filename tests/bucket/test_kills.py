@@ -30,7 +30,6 @@ import marram
 from marram.foundation.env import posix_env
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.restore import verify
-from tests.api.client.faces import visit
 from tests.depth import SEED
 from tests.e2e.cluster import until_deadline
 from tests.e2e.group import Group
@@ -165,25 +164,20 @@ def test_a_lost_server_loses_an_interval_and_an_upload_at_most(tmp_path: Path, e
     load.report(f"{engine}, {kills} kills", tmp_path / "verify")
 
 
-@pytest.mark.parametrize("holder", ["program", "owner"])
-def test_a_lost_shared_directory_loses_no_more(tmp_path: Path, holder: str) -> None:
+def test_a_lost_shared_directory_loses_no_more(tmp_path: Path) -> None:
     """No call follows a kill: it would open the store again, and upload the rest."""
-    load, kills, data = Load(f"s3://bucket/kills/{holder}"), max(1, KILLS // 4), tmp_path / "data"
+    load, kills, data = Load("s3://bucket/kills/owner"), max(1, KILLS // 4), tmp_path / "data"
     for kill in range(kills + 1):
-        with contextlib.ExitStack() as stack:
-            ask = stack.enter_context(other(data, backup_to=load.url, restore_from=load.url))
+        with other(data, backup_to=load.url, restore_from=load.url) as ask:
             load.compare(ask("list(db.scan())"), is_restored=kill > 0)
-            if holder == "owner":
-                stack.enter_context(visit(data))
             pid = owner_of(data)
             assert pid
-            assert (pid == ask("os.getpid()")) == (holder == "program")
             if kill < kills:
                 load.write_in(ask)
             os.kill(pid, signal.SIGKILL)
         wait_for_owners(str(data))
         shutil.rmtree(data)
-    load.report(f"shared, {kills} kills of the {holder}", tmp_path / "verify")
+    load.report(f"shared, {kills} kills of the owner", tmp_path / "verify")
 
 
 def leader(group: Group) -> str:

@@ -19,8 +19,8 @@ from benchmarks.kit.seaweed import KEYS
 from tests.api.client.faces import visit
 from tests.shared.crowd import command_lines, wait_for_owners
 from tests.shared.test_bucket import OFTEN, check_one_series, restored, wait_uploaded
-from tests.shared.test_moves import come_back, shared
-from tests.shared.test_processes import owner_of, until
+from tests.shared.test_moves import shared
+from tests.shared.test_processes import kill, owner_of, until
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -61,16 +61,16 @@ def test_an_owner_that_cannot_upload_is_reported_and_keeps_the_log(data, url, tm
                 patch.syspath_prepend(tmp_path)
             else:
                 patch.setenv("AWS_SECRET_ACCESS_KEY", "mistyped")
-            visitor = visit(data)
-        with visitor:
+            kill(owner_of(data))
+            db.ping()
+        with visit(data):
             db[b"k"] = b"v"
             db.checkpoint()
             until(lambda: why in db.stats()["backup"]["last_error"])
             with pytest.raises(marram.BackupFailed, match=why):
                 shared(data, backup_to=url).close()
-            if why == "SignatureDoesNotMatch":  # it goes on trying, and so keeps the store
-                os.kill(owner_of(data), signal.SIGTERM)
-        come_back(db, data)
+        os.kill(owner_of(data), signal.SIGTERM)
+        wait_for_owners(str(data))
     assert restored(url) == {b"k": b"v"}
     check_one_series(url)
 
@@ -109,13 +109,10 @@ import gevent, marram, sys
 url = sys.argv[2]
 with marram.open(sys.argv[1], shared=True, linger=0.1, backup_to=url, restore_from=url) as db:
     gevent.joinall([gevent.spawn(db.increment, b"n") for _ in range(10)], raise_error=True)
-    assert ("with other processes" in repr(db)) == ("://" in url)
 """
 
 
-@pytest.mark.parametrize("place", ["cloud", "directory"])
-def test_gevent_leaves_only_the_uploads_to_a_cloud_to_an_owner(data, url, place, tmp_path_factory):
-    url = url if place == "cloud" else str(tmp_path_factory.mktemp("bucket"))
+def test_a_program_under_gevent_restores_and_uploads(data, url):
     for count in (b"10", b"20"):
         subprocess.run([sys.executable, "-c", _GREEN, data, url], check=True, timeout=120)
         assert restored(url) == {b"n": count}

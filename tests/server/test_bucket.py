@@ -219,13 +219,16 @@ def test_a_close_without_a_timeout_gives_up_on_an_unavailable_bucket(
         db.close()
 
 
-def test_a_replicas_stop_does_not_wait_for_its_request(tmp_path: Path, objects: Unreliable) -> None:
+def test_a_replicas_stop_does_not_wait_for_its_request(
+    tmp_path: Path, objects: Unreliable, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(continuous, "START_WAIT_S", 0)
     hangs, goes_on = threading.Event(), threading.Event()
     objects.fault = lambda *_: hangs.set() or (goes_on.wait(DEADLINE_S) and "down")
     with marram.open(tmp_path) as db:
         place = Archive.open(posix_env(), URL)
         backup = ContinuousBackup(db._store, place, 1, 0, lambda: continuous.Standing.REPLICA)
-        backup.start(has_moved=True)
+        backup.start()
         assert hangs.wait(DEADLINE_S) and backup.begin_close() and not backup.close(0)
         goes_on.set()
         assert backup._task.join(DEADLINE_S)

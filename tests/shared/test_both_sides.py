@@ -12,6 +12,7 @@ from marram.foundation.env.layout import MEMBER
 from marram.shared import connect
 from marram.shared.backup_plans import asked_plan
 from tests.api.client.faces import open_shared, visit
+from tests.shared.crowd import owners
 from tests.shared.test_moves import program, shared
 from tests.shared.test_processes import PATIENCE_S, owner_of, until
 from tests.shared.test_removed import empty
@@ -58,11 +59,13 @@ def test_an_emptied_directory_is_restored_for_a_handle_that_is_open(data, tmp_pa
         db[b"order"] = b"paid"
     with shared(data, **options) as db, pickle.loads(pickle.dumps(db)) as unpickled:
         for each in (db, unpickled):
+            owner = owner_of(data)
             empty(data)
-            wait_given_up(db)
+            until(lambda: owner not in owners(str(data)))  # noqa: B023
             assert each[b"order"] == b"paid"
             assert asked_plan(str(data)).url == db.stats()["backup"]["url"]
         db[b"later"] = b"too"
+    until(lambda: not owners(str(data)))
     empty(data)
     with shared(data, **options) as db:
         assert list(db) == [b"later", b"order"]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import asyncio
-import gc
 import pickle
 import shutil
 import subprocess
@@ -26,12 +25,12 @@ from marram.storage.bucket.uploader import Uploader
 from tests.api.client.faces import visit
 from tests.e2e.process import ServerProcess
 from tests.shared.crowd import owners
-from tests.shared.test_moves import come_back, is_here, shared
+from tests.shared.test_moves import is_here, shared
 from tests.shared.test_processes import PATIENCE_S, kill, owner_of, until
 
 pytestmark = pytest.mark.slow
 
-RARELY = {"backup_every": 3600}  # so that only a move or close() uploads
+RARELY = {"backup_every": 3600}  # so that only close() uploads
 OFTEN = {"backup_every": 0.05}
 
 _PROGRAM = """
@@ -79,6 +78,13 @@ def restored(url, **options):
         return dict(db.scan())
 
 
+def with_checkpoint(data):
+    """Make a store whose bucket needs a full copy."""
+    with marram.open(data) as db:
+        db[b"k"] = b"v"
+        db.checkpoint()
+
+
 def wait_uploaded(db):
     until(lambda: db.stats()["backup"]["last_sequence"] >= db.stats()["position"]["sequence"])
 
@@ -88,11 +94,11 @@ def check_one_series(url, key_file=""):
     assert (series.end, newest.series) == (newest, 1)
 
 
-# -- moves and kills -------------------------------------------------------------------------------
+# -- owners and kills ------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
-def test_one_series_goes_on_through_moves_and_kills_which_replace_nothing(data, url, key, engine):
+def test_one_series_goes_on_through_visits_and_kills_which_replace_nothing(data, url, key, engine):
     options = {"backup_to": url, "restore_from": url, "backup_key_file": key, **OFTEN}
     with shared(data, engine=engine, replica_log_bytes=0, **options) as db:
 
@@ -104,71 +110,35 @@ def test_one_series_goes_on_through_moves_and_kills_which_replace_nothing(data, 
             assert db.stats()["backup"]["failures"] == 0
 
         write(b"alone")
-        assert is_here(data)
+        first = owner_of(data)
+        assert first and not is_here(data)
         with visit(data):
-            write(b"at an owner")
+            write(b"with a visitor")
+            assert owner_of(data) == first
             db[b"just before the kill"] = b"v"
-            kill(owner_of(data))
+        kill(first)
         db.ping()
         write(b"at the next owner")
-        come_back(db, data)
-        write(b"alone again")
+        assert not is_here(data)
         assert db.position.epoch == 1
     check_one_series(url, key)
 
 
-def test_a_move_waits_for_no_upload_and_one_that_arrives_late_does_no_harm(data, url, monkeypatch):
-    began, may_end, create = threading.Event(), threading.Event(), DirectoryObjects.create
-
-    def hanging(*arguments):
-        began.set()
-        assert may_end.wait(PATIENCE_S)
-        return create(*arguments)
-
-    with shared(data, backup_to=url, restore_from=url, **OFTEN) as db:
-        monkeypatch.setattr(DirectoryObjects, "create", hanging)
-        db[b"a"] = b"1"
-        assert began.wait(PATIENCE_S)
-        with visit(data):
-            db[b"b"] = b"2"
-        come_back(db, data)
-        db[b"c"] = b"3"
-        may_end.set()
-    assert list(restored(url)) == [b"a", b"b", b"c"]
-    check_one_series(url)
-
-
-def test_an_owner_keeps_the_store_from_a_process_without_the_option(data, url):
-    with shared(data, backup_to=url, **OFTEN) as db, other(data) as ask:
-        ask("db.ping()")
+def test_an_owner_that_uploads_hands_the_store_to_no_process(data, url):
+    with shared(data, backup_to=url, **OFTEN) as first, shared(data) as db:
         owner = owner_of(data)
-        until(lambda: ask("db.stats()['server']['uptime_s']") >= 4 or owner_of(data) != owner)
-        ask("db.put(b'k', b'v')")
+        first.close()
+        until(lambda: db.stats()["server"]["uptime_s"] >= 4 or owner_of(data) != owner)
+        db[b"k"] = b"v"
         assert owner_of(data) == owner
         until(lambda: restored(url) == {b"k": b"v"})
-        ask("db.close()")
-        come_back(db, data)
 
 
-def test_an_owner_hands_nothing_back_to_an_idle_process_that_the_bucket_lacks(data, url):
-    with shared(data, backup_to=url, **OFTEN) as db:
-        with visit(data):
-            shutil.move(url, f"{url}.away")
-            db[b"k"] = b"v"
-        owner = owner_of(data)
-        until(lambda: db.stats()["server"]["uptime_s"] >= 4 or owner_of(data) != owner)
-        shutil.move(f"{url}.away", url)
-        assert owner_of(data) == owner
-        until(lambda: not owners(str(data)))
-        assert restored(url) == {b"k": b"v"}
-
-
-def test_a_hand_back_does_not_wait_for_the_interval(data, url):
-    with shared(data, backup_to=url, **RARELY) as db:
-        with visit(data):
-            until(lambda: db.stats()["backup"]["last_ms"])
-            db[b"k"] = b"v"
-        until(lambda: db.increment(b"n") and is_here(data))
+def test_the_last_close_releases_the_directory(data, url):
+    with marram.open(data, shared=True, backup_to=url, **RARELY) as db:
+        db[b"k"] = b"v"
+    assert connect.holder_of(str(data)) is None
+    assert restored(url) == {b"k": b"v"}
 
 
 # -- close() ---------------------------------------------------------------------------------------
@@ -185,12 +155,8 @@ def test_close_uploads_the_writes_of_all_processes_although_it_is_not_the_last(d
         assert ask("db.put(b'later', b'3')") is None
 
 
-@pytest.mark.parametrize("company", ["none", "a handle", "a process"])
-def test_close_raises_if_the_bucket_lacks_writes_and_the_next_opening_uploads(data, url, company):
-    with ExitStack() as stack:
-        db = shared(data, backup_to=url, **RARELY)
-        if company != "none":
-            stack.enter_context(shared(data) if company == "a handle" else visit(data))
+def test_close_raises_if_the_bucket_lacks_writes_and_the_next_opening_uploads(data, url):
+    with shared(data, backup_to=url, **RARELY) as db:
         until(lambda: db.stats()["backup"]["last_ms"])
         shutil.move(url, f"{url}.away")
         db[b"k"] = b"v"
@@ -205,7 +171,7 @@ def test_close_raises_if_the_bucket_lacks_writes_and_the_next_opening_uploads(da
 
 
 @pytest.mark.parametrize("is_mended", [False, True])
-def test_close_tries_a_failed_copy_again_if_the_store_stays_open(data, url, monkeypatch, is_mended):
+def test_the_final_upload_tries_a_failed_copy_again(data, url, monkeypatch, is_mended):
     causes, upload_copy = ["an earlier cause"], Uploader.upload_copy
 
     def failing(*arguments):
@@ -213,71 +179,65 @@ def test_close_tries_a_failed_copy_again_if_the_store_stays_open(data, url, monk
             raise OSError(causes.pop())
         return upload_copy(*arguments)
 
-    with marram.open(data) as db:
-        db[b"k"] = b"v"
-        db.checkpoint()  # so that the bucket needs a copy
+    with_checkpoint(data)
     monkeypatch.setattr(Uploader, "upload_copy", failing)
-    with shared(data, backup_to=url):
-        db = shared(data, backup_to=url)
+    with marram.open(data, backup_to=url) as db:
         until(lambda: (backup := db.stats()["backup"])["last_error"] and not backup["running"])
-        if is_mended:
-            db.close()
-            assert restored(url) == {b"k": b"v"}
-        else:
+        if not is_mended:
             causes.append("the present cause")
-            with pytest.raises(marram.BackupFailed, match="the present cause"):
-                db.close()
+            assert db.store.backup.upload_now() == "the present cause"
+        assert db.store.backup.upload_now() == ""
+        assert restored(url) == {b"k": b"v"}
 
 
-def test_close_gives_up_on_a_bucket_that_hangs_if_the_store_stays_open(data, url, monkeypatch):
+def test_the_final_upload_gives_up_on_a_bucket_that_hangs(data, url, monkeypatch):
     may_end, create = threading.Event(), DirectoryObjects.create
-    with shared(data, backup_to=url):
-        db = shared(data, backup_to=url)
+    with marram.open(data, backup_to=url) as db:
         monkeypatch.setattr(continuous, "_UPLOAD_WAIT_S", 0.2)
         monkeypatch.setattr(DirectoryObjects, "create", lambda *a: may_end.wait() and create(*a))
         db[b"k"] = b"v"
-        with pytest.raises(marram.BackupFailed, match="in time"):
-            db.close()
+        why = db.store.backup.upload_now()
         may_end.set()
+    assert "in time" in why
 
 
-def test_a_visitor_learns_that_it_waits_for_the_last_upload(data, url, monkeypatch):
-    errors, create = [], DirectoryObjects.create
+def test_the_final_upload_waits_for_a_long_copy_that_makes_progress(data, url, monkeypatch):
+    clock_s, is_asked, upload_copy = [1.0], threading.Event(), Uploader.upload_copy
 
-    def visited(*arguments):
-        with pytest.raises(marram.Locked) as caught:
-            visit(data)
-        errors.append(str(caught.value))
-        return create(*arguments)
+    def slow(uploader, end, on_part):
+        assert is_asked.wait(PATIENCE_S)
+        for _ in range(5):
+            clock_s[0] += continuous._UPLOAD_WAIT_S / 2
+            on_part(0, 0)
+        return upload_copy(uploader, end, on_part)
 
-    shared(data, backup_to=url).close()  # which uploads the first copy
-    with shared(data, backup_to=url, **RARELY) as db:
-        db[b"k"] = b"v"
-        monkeypatch.setattr(connect, "LIMIT_S", 0)
-        monkeypatch.setattr(DirectoryObjects, "create", visited)
-    assert "waits for its bucket" in errors[0]
+    with_checkpoint(data)
+    monkeypatch.setattr(Uploader, "upload_copy", slow)
+    monkeypatch.setattr(continuous.ContinuousBackup, "_now_s", lambda _: clock_s[0])
+    with marram.open(data, backup_to=url) as db:
+        monkeypatch.setattr(Uploader, "check_soon", lambda _: is_asked.set())
+        assert db.store.backup.upload_now() == ""
 
 
 def test_a_handle_that_is_never_closed_uploads_the_rest(data, url):
-    shared(data, backup_to=url, **RARELY).put(b"dropped", b"")
-    gc.collect()
-    until(lambda: not (data / "owner.sock").exists())
+    with other(data, backup_to=url, **RARELY) as ask:
+        ask("globals().pop('db').put(b'dropped', b''), __import__('gc').collect()")
+        until(lambda: not owners(str(data)))
     assert list(restored(url)) == [b"dropped"]
-    command = [sys.executable, "-c", _PROGRAM, data, repr({"backup_to": url, **RARELY})]
-    subprocess.run(command, input=b"db.put(b'exited', b'')\n", check=True)
-    assert list(restored(url)) == [b"dropped", b"exited"]
+    command = [sys.executable, "-c", _PROGRAM, data, repr({"backup_to": url})]
+    with shared(data, backup_to=url, **RARELY):
+        subprocess.run(command, input=b"db.put(b'exited', b'')\n", check=True)
+        assert list(restored(url)) == [b"dropped", b"exited"]
 
 
-def test_an_asynchronous_handle_uploads_on_both_sides(data, url):
+def test_an_asynchronous_handle_uploads_when_it_is_closed(data, url):
     async def run():
         db = await marram.open_async(data, shared=True, linger=0.1, backup_to=url, **RARELY)
         await db.put(b"a", b"1")
-        here = (await db.stats())["backup"]
+        assert (await db.stats())["backup"]["url"] == url
         with await asyncio.to_thread(visit, data):
-            await db.put(b"b", b"2")
-            assert (await db.stats())["backup"].keys() == here.keys()
             await db.close()
-            assert list(restored(url)) == [b"a", b"b"]
+            assert list(restored(url)) == [b"a"]
 
     asyncio.run(run())
 
@@ -328,7 +288,9 @@ def test_an_owner_without_the_key_uploads_nothing_and_keeps_the_log(data, url, k
     key.unlink()
     if why == "has changed since":
         key.write_text("77" * 32)
-    with visit(data):
+    kill(owner_of(data))
+    with db:
+        db.ping()
         db[b"k"] = b"v"
         assert why in caplog.text
         db.checkpoint()
@@ -365,8 +327,6 @@ def test_arguments_that_differ_are_refused_until_all_handles_are_closed(data, ur
 
     with shared(data, **options):
         check_refusals()
-        with visit(data):
-            check_refusals()
     until(lambda: not owners(str(data)))
     with pytest.raises(marram.InvalidArgument, match="is encrypted"):
         shared(data, backup_to=url)
@@ -374,10 +334,9 @@ def test_arguments_that_differ_are_refused_until_all_handles_are_closed(data, ur
     shared(data, backup_to=tmp_path / "second").close()
 
 
-@pytest.mark.parametrize("company", [shared, visit])
 @pytest.mark.parametrize("name", ["backup_every", "backup_keep_days"])
-def test_an_argument_is_not_ignored_by_uploads_that_outlast_their_handle(data, url, name, company):
-    with shared(data, backup_to=url, **{name: 2}) as first, company(data):
+def test_an_argument_is_not_ignored_by_uploads_that_outlast_their_handle(data, url, name):
+    with shared(data, backup_to=url, **{name: 2}) as first, visit(data):
         first.close()
         with pytest.raises(marram.InvalidArgument, match=f"is shared with {name}=2 "):
             shared(data, backup_to=url, **{name: 30})
@@ -447,7 +406,7 @@ def test_a_restore_leaves_a_directory_with_other_files_alone(data, url):
     assert [each.name for each in data.iterdir()] == ["letter.txt"]
 
 
-def test_a_store_that_another_machine_has_replaced_refuses_writes_on_both_sides(data, url):
+def test_a_store_that_another_machine_has_replaced_refuses_writes_at_each_owner(data, url):
     def is_refused():
         try:
             db[b"k"] = b"lost"
@@ -458,8 +417,10 @@ def test_a_store_that_another_machine_has_replaced_refuses_writes_on_both_sides(
     db = shared(data, backup_to=url, restore_from=url, **OFTEN)
     marram.open(data.with_name("successor"), backup_to=url, restore_from=url).close()
     until(is_refused)
-    with visit(data):
-        until(is_refused)
+    kill(owner_of(data))
+    with db:
+        db.ping()
+        assert is_refused()
         assert db.stats()["backup"]["replaced"]
         with pytest.raises(marram.BackupFailed, match="taken over"):
             db.close()

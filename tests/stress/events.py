@@ -197,7 +197,7 @@ class Events:
         system.visitor = None
         if visitor.pid:
             system.close_program(visitor)
-        keeps_owner = "hold" in system.plan.operations or "feed" in system.plan.copies
+        keeps_owner = "hold" in system.plan.operations or {"feed", "bucket"} & {*system.plan.copies}
         if not (keeps_owner or system.resident) and self._random.random() < 0.7:
             until("the owner to give the store back", lambda: not system.owner())
 

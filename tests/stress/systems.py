@@ -233,11 +233,6 @@ class Shared(Embedded):
             self.close_program(resident)
         self.shut_down(self.program)
 
-    def close_program(self, program: Program) -> None:
-        super().close_program(program)
-        if program is not self.program and "bucket" in self.plan.copies:
-            self.call("ping")  # an owner that uploads stays for a program that has not connected
-
     def expect_move(self) -> None:
         """A move ends open transactions."""
         if self.resident is None:

@@ -4,10 +4,11 @@ A handle that was opened with `backup_to` *asks* for backups. Its settings, a Ba
 file owner.backup, on which the handle holds a shared lock (presence.py). So the plan is in force
 exactly while such a handle is open, whichever process or release owns the store meanwhile.
 
-Rule uploads-are-asked-for: uploads are done only by a process that has asked for them, or by a
-background owner that such a process has started and that inherits its environment. Any other owner
-could have a different endpoint or different credentials. It only keeps the log, and is replaced by
-the next process that asks for backups (connect.py).
+Rule uploads-are-asked-for: only a server uploads for a shared directory. That is `marram serve`
+with --backup-to, or a background owner that an asking process has started, and that inherits its
+environment. Such an owner keeps the store until it exits. If it is killed, a process that has not
+asked may come next. That process could have a different endpoint or different credentials, so it
+only keeps the log, and is replaced by the next process that asks for backups (connect.py).
 
 If the store's owner is uploading, owner.lock has its plan under the key BACKUP.
 
@@ -38,6 +39,12 @@ NEXT_BACKUP: Final = "next_backup"
 """Key in owner.lock: the backup plan for an owner that is starting. That owner removes the key.
 
 The plan is not passed as an argument, because an owner's arguments must never change (connect.py).
+"""
+
+MUST_UPLOAD: Final = "must_upload"
+"""Key in owner.lock, beside NEXT_BACKUP: whether a wrong setting keeps that owner from starting.
+
+It does for open(), which then raises the error. An owner that replaces another one serves anyway.
 """
 
 _TEXT_MAX: Final = 1 << 16

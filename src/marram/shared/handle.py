@@ -101,10 +101,7 @@ class SharedDB(SharedKeyMethods, Forwarding):
     def stats(self) -> dict[str, Any]:
         figures = super().stats()
         if (plan := self._sharing.plan) is not None:
-            figures["backup"] = self._on_either(
-                lambda db: uploads.figures_here(plan, db.store),
-                lambda db: db._send(uploads.figures_at_owner(plan)),
-            )
+            figures["backup"] = self._remote()._send(uploads.figures_at_owner(plan))
         return figures
 
     def __copy__(self) -> SharedDB:

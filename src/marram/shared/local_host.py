@@ -45,7 +45,6 @@ from marram.foundation.env.polling import wait_readable
 from marram.foundation.env.presence import Presence
 from marram.foundation.env.processes import Descriptor, LockFile, pipe, refuse, socket_pair
 from marram.foundation.knobs import knob
-from marram.shared.backup_plans import NEXT_BACKUP, entry
 from marram.shared.connect import (
     ALONE,
     CANNOT_SHARE,
@@ -59,7 +58,6 @@ from marram.shared.connect import (
 )
 from marram.shared.moved_lock import LOCKED, MovedLock
 from marram.shared.watcher import watch
-from marram.storage.bucket.plan import BackupPlan, lack_text
 from marram.storage.engines.choice import MEMORY
 from marram.storage.store.store import Store
 from marram.storage.store.write.write_lock import Ticket
@@ -72,7 +70,6 @@ _LOOK_S: Final = 0.05
 _TRANSACTION_S: Final = 0.1
 _JOIN_S: Final = 5.0
 _STARTING: Final = "it is starting a background owner"
-_UPLOADING: Final = "it is closing the store, and waits for its bucket"
 # A log up to this size is replayed in about 3 ms, so it needs no checkpoint before a move.
 _SHORT_LOG_BYTES: Final = knob("shared.local_host.short_log_bytes", 256 << 10)
 # A log of 1/32 of the data's size makes opening only 10 % slower, so it needs no checkpoint either.
@@ -89,11 +86,9 @@ def needs_checkpoint(store: Store) -> bool:
         stats["log"]["bytes"] > max(_SHORT_LOG_BYTES, rewritten_bytes // _DATA_PER_LOG)
         and rewritten_bytes <= _CHECKPOINT_MAX_BYTES
         and not store.checkpointer.is_resting()
-        # A checkpoint could remove logs that a change feed needs after the move. Only backups and
-        # watches with a file of their own keep their logs at the next owner.
-        and all(
-            name.startswith(("backup to ", OWNER_WATCH)) for name in stats["history"]["followers"]
-        )
+        # A checkpoint could remove logs that a change feed needs after the move. Only watches
+        # with a file of their own keep their logs at the next owner.
+        and all(name.startswith(OWNER_WATCH) for name in stats["history"]["followers"])
     )
 
 
@@ -159,20 +154,13 @@ class LocalHost:
     """
 
     def __init__(
-        self,
-        store: Store,
-        listener: Descriptor | None,
-        linger_s: float,
-        users: Users,
-        backup: BackupPlan | None,
+        self, store: Store, listener: Descriptor | None, linger_s: float, users: Users
     ) -> None:
         """Take over the open store, and the socket that listens at owner.sock. Raises OSError.
 
         listener: None if sockets are not available. No other process can connect then.
         linger_s: passed to the background owner at a hand-over (owner.py).
-        backup: the plan of the store's continuous backup, which that owner will continue.
         """
-        self.backup = backup
         self.store: Store | None = store
         # Keep our own reference to the write lock: a transaction may still hold it after the store
         # has been handed over.
@@ -203,8 +191,6 @@ class LocalHost:
     def close(self) -> None:
         """Close the store, if it is still here. Raises as Store.close()."""
         try:
-            if self.backup is not None:
-                self._tell_visitors(_UPLOADING)
             self._end(Store.close)
         finally:
             self._moving.join()
@@ -217,7 +203,6 @@ class LocalHost:
         """
         with self._lock:
             if self._has_to_go():
-                self._upload_if_unused()
                 self.give_up()
 
     def give_up(self) -> None:
@@ -252,12 +237,6 @@ class LocalHost:
             store.failure is None and self._users.is_used() and self._is_info_as_written()
         )
 
-    def _upload_if_unused(self) -> None:
-        """Finish the backup's uploads if all handles were garbage collected without close()."""
-        backup = None if self.store is None or self._users.is_used() else self.store.backup
-        if backup is not None and (why := backup.upload_now()):
-            _logger.error("%s", lack_text(backup.figures()["url"], why))
-
     def _end(self, end: Callable[[Store], None]) -> None:
         with self._lock:
             store, self.store = self.store, None
@@ -282,7 +261,6 @@ class LocalHost:
     # -- owner.lock, which is not kept open, to save a descriptor ----------------------------------
 
     def _write_info(self, more: dict[str, object]) -> None:
-        more = {**entry(self.backup), **more}
         with closing(LockFile(f"{self._real_path}/{OWNER_LOCK}")) as file:
             file.write(encode_info({**self.options, ALONE: posix_env().pid(), **more}))
         # Read the file's status after closing it, because Windows may update the mtime on close.
@@ -303,7 +281,7 @@ class LocalHost:
         """Write to owner.lock what connecting processes are waiting for. "" clears that status."""
         with self._lock, suppress(OSError):
             if self.store is not None and self._is_info_as_written():
-                self._write_info({STEP: step, **entry(self.backup if step else None, NEXT_BACKUP)})
+                self._write_info({STEP: step})
 
     # -- on the watcher's thread -------------------------------------------------------------------
 

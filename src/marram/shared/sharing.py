@@ -15,8 +15,8 @@ hand-over.
 All handles of a process on one directory share one store, which is closed with the last handle.
 open() resolves symbolic links once, so that a changed link cannot lead a handle to a second store.
 
-With `backup_to`, the process uploads while it owns the store (backup_plans.py). A process that
-cannot upload, such as a forked child whose parent has used S3, starts a background owner instead.
+With `backup_to`, a process never opens the store itself, because only a server uploads for a shared
+directory (backup_plans.py).
 
 Not here: the methods of the handles (handle.py, aio.py).
 Threading: any thread. After fork() the child is a visitor like any other process.
@@ -41,13 +41,11 @@ from marram.errors import (
     BackupFailed,
     Closed,
     Error,
-    Forked,
-    InvalidArgument,
     Locked,
     Moved,
     Unsupported,
 )
-from marram.foundation.env import new_env, posix_env
+from marram.foundation.env import posix_env
 from marram.foundation.env.forks import in_child, keep_from_children, notice_fork
 from marram.foundation.env.green import is_patched
 from marram.foundation.env.layout import OWNER_BACKUP, OWNER_LOG, OWNER_SOCKET, VERSION
@@ -62,7 +60,6 @@ from marram.shared.connect import (
     ALONE,
     HAND_BACK_S,
     SHARING_LIBRARY,
-    UPLOADING_LIBRARY,
     OwnerConnector,
     holder_of,
     prepare_to_share,
@@ -70,10 +67,9 @@ from marram.shared.connect import (
 from marram.shared.local_host import LocalHost
 from marram.shared.preloading import load_client
 from marram.shared.terms import DEFAULT_TERMS
-from marram.shared.uploads import NOT_UPLOADED, upload_at_owner, upload_here
+from marram.shared.uploads import NOT_UPLOADED, upload_at_owner
 from marram.shared.waits import LINGER_S
 from marram.storage.bucket.plan import BackupPlan, lack_text
-from marram.storage.store.catch_up import catch_up
 from marram.storage.store.store import Store
 from marram.version import __version__
 
@@ -167,9 +163,9 @@ class Sharing(OwnerConnector, Resource):
         self.path, directory = directory, resolved(directory)
         load_for_store(directory, options.get("engine"))
         if plan is not None:
+            # An unpickled handle may have to restore the store.
             load_for_buckets()
-            # Import the client now, because close() may need it to ask an owner for the final
-            # upload.
+            # Import the client now, because close() needs it to ask for the final upload.
             load_client()
         OwnerConnector.__init__(self, directory, options, linger_s, near_bytes)
         Resource.__init__(self, posix_env())
@@ -177,8 +173,6 @@ class Sharing(OwnerConnector, Resource):
         self._asking = Presence(f"{directory}/{OWNER_BACKUP}")
         # This is the last process that asked for backups through this object.
         self._asking_pid = 0
-        # This becomes False if this process proves unable to upload.
-        self._can_upload = True
         self._parts: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
         self.limits: Options = options_from(options)
         self._was_client = False
@@ -200,8 +194,6 @@ class Sharing(OwnerConnector, Resource):
             running = plan_in(self._owner_info()) if holder_of(self.name) else None
             self.plan = agree(self.name, wanted, given, running)
             self._keep_asking()
-        # Import the client now, because close() may need it to ask an owner for the final upload.
-        load_client()
 
     def find(self) -> None:
         """Open the store, or wait until its owner answers. Raises what marram.open() does.
@@ -235,12 +227,10 @@ class Sharing(OwnerConnector, Resource):
         if host is None or (store := host.store) is None:
             return None
         if self._checked is None or self._checked() is not host:
-            if self.plan is not None and host.backup is None:
-                # The store was opened without the backup that this handle needs. Returning None
-                # leads to _reach(), which reopens the store with the backup.
+            if self.plan is not None:
+                # Returning None leads to _reach(), which moves the store to an owner that uploads.
                 return None
             self.check_options(host.options)
-            self._keep_asking()
             self._checked = ref(host)
         return store
 
@@ -312,9 +302,7 @@ class Sharing(OwnerConnector, Resource):
             # `_agreed` is None if open() has failed.
             if self._agreed is None:
                 return
-            # Skip the upload if this process only inherited or unpickled the handle.
-            if self.plan and self._asking_pid == posix_env().pid():
-                steps.callback(self._finish_uploads, self.plan)
+            steps.callback(self._finish_uploads)
             if self._agreed.get("durability") != "sync":
                 self._sync()
 
@@ -343,59 +331,29 @@ class Sharing(OwnerConnector, Resource):
         with directory.lock:
             directory.sharings.discard(self)
             self._asking.end()
-            # A failed upload has already been logged. Only a handle with `backup_to` raises it, in
-            # _finish_uploads().
-            with suppress(BackupFailed):
-                directory.close_if_unused()
+            directory.close_if_unused()
             if not directory.is_used():
                 self.end_unused_owner()
 
-    def _finish_uploads(self, plan: BackupPlan) -> None:
-        """Return once the bucket has all writes so far, or raise BackupFailed."""
-        if self._close_as_last(plan):
+    def _finish_uploads(self) -> None:
+        """Return once the bucket of `backup_to` has all writes so far, or raise BackupFailed."""
+        plan = self.plan
+        # Skip the upload if this process only inherited or unpickled the handle.
+        if plan is None or self._asking_pid != posix_env().pid():
             return
+        from marram.api.client.pooled import PooledDB
+        from marram.api.client.target import Target
+
         try:
-            why = self._upload(plan)
+            # Use a new connection, because close() has already shut down those of the handles.
+            with PooledDB.at(Target(self.name, connector=self), None, 1) as owner:
+                why = owner._send(upload_at_owner(plan))
         except (Error, OSError) as error:
             why = str(error)
         if why:
             text = lack_text(plan.url, why)
             _logger.error("%s", text)
             raise BackupFailed(text)
-
-    def _close_as_last(self, plan: BackupPlan) -> bool:
-        """Close the store if this process owns it and no other open() uses it.
-
-        Closing does the final upload. Returns whether that has happened.
-        """
-        with self._directory.lock:
-            host = self._directory.host
-            if host is None or (store := host.store) is None:
-                return False
-            if len(self._directory.sharings) > 1 or not plan.has_archive_of(host.backup):
-                return False
-            host.close()
-            # A concurrent hand-over may have come first. The caller must then ask the new owner to
-            # upload.
-            return not store.has_moved
-
-    def _upload(self, plan: BackupPlan) -> str:
-        """Have the store's owner upload all writes; return "", or the reason for a failure.
-
-        This uses a new connection, because the handles' connections are already shut down.
-        """
-        from marram.api.client.pooled import PooledDB
-        from marram.api.client.target import Target
-
-        while True:
-            store = self._store_here()
-            try:
-                if store is not None:
-                    return upload_here(plan, store)
-                with PooledDB.at(Target(self.name, connector=self), None, 1) as owner:
-                    return owner._send(upload_at_owner(plan))
-            except Moved:
-                continue
 
     def _is_in_background(self) -> bool:
         """See OwnerConnector. Also detect an owner that this process has only just launched.
@@ -471,7 +429,7 @@ class Sharing(OwnerConnector, Resource):
             self.backup = self.plan or directory.plan()
             if directory.host is not None:
                 directory.host.check()
-                if self.plan is not None and directory.host.backup is None:
+                if self.plan is not None:
                     directory.host.give_up()
             if self._store_here() is not None:
                 raise Moved("the store is in this process")
@@ -479,18 +437,18 @@ class Sharing(OwnerConnector, Resource):
             # may be long.
             found = keep_from_children(super()._reach())
             self._was_client = True
-            # An owner hands the store back only to a client with one of these names.
-            name = SHARING_LIBRARY if self.backup is None else UPLOADING_LIBRARY
-            self.library = name if self._can_host() else OwnerConnector.library
+            # An owner hands the store back only to a client with this name.
+            self.library = SHARING_LIBRARY if self._can_host() else OwnerConnector.library
             return found
 
     def _start(self, options: dict[str, Any]) -> None:
         """Open the store here and raise Moved; or start a background owner, if that is better."""
         self._prepare(options)
+        if self.backup is not None:
+            return super()._start(options)
         # A leftover socket means that the owner was killed. Its other clients will reconnect, so
         # opening the store here would lead to a hand-over, and to a second recovery.
         was_killed = self._was_client and os.path.exists(f"{self.name}/{OWNER_SOCKET}")
-        self._can_upload = self.backup is None or _can_upload(self.backup)
         if was_killed or not self._can_host():
             with suppress(Unsupported):
                 return super()._start(options)
@@ -516,20 +474,7 @@ class Sharing(OwnerConnector, Resource):
             agree(self.name, self.plan, (), None)
 
     def _can_host(self) -> bool:
-        return self._can_upload and _host_suits_threads()
-
-    def _open_store(self, options: dict[str, Any]) -> Store:
-        if self.backup is None:
-            return open_db(self.name, **options).store
-        from marram.api.embedded.bucket import open_with_backup
-
-        archive, has_moved = self.backup.open_archive(new_env()), self._agreed is not None
-        load_for_store(self.name, options.get("engine"))
-        store = open_with_backup(
-            self.name, options_from(options), self.backup, archive, has_moved=has_moved
-        )
-        catch_up(store)
-        return store
+        return self.backup is None and _host_suits_threads()
 
     def _open_here(self, options: dict[str, Any]) -> None:
         listener = None
@@ -540,33 +485,20 @@ class Sharing(OwnerConnector, Resource):
             # during recovery.
             listener = self._listen()
         try:
-            store = self._open_store(options)
+            store = open_db(self.name, **options).store
             try:
                 directory = self._directory
                 directory.presence.end()
                 directory.opened_ns = posix_env().monotonic_ns()
-                directory.host = LocalHost(store, listener, self.linger_s, directory, self.backup)
+                directory.host = LocalHost(store, listener, self.linger_s, directory)
             except BaseException:
-                with suppress(BackupFailed):
-                    store.close()
+                store.close()
                 raise
         except BaseException:
             if listener is not None:
                 with listener, suppress(OSError):
                     posix_env().remove(f"{self.name}/{OWNER_SOCKET}")
             raise
-
-
-def _can_upload(plan: BackupPlan) -> bool:
-    """Whether this process can do the uploads itself.
-
-    Under gevent it cannot upload to a URL, because each request would block all greenlets.
-    """
-    try:
-        plan.open_archive(posix_env())
-    except (Forked, InvalidArgument):
-        return False
-    return not (is_patched() and "://" in plan.url)
 
 
 def _host_suits_threads() -> bool:
@@ -598,6 +530,12 @@ def _at_exit() -> None:
     for path, directory in list(_directories.items()):
         if directory.host is not None:
             directory.host.at_exit()
+        # The owner may be killed with this process's container, so let it upload the rest first.
+        # A failure is logged.
+        for sharing in list(directory.sharings):
+            if not sharing.is_closing:
+                with suppress(BackupFailed):
+                    sharing._finish_uploads()
         # This process's container may stop when the process exits, killing a background owner in
         # it. So stop such an owner cleanly first (containers.py).
         if directory.presence.is_shown:

@@ -1,4 +1,4 @@
-"""Backup statistics and the final upload for a shared handle, whichever process owns the store.
+"""Backup statistics and the final upload for a shared handle, which asks the store's owner.
 
 An owner answers two requests from its local clients, each with JSON (server/app.py). Both are sent
 as BACKUP with a name that no real backup can have. An owner that replies with an error is treated
@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final
 
 from marram.commands.call import Call
 from marram.storage.bucket.plan import ASK_FIGURES, ASK_UPLOAD, BackupPlan
-from marram.storage.store.store import Store
 
 if TYPE_CHECKING:
     from marram.foundation.protocol.replies import Reply
@@ -26,12 +25,6 @@ NOT_UPLOADED: Final = (
     "the process that has the store does not upload there, because it lacks this backup_to or is "
     "of another release; if it is `marram serve`, start it with --backup-to"
 )
-
-
-def figures_here(plan: BackupPlan, store: Store) -> BackupStats:
-    """Return stats()["backup"], for a store in this process."""
-    figures = None if store.backup is None else store.backup.figures()
-    return figures if figures and figures["url"] == plan.url else _failing(plan, NOT_UPLOADED)
 
 
 def figures_at_owner(plan: BackupPlan) -> Call[BackupStats]:
@@ -44,15 +37,8 @@ def figures_at_owner(plan: BackupPlan) -> Call[BackupStats]:
     return Call([(b"BACKUP", ASK_FIGURES)], read)
 
 
-def upload_here(plan: BackupPlan, store: Store) -> str:
-    """Wait until all writes are uploaded; return "", or the reason for a failure. Raises Moved."""
-    if store.backup is None or store.backup.figures()["url"] != plan.url:
-        return NOT_UPLOADED
-    return store.backup.upload_now()
-
-
 def upload_at_owner(plan: BackupPlan) -> Call[str]:
-    """Return the request that does what upload_here() does."""
+    """Return the request that waits until all writes are uploaded; it gives "", or a reason."""
     return Call([(b"BACKUP", ASK_UPLOAD)], lambda got: _answer(plan, got[0])[0], extra_s=inf)
 
 

@@ -63,7 +63,7 @@ def open_store(path: str, env: Env, **given: Any) -> Store:
     restore_if_missing(path, env, source, plan, options.engine)
     if plan is None or archive is None:
         return env.uninterrupted(partial(opening.open_store, path, env, options))
-    return open_with_backup(path, options, plan, archive)
+    return _open_with_backup(path, options, plan, archive)
 
 
 def check_arguments(
@@ -106,10 +106,8 @@ def check_arguments(
     return Arguments(options, plan, (source, key_file) if source else None)
 
 
-def open_with_backup(
-    path: str, options: Options, plan: BackupPlan, archive: Archive, *, has_moved: bool = False
-) -> Store:
-    """Open the store, and start its backup. has_moved: see ContinuousBackup.start()."""
+def _open_with_backup(path: str, options: Options, plan: BackupPlan, archive: Archive) -> Store:
+    """Open the store, and start its backup."""
     env = archive.bucket.env
     if any(env.exists(f"{path}/{name}") for name in (MEMBER, ROLE)):
         raise InvalidArgument(
@@ -127,7 +125,7 @@ def open_with_backup(
         store.backup = backup
         # The backup now holds the log itself, so release the hold from the opening.
         store.history.unhold(HOLDER)
-        backup.start(has_moved=has_moved)
+        backup.start()
     except BaseException:
         with suppress(BackupFailed):
             store.close()

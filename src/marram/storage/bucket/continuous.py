@@ -12,9 +12,6 @@ that the archive lacks, because its shard may have no leader that could.
 A close with a timeout retries an unavailable bucket until that timeout. Any other failure,
 such as a wrong key, ends the close at once.
 
-When a shared store is handed over, nothing waits for these threads. A segment that is still in
-flight has only synced batches, so the next process finds it in its own history, and continues.
-
 Not here: what is uploaded, and which of two writers continues (uploader.py).
 Threading: any thread may call the public methods. A job passes each result on by assigning one
 attribute, so no lock is needed.
@@ -112,6 +109,7 @@ class ContinuousBackup:
         self._has_tried = threading.Event()
         # start() raises this error if the first attempt has found a wrong setting.
         self._refusal: Exception | None = None
+        self._must_upload = True
         self._task: Task | None = None
         self._job: Task | None = None
         self._job_due_s = 0.0
@@ -126,19 +124,16 @@ class ContinuousBackup:
         self._requests: deque[threading.Event] = deque()
         self._failures = 0
         self._upload_s = 0.0
+        self._copied_s = 0.0  # when a copy last uploaded a part
         self._round_began_s = math.inf  # inf between rounds
 
-    def start(self, *, has_moved: bool = False) -> None:
+    def start(self, *, must_upload: bool = True) -> None:
         """Start uploading, and wait up to START_WAIT_S for the first attempt.
 
-        Raises InvalidArgument or UnsupportedFormat if that attempt finds a wrong setting, such as a
-        wrong key file. An unreachable bucket raises nothing.
-
-        With `has_moved`, a shared store has just moved to this process, and its clients are
-        waiting. The call then returns at once, and a wrong setting is only logged.
+        With `must_upload`, raise InvalidArgument or UnsupportedFormat if that attempt finds a wrong
+        setting, such as a wrong key file. An unreachable bucket raises nothing.
         """
-        if has_moved:
-            self._has_tried.set()
+        self._must_upload = must_upload
         if why := self._why_suspended():
             _logger.warning("%s", why)
         self._task = self._env.start("marram-backup", self._run)
@@ -153,7 +148,7 @@ class ContinuousBackup:
         """Upload as soon as this position is committed, without waiting for the interval."""
         self._urgent = sequence
 
-    def has_uploaded(self, sequence: int) -> bool:
+    def _has_uploaded(self, sequence: int) -> bool:
         """Whether the last check found this position restorable, or uploads are suspended."""
         is_there = self._uploader.is_restorable and self._uploader.confirmed >= sequence
         return is_there or bool(self._why_suspended())
@@ -162,18 +157,20 @@ class ContinuousBackup:
         """Upload all that is committed, check the archive, and wait for a copy if one is needed.
 
         Returns "" on success, and otherwise why the archive may lack some writes. Raises Closed if
-        the store is closed or handed over meanwhile.
+        the store is closed meanwhile. It gives up after _UPLOAD_WAIT_S without progress.
         """
         wanted, tried = self._store.committed, threading.Event()
-        deadline_s = self._now_s() + _UPLOAD_WAIT_S
+        began_s, sent_bytes = self._now_s(), self._uploader.uploaded_bytes
         self._requests.append(tried)
-        while self._now_s() < deadline_s:
+        while self._now_s() < max(began_s, self._copied_s) + _UPLOAD_WAIT_S:
+            if sent_bytes != self._uploader.uploaded_bytes and self._uploader.confirmed < wanted:
+                began_s, sent_bytes = self._now_s(), self._uploader.uploaded_bytes
             has_tried = tried.wait(_POLL_S)
             self._store.group_commit.check_not_closed()
             if self.replaced or self._task is None or self._task.join(0):
                 return "" if self._safe >= wanted else self._last_error() or "the backup has ended"
             if has_tried:
-                is_complete = self.has_uploaded(wanted)
+                is_complete = self._has_uploaded(wanted)
                 lacks_copy = not is_complete and not self._is_job_running()
                 why = self._errors["upload"] or (self._errors["job"] if lacks_copy else "")
                 if why or is_complete:
@@ -321,7 +318,7 @@ class ContinuousBackup:
             if self._store.closed is None:
                 self._uploader.close()
             else:
-                # Remove the exit handler, which would keep a store in memory after its hand-over.
+                # Remove the exit handler, which would keep the closed store in memory.
                 atexit.unregister(self.close)
 
     def _round(self, is_leading: bool) -> float:
@@ -431,7 +428,7 @@ class ContinuousBackup:
         self._was_unavailable = isinstance(error, BucketUnavailable)
         is_mistake = isinstance(error, InvalidArgument | UnsupportedFormat)
         is_replaced = isinstance(error, Replaced)
-        is_first = not self._has_tried.is_set()
+        is_first = self._must_upload and not self._has_tried.is_set()
         if is_first and is_mistake and (not is_replaced or isinstance(error, OtherStore)):
             self._refusal = error
         elif is_replaced:
@@ -474,7 +471,11 @@ class ContinuousBackup:
             self._failed("job", error)
 
     def _copy(self, end: End) -> None:
-        self._new_copy = self._uploader.upload_copy(end, lambda *_: self._check_going_on())
+        def on_part(done: int, total: int) -> None:
+            self._check_going_on()
+            self._copied_s = self._now_s()
+
+        self._new_copy = self._uploader.upload_copy(end, on_part)
 
     def _check_going_on(self) -> None:
         if self._is_given_up or self.replaced or self._store.closed is not None:

@@ -10,8 +10,8 @@ there. So once another server has taken it over, this one refuses writes, which 
 Only a leader uploads. So writes that the bucket lacks for long are a leader's problem, and on a
 replica only a note: its primary may back up to another place. A shard's followers report nothing.
 
-The owner of a shared directory gets a program's plan instead of these options. It serves even if it
-cannot carry that out, keeps the log, and gives the programs the reason (shared/uploads.py).
+The owner of a shared directory gets a program's plan instead of these options. If it replaces an
+owner, it serves even if it cannot upload, keeps the log, and gives the reason (shared/uploads.py).
 
 Not here: making a backup (storage/tools/series.py, storage/bucket/).
 Threading: tick() runs on the node's thread, the backup in a background thread. Each field that they
@@ -109,10 +109,16 @@ class Backups:
         # The position that the bucket should reach next, and when the wait for it began.
         self._awaited = store.committed, self._due_ns
 
-    def open(self, replication: Leadership, of_programs: BackupPlan | None = None) -> None:
+    def open(
+        self,
+        replication: Leadership,
+        of_programs: BackupPlan | None = None,
+        *,
+        must_upload: bool = True,
+    ) -> None:
         """Start the continuous backup, if there is one. It blocks: call it before serving.
 
-        Raises InvalidArgument, UnsupportedFormat.
+        With `must_upload`, a wrong setting raises InvalidArgument or UnsupportedFormat.
         """
         plan = self.plan = of_programs or plan_of(self._settings, self._env)
         if plan is None:
@@ -122,7 +128,7 @@ class Backups:
         try:
             archive = plan.open_archive(self._env)
         except InvalidArgument as error:
-            if of_programs is None:
+            if must_upload:
                 raise
             self._failures, self._last_error = 1, str(error)
             _logger.error("nothing is uploaded to %s: %s", plan.url, error)
@@ -133,7 +139,7 @@ class Backups:
         # Release the hold on the log from startup. The ContinuousBackup now has its own hold.
         self._store.history.unhold(HOLDER)
         self._replication = replication if plan.is_home else None
-        self.continuous.start(has_moved=of_programs is not None)
+        self.continuous.start(must_upload=must_upload)
         self.tick()
 
     def report(self, error: str = "") -> bytes:
