@@ -18,6 +18,7 @@
     ├── LockLost                       the lock expired or was removed
     ├── JobLost                        the job's lease expired; another worker may run it
     ├── WorkerStuck                    a job's handler has not returned after its time limit
+    ├── DoNotRetry                     a job's handler raises it to make the job dead at once
     ├── TaskFailed                     a task's job is dead; the message has its traceback
     ├── ResultTimeout (TimeoutError)   a task has not finished within get()'s timeout
     ├── Unsupported                    the store behind this handle cannot do it; nothing changed
@@ -159,6 +160,13 @@ class JobLost(Error):
 
 class WorkerStuck(Error):
     """A job's handler still runs long after its time limit. Only exiting the process stops it."""
+
+
+class DoNotRetry(Error):
+    """A handler or a task raises this to make its job dead at once, whatever attempts are left.
+
+    It is for a failure that another attempt would only repeat, such as a declined card.
+    """
 
 
 class TaskFailed(Error):

@@ -186,6 +186,8 @@ class AsyncQueue(Generic[V]):
         name: str | None = ...,
         takes_job: Literal[False] = ...,
         keep: Duration = ...,
+        attempts: int | None = ...,
+        backoff: Duration | None = ...,
     ) -> AsyncTask[P, R]: ...
     @overload
     def task(
@@ -196,14 +198,30 @@ class AsyncQueue(Generic[V]):
         name: str | None = ...,
         takes_job: Literal[True],
         keep: Duration = ...,
+        attempts: int | None = ...,
+        backoff: Duration | None = ...,
     ) -> AsyncTask[P, R]: ...
     @overload
     def task(
-        self, /, *, name: str | None = ..., takes_job: Literal[False] = ..., keep: Duration = ...
+        self,
+        /,
+        *,
+        name: str | None = ...,
+        takes_job: Literal[False] = ...,
+        keep: Duration = ...,
+        attempts: int | None = ...,
+        backoff: Duration | None = ...,
     ) -> Callable[[Callable[P, Awaitable[R]]], AsyncTask[P, R]]: ...
     @overload
     def task(
-        self, /, *, name: str | None = ..., takes_job: Literal[True], keep: Duration = ...
+        self,
+        /,
+        *,
+        name: str | None = ...,
+        takes_job: Literal[True],
+        keep: Duration = ...,
+        attempts: int | None = ...,
+        backoff: Duration | None = ...,
     ) -> Callable[[Callable[Concatenate[AsyncJob[Any], P], Awaitable[R]]], AsyncTask[P, R]]: ...
     def task(
         self,
@@ -213,12 +231,14 @@ class AsyncQueue(Generic[V]):
         name: str | None = None,
         takes_job: bool = False,
         keep: Duration = KEEP_S,
+        attempts: int | None = None,
+        backoff: Duration | None = None,
     ) -> object:
         """`@queue.task`: make a coroutine function a task of this queue; see Queue.task()."""
         from marram.api.queues.tasks import AsyncTask
 
         def register(call: Callable[..., object]) -> object:
-            return AsyncTask(*self._register(call, name, takes_job, keep))
+            return AsyncTask(*self._register(call, name, takes_job, keep, attempts, backoff))
 
         return register if function is None else register(function)
 
@@ -315,7 +335,13 @@ class AsyncQueue(Generic[V]):
         return terms.lease_s, terms.attempts, terms.time_limit_s, terms.backoff_s
 
     def _register(
-        self, call: Callable[..., object], name: str | None, takes_job: bool, keep: Duration
+        self,
+        call: Callable[..., object],
+        name: str | None,
+        takes_job: bool,
+        keep: Duration,
+        attempts: int | None,
+        backoff: Duration | None,
     ) -> tuple[AsyncQueue[bytes], Function]:
         """Add a task. Return this queue for encoded calls, and the function that encodes them."""
         from marram.api.queues.registry import Registry
@@ -327,8 +353,18 @@ class AsyncQueue(Generic[V]):
                 f"the queue {self.name!r} has {what}: tasks need a queue of their own"
             )
         tasks = self._tasks or Registry(is_async=self._db._is_async)
-        function, self._tasks = tasks.add(call, name, takes_job, keep), tasks
-        return AsyncQueue(self._db, self.name, value_codec(bytes), *self._options), function
+        terms = self._terms
+        calls: AsyncQueue[bytes] = AsyncQueue(
+            self._db,
+            self.name,
+            value_codec(bytes),
+            terms.lease_s,
+            terms.attempts if attempts is None else attempts,
+            terms.time_limit_s,
+            terms.backoff_s if backoff is None else backoff,
+        )
+        function, self._tasks = tasks.add(call, name, takes_job, keep, calls._terms), tasks
+        return calls, function
 
     def _new_job(
         self, value: V, delay: Duration, attempts: int | None, unique: str | None, ahead: Duration

@@ -37,7 +37,7 @@ from marram.commands.queue_steps import (
     is_suspect,
 )
 from marram.commands.steps import Argument
-from marram.errors import Error, InvalidArgument, JobLost, OutcomeUnknown, StoreFull
+from marram.errors import DoNotRetry, Error, InvalidArgument, JobLost, OutcomeUnknown, StoreFull
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.coding.queue_keys import (
     LOST,
@@ -90,6 +90,7 @@ class Delivery(Generic[V]):
 
     deadline_ns: the job's time limit, by the handle's monotonic clock.
     ending: how the job was ended through this object, in the words of the log; "" until then.
+    retries: has the job's attempts and backoff, which a task can set in place of its queue.
     may_retry: False makes a failure final, whatever attempts are left.
     task, keep_ms, record: of a task, its name, how long its result is kept, and that result.
     """
@@ -111,6 +112,7 @@ class Delivery(Generic[V]):
             self.deadline_ns = self.taken_ns + int(terms.time_limit_s * 1e9)
         self.is_asked_to_stop = False
         self.ending = ""
+        self.retries = terms
         self.may_retry = True
         self.task = ""
         self.keep_ms = 0
@@ -164,7 +166,7 @@ class Delivery(Generic[V]):
     @property
     def backoff_s(self) -> float:
         """The seconds until the job's next retry."""
-        first_s = self.terms.backoff_s
+        first_s = self.retries.backoff_s
         doubled_s = first_s * 2.0 ** min(self._deliveries.attempts - 1, 40)
         return min(doubled_s, max(first_s, _BACKOFF_MAX_S))
 
@@ -211,7 +213,7 @@ class Delivery(Generic[V]):
         due_ms = self._due_ms(self.backoff_s if delay is None else delay)
         if self._is_last_attempt or not self.may_retry:
             return await self.bury(reason, traceback)
-        args = self.id_, self.attempt, due_ms, self.terms.attempts or ATTEMPTS, _text(reason)
+        args = self.id_, self.attempt, due_ms, self.retries.attempts or ATTEMPTS, _text(reason)
         return self.ended(await self.terms.steps.run(RETRY, args), "will be retried")
 
     async def bury(self, reason: str, traceback: str) -> None:
@@ -227,7 +229,10 @@ class Delivery(Generic[V]):
         logger.warning("%s is dead: %.200s", self, reason or "it has no attempts left")
 
     async def fail(self, error: BaseException) -> None:
-        """Retry the job after an exception of its handler."""
+        """Retry the job after an exception of its handler, unless that is DoNotRetry."""
+        # A group is needed to also find the exception within one that a TaskGroup has raised.
+        if BaseExceptionGroup("", [error]).subgroup(DoNotRetry):
+            self.may_retry = False
         is_cancelled = self.is_overdue and not isinstance(error, Exception)
         reason = self._late_reason() if is_cancelled else reason_of(error)
         await self.retry(None, reason, traceback_of(error))
@@ -343,7 +348,8 @@ class Delivery(Generic[V]):
 
     @property
     def _is_last_attempt(self) -> bool:
-        return self._deliveries.attempts >= attempts_of(self.id_, self.terms.attempts or ATTEMPTS)
+        allowed = attempts_of(self.id_, self.retries.attempts or ATTEMPTS)
+        return self._deliveries.attempts >= allowed
 
     def _due_ms(self, delay: Duration) -> int:
         """Return the time at which a delay ends; 0 for none."""

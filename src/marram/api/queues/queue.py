@@ -117,6 +117,8 @@ class Queue(Generic[V]):
         name: str | None = ...,
         takes_job: Literal[False] = ...,
         keep: Duration = ...,
+        attempts: int | None = ...,
+        backoff: Duration | None = ...,
     ) -> Task[P, R]: ...
     @overload
     def task(
@@ -127,14 +129,30 @@ class Queue(Generic[V]):
         name: str | None = ...,
         takes_job: Literal[True],
         keep: Duration = ...,
+        attempts: int | None = ...,
+        backoff: Duration | None = ...,
     ) -> Task[P, R]: ...
     @overload
     def task(
-        self, /, *, name: str | None = ..., takes_job: Literal[False] = ..., keep: Duration = ...
+        self,
+        /,
+        *,
+        name: str | None = ...,
+        takes_job: Literal[False] = ...,
+        keep: Duration = ...,
+        attempts: int | None = ...,
+        backoff: Duration | None = ...,
     ) -> Callable[[Callable[P, R]], Task[P, R]]: ...
     @overload
     def task(
-        self, /, *, name: str | None = ..., takes_job: Literal[True], keep: Duration = ...
+        self,
+        /,
+        *,
+        name: str | None = ...,
+        takes_job: Literal[True],
+        keep: Duration = ...,
+        attempts: int | None = ...,
+        backoff: Duration | None = ...,
     ) -> Callable[[Callable[Concatenate[Job[Any], P], R]], Task[P, R]]: ...
     def task(
         self,
@@ -144,6 +162,8 @@ class Queue(Generic[V]):
         name: str | None = None,
         takes_job: bool = False,
         keep: Duration = KEEP_S,
+        attempts: int | None = None,
+        backoff: Duration | None = None,
     ) -> object:
         """Make a function a task, which a Worker that is given this queue can run.
 
@@ -161,6 +181,7 @@ class Queue(Generic[V]):
         name: what its jobs call it, in place of its __qualname__.
         takes_job: pass the Job as the first argument, for `should_stop` and `attempt`.
         keep: the seconds that a result is kept; 0 keeps none.
+        attempts, backoff: for this task's jobs, in place of the queue's.
 
         Arguments and results are stored by their annotations, as for typed(), or else as "auto".
         Raises InvalidArgument if another function has this name, or the queue has a handler.
@@ -168,7 +189,7 @@ class Queue(Generic[V]):
         from marram.api.queues.tasks import Task
 
         def register(call: Callable[..., object]) -> object:
-            return Task(*self._waited._register(call, name, takes_job, keep))
+            return Task(*self._waited._register(call, name, takes_job, keep, attempts, backoff))
 
         return register if function is None else register(function)
 

@@ -17,7 +17,7 @@ from math import ceil
 from typing import Any
 
 from marram.api.queues.calls import Call, Function
-from marram.api.queues.deliveries import Delivery, delay_ms
+from marram.api.queues.deliveries import Delivery, Terms, delay_ms
 from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.arguments import Duration, to_seconds
 
@@ -28,11 +28,17 @@ class Registry:
     def __init__(self, *, is_async: bool) -> None:
         self._is_async = is_async
         self._functions: dict[str, Function] = {}
+        self._terms: dict[str, Terms] = {}
 
     def add(
-        self, call: Callable[..., Any], name: str | None, takes_job: bool, keep: Duration
+        self,
+        call: Callable[..., Any],
+        name: str | None,
+        takes_job: bool,
+        keep: Duration,
+        terms: Terms,
     ) -> Function:
-        """Register a function. Raises InvalidArgument."""
+        """Register a function. terms: has its attempts and backoff. Raises InvalidArgument."""
         if not callable(call):
             raise InvalidType(f"a task must be a function, not {call!r:.60}; name it with name=")
         name = getattr(call, "__qualname__", "<lambda>") if name is None else name
@@ -52,6 +58,7 @@ class Registry:
             raise InvalidArgument(f"the queue already has another task {name}: give one a name=")
         keep_ms = delay_ms(keep, "keep") or ceil(to_seconds(keep, "keep"))
         function = self._functions[name] = Function(call, name, takes_job, keep_ms)
+        self._terms[name] = terms
         return function
 
     def decode(self, data: bytes) -> Call:
@@ -68,6 +75,7 @@ class Registry:
         """Call a job's task, and give the job its result. as_job: Job or AsyncJob."""
         function, arguments, args, kwargs = job.value
         job.value, job.task, job.keep_ms = arguments, function.name, function.keep_ms
+        job.retries = self._terms[function.name]
         first = []
         if function.takes_job:
             first.append(as_job(job))
