@@ -10,7 +10,7 @@ import pytest
 
 import marram
 from marram.adapters import dbm
-from marram.api.client.url import tls_of
+from marram.api.client.url import parse_url
 from marram.diskcache import Cache
 from marram.foreign.postgres_url import parse_postgres_url
 from marram.server.config import load
@@ -41,7 +41,7 @@ def test_the_library_expands_every_path(home):
     Cache("~/cache").close()
     made = {"a", "b", "bucket", "copy", "shared", "other", f"old{dbm.SUFFIX}", "cache"}
     assert (set(os.listdir(home)), os.listdir()) == ({"key", *made}, [])
-    assert tls_of("s", "ca=~/ca.pem").ca == f"{home}/ca.pem"
+    assert parse_url("marrams://db?ca=~/ca.pem").tls.ca == f"{home}/ca.pem"
     target = parse_postgres_url("postgres://h/db?sslkey=~/key&application_name=~").parameters()
     assert (target["sslkey"], target["application_name"]) == (f"{home}/key", "~")
 

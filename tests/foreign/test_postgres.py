@@ -753,6 +753,20 @@ def test_a_role_that_may_only_read_can_get_and_watch(db, sql, schema):
     assert "cret" not in str(refused.value)
 
 
+def test_a_password_file_is_read_for_each_login(db, sql, schema, tmp_path):
+    db.put(b"k", b"v")
+    sql.execute(f"CREATE ROLE {schema} LOGIN SUPERUSER PASSWORD 'old'")
+    (secret := tmp_path / "secret").write_text("old\n")
+    with marram.connect(f"{shared().url(schema, schema)}&password_file={secret}") as reader:
+        assert reader.get(b"k") == b"v"
+        sql.execute(f"ALTER ROLE {schema} PASSWORD 'new'")
+        secret.write_text("new\n")
+        sql.execute(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = %s", [schema]
+        )
+        assert reader.get(b"k") == b"v"
+
+
 @pytest.mark.parametrize(
     "rest",
     [

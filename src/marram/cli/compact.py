@@ -73,8 +73,8 @@ def compact(
     from marram.api.embedded.db import DB
     from marram.cli.cluster.each_node import shards_at
 
-    low = None if start is None else coding.read(start)
-    high = None if stop is None else coding.read(stop)
+    low = None if start is None else coding.read_bound(start)
+    high = None if stop is None else coding.read_bound(stop)
     if only is not None and low is None:
         low = b""  # without any range, all keyspaces would be compacted
     if shards := shards_at(location):

@@ -23,6 +23,7 @@ from marram.cli.options import (
     print_json,
     write_bytes,
 )
+from marram.cli.shell.parse import quote
 from marram.errors import Error
 
 EXIT_MISSING = 1
@@ -136,17 +137,17 @@ def scan(
     """Print keys and values in key order.
 
     Each line has the key, a tab and the value. Anything but plain text is quoted with escapes.
-    --json prints one JSON object per line. Collections are left out, with a note on stderr.
+    Other commands take a key in that form: `marram get '"a\\xff"'`. --json prints one JSON object
+    per line. Collections are left out, with a note on stderr.
     """
-    from marram.cli.shell.parse import quote
 
     def shown(data: bytes) -> str:
         return quote(data) if coding.name == "text" else coding.write(data).decode("ascii")
 
     with location.open(read_only=True) as db:
-        low = None if start is None else coding.read(start)
-        high = None if stop is None else coding.read(stop)
-        pairs = db.scan(coding.read(prefix), low, high, reverse, limit)
+        low = None if start is None else coding.read_bound(start)
+        high = None if stop is None else coding.read_bound(stop)
+        pairs = db.scan(coding.read_bound(prefix), low, high, reverse, limit)
         for count, (key, value) in enumerate(pairs, 1):
             # At the limit, narrow the range, so that the note below ignores later keys.
             if count == limit:
@@ -163,7 +164,9 @@ def scan(
         sys.stdout.flush()
         # The user's ACL may allow the scan but deny keys_of().
         with suppress(Error):
-            for key in db.keys_of(None, coding.read(prefix), low, high, 0 if limit == 0 else 1):
+            for key in db.keys_of(
+                None, coding.read_bound(prefix), low, high, 0 if limit == 0 else 1
+            ):
                 click.echo(
                     f"Note: scan leaves out hashes, lists, sets and streams, such as {shown(key)}; "
                     "`marram dump` prints them too",

@@ -21,7 +21,10 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 import click
 
 from marram.cli.sharing import connect_to_owner, directly_or_shared
+from marram.cli.shell.parse import unquote
 from marram.errors import InvalidArgument
+from marram.foundation.env import layout
+from marram.foundation.env.password_file import read_password
 from marram.foundation.env.paths import directory_path, expand_home, is_url, refuse_address
 from marram.foundation.options import ENGINES
 
@@ -98,7 +101,9 @@ class Location:
         if self.keyspace:
             raise click.UsageError(NO_KEYSPACES)
         target = parse_url(self.address)
-        return connect(replace(target, password=target.password or self.password).url)
+        if not (target.password or target.password_file):
+            target = replace(target, password=self.password)
+        return connect(target.url)
 
     def target(self) -> Target:
         """The server's parsed address. Raises click.BadParameter."""
@@ -201,9 +206,7 @@ def make_location(
         if ask_password:
             raise click.UsageError("--ask-password needs --connect")
         if directory is None:
-            from marram.server.config import served_directory
-
-            directory = served_directory(os.environ)
+            directory = _unnamed_directory()
         if is_url(directory) and not directory.startswith(_BACKUP_SCHEMES):
             raise click.UsageError(_NO_DIRECTORY)
         directory = expand_home(directory)
@@ -222,13 +225,27 @@ def make_location(
     return Location(None, address, keyspace, password)
 
 
+def _unnamed_directory() -> str:
+    """Return the directory of a command without --dir or --connect. Raises click.UsageError."""
+    from marram.server.config import DEFAULT_DIR, named_directory
+
+    if directory := named_directory(os.environ):
+        return directory
+    url = os.environ.get("MARRAM_URL")
+    is_elsewhere = url and os.path.abspath(url) != os.path.abspath(DEFAULT_DIR)
+    if is_elsewhere and not os.path.exists(os.path.join(DEFAULT_DIR, layout.VERSION)):
+        raise click.UsageError(
+            f"MARRAM_URL is set, but commands don't read it, and {DEFAULT_DIR} has no store: give "
+            '--connect "$MARRAM_URL" for a server, or --dir for a directory'
+        )
+    return DEFAULT_DIR
+
+
 def password_from_environment() -> str:
     """Return MARRAM_PASSWORD, or else the password in the file MARRAM_PASSWORD_FILE."""
     password, path = os.environ.get("MARRAM_PASSWORD", ""), os.environ.get("MARRAM_PASSWORD_FILE")
     if password or not path:
         return password
-    from marram.server.config import read_password
-
     try:
         return read_password(expand_home(path), "MARRAM_PASSWORD_FILE")
     except InvalidArgument as error:
@@ -264,9 +281,13 @@ class Coding:
             raise click.UsageError(f"{given!r} is not {self.name}") from None
         return os.fsencode(given)
 
+    def read_bound(self, given: str) -> bytes:
+        """Like read(), for a prefix or an end of a range. It may be quoted, as keys are printed."""
+        return unquote(given) if self.name == "text" else self.read(given)
+
     def read_key(self, given: str) -> bytes:
-        """Like read(), but an empty key is refused."""
-        key = self.read(given)
+        """Like read_bound(), but an empty key is refused."""
+        key = self.read_bound(given)
         if not key:
             raise click.UsageError("the key is empty")
         return key

@@ -303,7 +303,7 @@ class EtcdChannels:
         if login is not None:
             return login
         request = messages.AuthenticateRequest(
-            name=self._target.user, password=self._target.password
+            name=self._target.user, password=self._target.current_password()
         )
         path = "/etcdserverpb.Auth/Authenticate"
         try:

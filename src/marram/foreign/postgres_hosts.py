@@ -71,7 +71,7 @@ class Hosts:
             # Don't name the option: it may be the rest of a password that contains "&".
             raise InvalidArgument(
                 "the URL has an unknown option; it takes schema, listen, upgrade, "
-                "and those of libpq"
+                "password_file, and those of libpq"
             )
         # Turn libpq's check of the server's role off, because Connection checks the role. The
         # exception is a service file: only libpq knows its hosts, so libpq must choose among them.

@@ -1,8 +1,8 @@
 """URLs of PostgreSQL: postgresql://[user[:password]@][host[:port][,host...]][/database][?options].
 
 The options are libpq's (sslmode, host, ...), and marram's `schema`, `create=off`, `listen=off`,
-`layout=1` and `upgrade=on`. This module parses the URL itself, because libpq repeats a bad URL in
-its error, password included.
+`layout=1`, `upgrade=on` and `password_file`. This module parses the URL itself, because libpq
+repeats a bad URL in its error, password included.
 
 Threading: frozen values.
 """
@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import quote, unquote
 
+from marram.api.client.url import checked_password_file
 from marram.errors import InvalidArgument
 from marram.foreign.url import ForeignTarget
 from marram.foundation.env.paths import expand_home
@@ -55,7 +56,7 @@ class PostgresTarget(ForeignTarget):
             "port": ",".join(host["port"] or "" for host in hosts),
             "dbname": self.database,
             "user": self.user,
-            "password": self.password,
+            "password": self.current_password(),
         }
         given = {name: expand_home(it) if name in _FILES else it for name, it in self.options}
         return {name: value for name, value in named.items() if value} | given
@@ -71,6 +72,7 @@ class PostgresTarget(ForeignTarget):
         options += [] if self.listens else [("listen", "off")]
         options += [("upgrade", "on")] if self.upgrades else []
         options += [("layout", "1")] if self.wants_layout_1 else []
+        options += [("password_file", self.password_file)] if self.password_file else []
         query = "&".join(f"{name}={shown(name, value)}" for name, value in options)
         place = f"{','.join(self.hosts)}/{quote(self.database, safe='')}"
         return f"postgresql://{login}{'@' if login else ''}{place}?{query}"
@@ -104,11 +106,13 @@ def parse_postgres_url(url: str) -> PostgresTarget:
     layout = options.pop("layout", None)
     if layout is not None and (layout != "1" or upgrade == "on"):
         raise InvalidArgument("layout in the URL must be 1, and must not be given with upgrade=on")
+    password = options.pop("password", unquote(match["password"] or ""))
     return PostgresTarget(
         "postgresql",
         hosts,
         user=options.pop("user", unquote(match["user"] or "")),
-        password=options.pop("password", unquote(match["password"] or "")),
+        password=password,
+        password_file=checked_password_file(options.pop("password_file", ""), password),
         database=unquote(match["database"] or ""),
         schema=schema,
         creates=create == "on",

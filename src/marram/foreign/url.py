@@ -14,15 +14,16 @@ import re
 from dataclasses import dataclass, field
 from urllib.parse import quote, quote_from_bytes, unquote, unquote_to_bytes
 
+from marram.api.client.target import password_of, query_of
 from marram.api.client.tls import Tls
-from marram.api.client.url import hosts_of, query_of, tls_of
+from marram.api.client.url import hosts_of, options_of
 from marram.errors import InvalidArgument
 from marram.foreign import DRIVERS
 from marram.foundation.env.host_port import join_address
 
 _URL = re.compile(
     r"(?P<scheme>etcd)(?P<tls>s?)://"
-    r"(?:(?P<user>[^:@/]+):(?P<password>[^@/]*)@)?"
+    r"(?:(?P<user>[^:@/]+)(?::(?P<password>[^@/]*))?@)?"
     r"(?P<hosts>[^/@?#\s]+)"
     r"(?:/(?P<prefix>[^?#\s]*))?"
     r"(?:\?(?P<query>[^#\s]*))?"
@@ -34,6 +35,7 @@ class ForeignTarget:
     """A parsed URL of a foreign store. hosts: host:port of each node that it names.
 
     max_connections: the size of the pool, if the driver needs a connection for each call in flight.
+    password_file: if it is given, each login reads its password from this file.
     """
 
     scheme: str
@@ -43,6 +45,7 @@ class ForeignTarget:
     password: str = field(default="", repr=False)
     tls: Tls | None = None
     max_connections: int = 16
+    password_file: str = ""
 
     @property
     def url(self) -> str:
@@ -50,13 +53,18 @@ class ForeignTarget:
         return self._url(quote(self.password, safe=""))
 
     def __str__(self) -> str:
-        return self._url("***")
+        return self._url("" if self.password_file else "***")
+
+    def current_password(self) -> str:
+        """Return the password for a new login. Raises as password_of()."""
+        return password_of(self.password, self.password_file)
 
     def _url(self, password: str) -> str:
         login = f"{quote(self.user, safe='')}:{password}@" if self.user else ""
         scheme = self.scheme + ("s" if self.tls else "")
         prefix = quote_from_bytes(self.prefix)
-        return f"{scheme}://{login}{','.join(self.hosts)}/{prefix}{query_of(self.tls)}"
+        query = query_of(self.tls, self.password_file)
+        return f"{scheme}://{login}{','.join(self.hosts)}/{prefix}{query}"
 
 
 def parse_foreign_url(url: str) -> ForeignTarget:
@@ -75,6 +83,7 @@ def parse_foreign_url(url: str) -> ForeignTarget:
             + ("; write @ : / in a password as %40 %3A %2F" if url.count("@") > 1 else "")
         )
     prefix = unquote_to_bytes(match["prefix"] or "")
+    tls, password_file = options_of(match)
     return ForeignTarget(
         match["scheme"],
         tuple(join_address(*host) for host in hosts),
@@ -82,5 +91,6 @@ def parse_foreign_url(url: str) -> ForeignTarget:
         prefix if not prefix or prefix.endswith(b"/") else prefix + b"/",
         unquote(match["user"] or ""),
         unquote(match["password"] or ""),
-        tls_of(match["tls"], match["query"]),
+        tls,
+        password_file=password_file,
     )

@@ -26,8 +26,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from marram import compiled
 from marram.errors import InvalidArgument
-from marram.foundation.coding.text import BYTE_ORDER_MARK, encoding_of, utf8_of
+from marram.foundation.coding.text import text_of
 from marram.foundation.env.host_port import checked_address, join_address
+from marram.foundation.env.password_file import read_password
 from marram.foundation.env.paths import expand_home, is_url, refuse_address
 from marram.foundation.options import (
     AUTO,
@@ -51,6 +52,7 @@ from marram.server.node.settings import PUBSUB_LIMIT, OutputLimit, ReplicationSe
 if TYPE_CHECKING:
     from marram.server.node.access.passwords import Password
 
+DEFAULT_DIR: Final = "./data"
 DEFAULT_FILE: Final = "marram.toml"
 """The file that is read if it exists in the working directory and no other file is named."""
 
@@ -116,7 +118,7 @@ class ServerConfig:
     """
 
     # fmt: off
-    dir: str = option("./data", "the directory of the store")
+    dir: str = option(DEFAULT_DIR, "the directory of the store")
 
     host: str = option("127.0.0.1", "the address that every listener binds to")
     resp_port: int | str = option(7379, "the port for RESP (Redis's protocol)", **_PORT)
@@ -542,10 +544,9 @@ def convert(declared: Declaration, value: Any, source: str) -> Any:
     return value
 
 
-def served_directory(environ: Mapping[str, str]) -> str:
-    """Return the directory that `marram serve` would use without flags. Raises InvalidArgument."""
-    given = environ.get("MARRAM_DIR") or _from_file(environ.get("MARRAM_CONFIG")).get("dir")
-    return given or _BY_NAME["dir"].default
+def named_directory(environ: Mapping[str, str]) -> str | None:
+    """Return the directory that a variable or the file names, if any. Raises InvalidArgument."""
+    return environ.get("MARRAM_DIR") or _from_file(environ.get("MARRAM_CONFIG")).get("dir")
 
 
 def _from_file(path: str | None) -> dict[str, Any]:
@@ -581,7 +582,7 @@ def values_of(text: bytes, name: str) -> dict[str, Any]:
 
     if len(text) > _FILE_MAX:
         raise InvalidArgument(f"{name} is longer than {_FILE_MAX} bytes")
-    decoded = _decoded(text, f"{name} is not TOML")
+    decoded = text_of(text, f"{name} is not TOML")
     try:
         table = tomllib.loads(decoded)
     except tomllib.TOMLDecodeError as error:
@@ -664,44 +665,6 @@ def _shown(value: object) -> str:
 def _suggestion(word: object, known: Iterable[str]) -> str:
     close = closest(str(word)[:_SHOWN_MAX], known)
     return f" (did you mean {close}?)" if close else ""
-
-
-def read_password(path: str, name: str) -> str:
-    """Return the file's first line.
-
-    A UTF-8 byte order mark is kept as part of the password, because stored digests include it, and
-    so do clients that read the same file. Logins succeed with or without the mark
-    (node/access/rights.py).
-    """
-    try:
-        with open(path, "rb") as file:
-            data = file.readline(_FILE_MAX + 1)
-            if encoding_of(data) != "UTF-8":
-                # In UTF-16 the byte 0x0A need not end a line, so read the rest.
-                data += file.read(_FILE_MAX + 1 - len(data))
-    except OSError as error:
-        raise InvalidArgument(f"cannot read {name} {path}: {error.strerror}") from None
-    if len(data.rstrip(b"\r\n")) > _FILE_MAX:
-        raise InvalidArgument(f"{name} {path} begins with a line longer than {_FILE_MAX} bytes")
-    password = re.split("[\r\n]", _decoded(data, f"cannot read {name} {path}"), maxsplit=1)[0]
-    if not password:
-        raise InvalidArgument(f"{name} {path} begins with an empty line")
-    return "\ufeff" + password if data.startswith(BYTE_ORDER_MARK) else password
-
-
-def _decoded(data: bytes, failure: str) -> str:
-    """Return a file's text. Raises InvalidArgument, whose message begins with `failure`."""
-    try:
-        text = utf8_of(data).decode()
-    except UnicodeDecodeError as error:
-        line = error.object.count(b"\n", 0, error.start) + 1
-        raise InvalidArgument(f"{failure}: line {line} is not UTF-8; save it as UTF-8") from None
-    except ValueError as error:
-        raise InvalidArgument(f"{failure}: {error}") from None
-    # UTF-16 without a byte order mark can be valid UTF-8, and would give another password.
-    if "\0" in text:
-        raise InvalidArgument(f"{failure}: it has zero bytes, as UTF-16 has; save it as UTF-8")
-    return text
 
 
 def is_loopback(host: str) -> bool:

@@ -8,8 +8,10 @@ Threading: frozen values. A ClusterIdentity changes by the assignment of a singl
 
 from __future__ import annotations
 
+import os
 import socket
 from dataclasses import dataclass, field
+from errno import EMFILE, ENFILE
 from typing import TYPE_CHECKING, Protocol
 
 from marram.api.client import tcp
@@ -75,6 +77,7 @@ class Target:
 
     others: the URL's further addresses, as (host, port). They may belong to any shard.
     tls: the TLS settings; None for a connection without TLS.
+    password_file: if it is given, each new connection reads its password from this file.
     connector: if it is given, it opens the connections, and host and port are not used.
     cluster: the cluster that the server must belong to. All targets of one handle share it.
     """
@@ -88,6 +91,7 @@ class Target:
     tls: Tls | None = None
     connector: Connector | None = field(default=None, repr=False)
     cluster: ClusterIdentity | None = field(default=None, repr=False, compare=False)
+    password_file: str = field(default="", repr=False)
     address: str = field(init=False, repr=False, compare=False)
     """host:port, or the connector's name."""
 
@@ -111,6 +115,10 @@ class Target:
     def url(self) -> str:
         """The whole URL, password included: for a new connection, not for a message."""
         return self._url(_quoted(self.password))
+
+    def current_password(self) -> str:
+        """Return the password for a new connection. Raises as password_of()."""
+        return password_of(self.password, self.password_file)
 
     def connected(self, timeout_s: float | None, dial_s: float | None = None) -> socket.socket:
         """Open a blocking connection.
@@ -140,14 +148,39 @@ class Target:
         login = f"{_quoted(self.user)}:{password}@" if self.user or password else ""
         keyspace = f"/{self.keyspace}" if self.keyspace else ""
         hosts = ",".join(join_address(*each) for each in self.hosts)
-        scheme, query = (SCHEME, "") if self.tls is None else (f"{SCHEME}s", self.tls.query())
-        return f"{scheme}://{login}{hosts}{keyspace}{query}"
+        scheme = SCHEME if self.tls is None else f"{SCHEME}s"
+        return f"{scheme}://{login}{hosts}{keyspace}{query_of(self.tls, self.password_file)}"
 
 
-def _quoted(text: str) -> str:
+def password_of(password: str, password_file: str) -> str:
+    """Return the password in the file, if a URL names one; or else the URL's own.
+
+    Raises InvalidArgument if the file is unusable, and ConnectionLost if a retry may help.
+    """
+    if not password_file:
+        return password
+    from marram.foundation.env.password_file import read_password
+
+    try:
+        return read_password(password_file, "password_file")
+    except InvalidArgument as error:
+        if isinstance(error.__cause__, OSError) and error.__cause__.errno in (EMFILE, ENFILE):
+            raise ConnectionLost(str(error)) from error
+        raise
+
+
+def query_of(tls: Tls | None, password_file: str) -> str:
+    """Return the query part of a URL, which url.options_of() parses."""
+    options = {} if tls is None else tls.options()
+    options |= {"password_file": password_file} if password_file else {}
+    pairs = [f"{name}={_quoted(os.fsencode(value), '/')}" for name, value in options.items()]
+    return f"?{'&'.join(pairs)}" if pairs else ""
+
+
+def _quoted(text: str | bytes, safe: str = "") -> str:
     if not text:
         return ""
     # A shared directory has no login, and so never loads urllib. For a URL, url.py has loaded it.
     from urllib.parse import quote
 
-    return quote(text, safe="")
+    return quote(text, safe)

@@ -19,7 +19,6 @@ from functools import lru_cache
 from hashlib import file_digest
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import quote
 
 from marram.api.client import tcp
 from marram.errors import InvalidArgument
@@ -47,14 +46,12 @@ class Tls:
     def __post_init__(self) -> None:
         for name in FILES:
             if path := getattr(self, name):
-                object.__setattr__(self, name, _lasting(expand_home(path)))
+                object.__setattr__(self, name, lasting_path(path))
 
-    def query(self) -> str:
-        """Return these settings as the query part of a URL."""
-        paths = {name: os.fsencode(path) for name in FILES if (path := getattr(self, name))}
-        given = [f"{name}={quote(path)}" for name, path in paths.items()]
-        given += ["insecure=true"] if self.insecure else []
-        return f"?{'&'.join(given)}" if given else ""
+    def options(self) -> dict[str, str]:
+        """Return these settings as the options of a URL."""
+        paths = {name: path for name in FILES if (path := getattr(self, name))}
+        return paths | ({"insecure": "true"} if self.insecure else {})
 
     def connected(
         self, host: str, port: int, timeout_s: float | None, dial_s: float | None = None
@@ -74,8 +71,9 @@ class Tls:
         return reason(error)
 
 
-def _lasting(path: str) -> str:
+def lasting_path(path: str) -> str:
     """Return a path that later connections find even if the working directory has changed."""
+    path = expand_home(path)
     whole = Path(path).absolute().as_posix()
     # The process may lack the permission to search the folders above its working directory.
     return whole if os.path.exists(whole) else path

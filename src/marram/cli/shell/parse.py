@@ -17,6 +17,8 @@ Threading: pure functions.
 from __future__ import annotations
 
 import json
+import os
+import re
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -38,6 +40,7 @@ _SHORT = {
     0x5C: "\\\\",
 }
 _HEX = frozenset("0123456789abcdefABCDEF")
+_ESCAPED_BYTE = re.compile(r"\\x[0-9a-f]{2}")
 
 
 class Word(NamedTuple):
@@ -97,7 +100,7 @@ def split(line: str) -> list[Word]:
 
 
 def quote(data: bytes) -> str:
-    """Return bytes as one word, in double quotes if split() would otherwise misread them.
+    """Return bytes as one word, in double quotes if split() or unquote() would misread them.
 
     >>> print(quote(b"user:1"), quote(b"a b"), quote(b"\\xff\\n"))
     user:1 "a b" "\\xff\\n"
@@ -106,9 +109,37 @@ def quote(data: bytes) -> str:
         text = data.decode()
     except UnicodeDecodeError:
         return '"' + "".join(_byte(byte) for byte in data) + '"'
-    if text and text.isprintable() and text[0] not in "\"'" and not set(text) & set(_BLANKS):
+    is_word = text and text.isprintable() and text[0] not in "\"'" and " " not in text
+    if is_word and not _ESCAPED_BYTE.search(text):
         return text
     return '"' + "".join(_character(char) for char in text) + '"'
+
+
+def unquote(argument: str) -> bytes:
+    """Return the key that a command's argument names. Only what quote() returns has escapes.
+
+    Raises InvalidArgument if the argument may be such a text that has lost its quotes to a shell.
+
+    >>> unquote('"a b"'), unquote("a b"), unquote('"ab"')
+    (b'a b', b'a b', b'"ab"')
+    """
+    if (key := _printed(argument)) is not None:
+        return key
+    if _ESCAPED_BYTE.search(argument) and _printed(f'"{argument}"') is not None:
+        raise InvalidArgument(
+            f"{argument} may be a printed key without its quotes: write '\"{argument}\"' for that "
+            f"key, or '{quote(os.fsencode(argument))}' if the key itself has backslashes"
+        )
+    return os.fsencode(argument)
+
+
+def _printed(text: str) -> bytes | None:
+    """Return the bytes that quote() turns into this text with quotes; None if there are none."""
+    if text.startswith('"'):
+        with suppress(BadLine):
+            data = _double_quoted(text, 0).value
+            return data if quote(data) == text else None
+    return None
 
 
 def _plain(line: str, start: int) -> Word:

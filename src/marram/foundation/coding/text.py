@@ -15,6 +15,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final
 
+from marram.errors import InvalidArgument
+
 BYTE_ORDER_MARK: Final = codecs.BOM_UTF8
 
 # UTF-32 must be tested first, because its mark begins with the mark of UTF-16.
@@ -53,3 +55,18 @@ def as_utf8(pieces: Iterable[bytes], encoding: str | None = None) -> Iterator[by
 def utf8_of(data: bytes) -> bytes:
     """as_utf8() for a whole file."""
     return b"".join(as_utf8([data]))
+
+
+def text_of(data: bytes, failure: str) -> str:
+    """Return a file's text. Raises InvalidArgument, whose message begins with `failure`."""
+    try:
+        text = utf8_of(data).decode()
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise InvalidArgument(f"{failure}: line {line} is not UTF-8; save it as UTF-8") from None
+    except ValueError as error:
+        raise InvalidArgument(f"{failure}: {error}") from None
+    # UTF-16 without a byte order mark can be valid UTF-8, and would give another password.
+    if "\0" in text:
+        raise InvalidArgument(f"{failure}: it has zero bytes, as UTF-16 has; save it as UTF-8")
+    return text

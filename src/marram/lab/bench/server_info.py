@@ -79,8 +79,8 @@ def _append_only(config: Any) -> str:
 def _ask_http(endpoint: Endpoint) -> tuple[str, str]:
     target = endpoint.target
     headers = {}
-    if target.user or target.password:
-        login = f"{target.user}:{target.password}".encode()
+    if target.user or target.current_password():
+        login = f"{target.user}:{target.current_password()}".encode()
         headers["Authorization"] = f"Basic {b64encode(login).decode()}"
     connection: http.client.HTTPConnection
     if target.tls is None:

@@ -32,7 +32,7 @@ class FrameWire:
 
     def greeting(self) -> tuple[bytes, int]:
         """Ping, with the password where there is one."""
-        return encode_request(Op.PING, self._target.password.encode()), 1
+        return encode_request(Op.PING, self._target.current_password().encode()), 1
 
     def get(self, key: bytes) -> bytes:
         """Get."""

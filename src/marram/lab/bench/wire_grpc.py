@@ -93,9 +93,11 @@ class _Channel(asyncio.Transport):
             self._channel.unary_unary(f"/marram.v1.KV/{_METHODS[_PUT]}"),
             self._channel.unary_stream(f"/marram.v1.KV/{_METHODS[_SCAN]}"),
         ]
-        login = f"{target.user or 'default'}:{target.password}".encode()
+        login = f"{target.user or 'default'}:{target.current_password()}".encode()
         word = f"Basic {b64encode(login).decode()}"
-        self._metadata = (("authorization", word),) if target.user or target.password else ()
+        self._metadata = (
+            (("authorization", word),) if target.user or target.current_password() else ()
+        )
         self._protocol = protocol
         self._in_flight: asyncio.Queue[tuple[int, Any]] = asyncio.Queue()
         self._pump = asyncio.ensure_future(self._answer())

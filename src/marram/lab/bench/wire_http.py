@@ -32,8 +32,8 @@ class HttpWire:
 
     def __init__(self, target: Target) -> None:
         head = f"Host: {target.address}\r\n"
-        if target.user or target.password:
-            login = b64encode(f"{target.user}:{target.password}".encode()).decode()
+        if target.user or target.current_password():
+            login = b64encode(f"{target.user}:{target.current_password()}".encode()).decode()
             head += f"Authorization: Basic {login}\r\n"
         self._head = head.encode()
 

@@ -41,9 +41,9 @@ class RespWire:
         """AUTH where there is a password, and SELECT."""
         target = self._target
         commands = [[b"SELECT", b"%d" % target.keyspace]]
-        if target.user or target.password:
+        if target.user or target.current_password():
             user = [target.user.encode()] if target.user else []
-            commands.insert(0, [b"AUTH", *user, target.password.encode()])
+            commands.insert(0, [b"AUTH", *user, target.current_password().encode()])
         return b"".join(map(encode_command, commands)), len(commands)
 
     def get(self, key: bytes) -> bytes:
