@@ -9,6 +9,7 @@ import pytest
 
 import marram
 from tests.api.client.faces import Blocking
+from tests.contract.views import waited
 
 
 @dataclass
@@ -18,8 +19,7 @@ class Order:
 
 
 def dict_of(db, value="auto"):
-    view = db.dict("dict", value)
-    return Blocking(db._loop, view) if isinstance(db, Blocking) else view
+    return waited(db, db.dict("dict", value))
 
 
 def test_each_concurrent_change_takes_effect_once(db):
@@ -62,23 +62,23 @@ def test_a_change_keeps_the_stored_fields_that_the_class_lacks(db):
 
 @pytest.mark.parametrize("day", [1, 3], ids=["before the key", "after the key"])
 def test_a_bound_without_a_zone_is_refused_only_if_the_keys_have_one(db, day):
-    view = db.typed(tuple[str, datetime], int, "{times}/")
-    view = Blocking(db._loop, view) if isinstance(db, Blocking) else view
+    view = waited(db, db.typed(tuple[str, datetime], int, "{times}/"))
     start, naive = ("a", datetime(2026, 1, day)), datetime(2026, 1, 2)
     calls = [
         lambda: len(list(view.scan(start=start))),
+        lambda: len(list(view.scan(after=start))),
         lambda: view.count(start=start),
         lambda: len(view.sample(1, start=start)),
         lambda: view.delete_range(start, None),
     ]
-    assert [call() for call in calls] == [0, 0, 0, None]
+    assert [call() for call in calls] == [0, 0, 0, 0, None]
     view.put(("a", naive.replace(tzinfo=UTC)), 1)
     for call in calls:
         with pytest.raises(marram.InvalidType, match="give the bound a zone"):
             call()
     assert view.pop(("a", naive.replace(tzinfo=UTC))) == 1
     view.put(("a", naive), 1)
-    assert [call() for call in calls] == [day == 1] * 3 + [None]
+    assert [call() for call in calls] == [day == 1] * 4 + [None]
 
 
 def test_a_scan_does_not_show_later_writes(db):
@@ -115,3 +115,10 @@ def test_a_value_comes_back_exactly_and_outlasts_each_refused_write(db, kind, va
         with pytest.raises(marram.InvalidType):
             write()
         assert repr(view.get("k")) == repr(value)
+
+
+def test_the_error_of_a_scan_names_the_decoded_key(db):
+    view = waited(db, db.typed(int, Order, "orders/"))
+    db.put(view.key(12345), b"[]")
+    with pytest.raises(marram.WrongType, match=r"^12345 does not fit"):
+        list(view.scan())

@@ -388,6 +388,7 @@ class AsyncOperations(AsyncHandleOperators):
         reverse: bool = False,
         limit: int | None = None,
         *,
+        after: bytes | None = None,
         at_least: Position | None = None,
     ) -> AsyncRows:
         """Iterate over the pairs with start <= key < stop and the prefix, in key order.
@@ -400,8 +401,10 @@ class AsyncOperations(AsyncHandleOperators):
         is read at its own point in time, and each key appears once. Keys that hold a hash, list,
         set, sorted set or stream are skipped.
         reverse: descending order. limit: the most pairs to return. at_least: as for get().
+        after: begin after this key, in the scan's direction. Pass the last key of a page to get the
+        next page. The key need not exist.
         """
-        wanted = checked_scan(prefix, start, stop, reverse, limit, self._chunk_rows)
+        wanted = checked_scan(prefix, start, stop, reverse, limit, self._chunk_rows, False, after)
         return async_rows(self._chunks(wanted, at_least))
 
     def scan_chunks(
@@ -413,6 +416,7 @@ class AsyncOperations(AsyncHandleOperators):
         limit: int | None = None,
         chunk: int | None = None,
         *,
+        after: bytes | None = None,
         at_least: Position | None = None,
     ) -> AsyncChunks:
         """Like scan(), but yield lists of at most `chunk` pairs, which costs fewer calls.
@@ -420,7 +424,8 @@ class AsyncOperations(AsyncHandleOperators):
         Over a network, each is a round trip. By default the back end chooses their size.
         """
         chunk = self._chunk_rows if chunk is None else chunk
-        return self._chunks(checked_scan(prefix, start, stop, reverse, limit, chunk), at_least)
+        wanted = checked_scan(prefix, start, stop, reverse, limit, chunk, after=after)
+        return self._chunks(wanted, at_least)
 
     def watch(
         self,

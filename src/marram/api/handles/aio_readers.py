@@ -198,9 +198,14 @@ class _AsyncReads(ABC):
         stop: bytes | None = None,
         reverse: bool = False,
         limit: int | None = None,
+        *,
+        after: bytes | None = None,
     ) -> AsyncRows:
-        """Iterate over the pairs with start <= key < stop and the prefix, in key order."""
-        return self._rows(self.scan_chunks(prefix, start, stop, reverse, limit))
+        """Iterate over the pairs with start <= key < stop and the prefix, in key order.
+
+        after: begin after this key, in the scan's direction.
+        """
+        return self._rows(self.scan_chunks(prefix, start, stop, reverse, limit, after=after))
 
     def scan_chunks(
         self,
@@ -210,10 +215,12 @@ class _AsyncReads(ABC):
         reverse: bool = False,
         limit: int | None = None,
         chunk: int | None = None,
+        *,
+        after: bytes | None = None,
     ) -> AsyncChunks:
         """Like scan(), but yield lists of at most `chunk` pairs."""
         chunk = self._reader.chunk_rows if chunk is None else chunk
-        return self._chunks(checked_scan(prefix, start, stop, reverse, limit, chunk))
+        return self._chunks(checked_scan(prefix, start, stop, reverse, limit, chunk, after=after))
 
     def _key_chunks(
         self,

@@ -50,13 +50,26 @@ def checked_scan(
     limit: int | None,
     chunk: int,
     keys_only: bool = False,
+    after: bytes | None = None,
 ) -> Scan:
     """Return the arguments of scan_chunks() as a Scan. Raises InvalidType, InvalidArgument."""
     low, high = scan_bounds(prefix, start, stop)
+    if after is not None:
+        after = to_bytes(after, "after")
+        low, high = rest_of(low, high, after, after + b"\0", reverse=reverse)
     most, per_chunk = checked_count(limit, "limit"), checked_count(chunk, "chunk") or 1
     fields = (to_bytes(prefix, "prefix"), low, high, reverse, most, per_chunk, keys_only)
     # Bypass Scan(), which is interpreted and would take a twentieth of a short scan's time.
     return tuple.__new__(Scan, fields)
+
+
+def rest_of(
+    start: bytes, stop: bytes | None, first: bytes, end: bytes | None, *, reverse: bool
+) -> tuple[bytes, bytes | None]:
+    """Return the part of [start, stop) that a scan reaches after the keys in [first, end)."""
+    if reverse:
+        return start, first if stop is None else min(stop, first)
+    return (start, start) if end is None else (max(start, end), stop)
 
 
 Rows = Iterator[Pair]

@@ -126,6 +126,7 @@ class _AsyncReads(TypedBase[K, V], WithoutSubscripts):
         reverse: bool = False,
         limit: int | None = None,
         *,
+        after: Bound[K] = None,
         keys_only: Literal[False] = False,
     ) -> Decoded[tuple[K, V]]: ...
     @overload
@@ -137,6 +138,7 @@ class _AsyncReads(TypedBase[K, V], WithoutSubscripts):
         reverse: bool = False,
         limit: int | None = None,
         *,
+        after: Bound[K] = None,
         keys_only: Literal[True],
     ) -> Decoded[K]: ...
     def scan(
@@ -147,6 +149,7 @@ class _AsyncReads(TypedBase[K, V], WithoutSubscripts):
         reverse: bool = False,
         limit: int | None = None,
         *,
+        after: Bound[K] = None,
         keys_only: bool = False,
     ) -> Decoded[Any]:
         """`async for key, value in view.scan()`: the pairs with start <= key < stop, in key order.
@@ -154,10 +157,12 @@ class _AsyncReads(TypedBase[K, V], WithoutSubscripts):
         prefix: only keys that start with it. For str and bytes keys it is their first characters;
             for tuple keys, a tuple of their first items.
         start, stop: keys, or the first items of tuple keys.
+        after: begin after this key, in the scan's direction. Pass the last key of a page to get the
+            next page. With the first items of tuple keys, begin after all keys that have them.
         keys_only: yield only the keys, and don't read the values.
         """
         scan = self._db._key_chunks if keys_only else self._db.scan_chunks
-        chunks = async_chunks_between(self, scan, (prefix, start, stop), reverse, limit)
+        chunks = async_chunks_between(self, scan, (prefix, start, stop), reverse, limit, after)
         return Decoded(chunks, self._read_keys if keys_only else self._pair_reader())
 
     def keys(self) -> Decoded[K]:

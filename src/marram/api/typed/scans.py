@@ -40,18 +40,22 @@ def chunks_between(
     given: tuple[Any, Any, Any],
     reverse: bool = False,
     limit: int | None = None,
+    after: Any = None,
 ) -> Chunks:
     """Like chunks_of(), for the prefix, start and stop that a program has `given`."""
-    chunks = chunks_of(view, scan, view._range(*given), reverse, limit)
-    if not (places := view._naive_places(*given[1:])):
+    bounds = view._range(*given)
+    if after is not None:
+        bounds = view._rest(bounds, after, reverse=reverse)
+    chunks = chunks_of(view, scan, bounds, reverse, limit)
+    if not (places := view._naive_places(*given[1:], after)):
         return chunks
-    probe = partial(check_zones, view, scan, *given[1:])
+    probe = partial(check_zones, view, scan, *given[1:], after)
     return _WithZonesChecked(chunks, partial(view._check_zones, places), probe)
 
 
-def check_zones(view: TypedBase[K, V], scan: _Scan, start: Any, stop: Any) -> None:
+def check_zones(view: TypedBase[K, V], scan: _Scan, *bounds: Any) -> None:
     """Raise InvalidType if a bound is a time without a zone, and the view's first key has one."""
-    if places := view._naive_places(start, stop):
+    if places := view._naive_places(*bounds):
         for rows in chunks_of(view, scan, view._range(None, None, None), limit=1):
             view._check_zones(places, rows)
 

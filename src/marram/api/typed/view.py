@@ -104,6 +104,7 @@ class TypedPart(TypedBase[K, V]):
         reverse: bool = False,
         limit: int | None = None,
         *,
+        after: Bound[K] = None,
         keys_only: Literal[False] = False,
     ) -> Iterator[tuple[K, V]]: ...
     @overload
@@ -115,6 +116,7 @@ class TypedPart(TypedBase[K, V]):
         reverse: bool = False,
         limit: int | None = None,
         *,
+        after: Bound[K] = None,
         keys_only: Literal[True],
     ) -> Iterator[K]: ...
     def scan(
@@ -125,6 +127,7 @@ class TypedPart(TypedBase[K, V]):
         reverse: bool = False,
         limit: int | None = None,
         *,
+        after: Bound[K] = None,
         keys_only: bool = False,
     ) -> Iterator[Any]:
         """Iterate over the (key, value) pairs with start <= key < stop, in key order.
@@ -132,10 +135,12 @@ class TypedPart(TypedBase[K, V]):
         prefix: only keys that start with it. For str and bytes keys it is their first characters;
             for tuple keys, a tuple of their first items.
         start, stop: keys, or the first items of tuple keys.
+        after: begin after this key, in the scan's direction. Pass the last key of a page to get the
+            next page. With the first items of tuple keys, begin after all keys that have them.
         keys_only: yield only the keys, and don't read the values.
         """
         scan = self._db._key_chunks if keys_only else self._db.scan_chunks
-        chunks = chunks_between(self, scan, (prefix, start, stop), reverse, limit)
+        chunks = chunks_between(self, scan, (prefix, start, stop), reverse, limit, after)
         read = self._read_keys if keys_only else self._pair_reader()
         return chain.from_iterable(map(read, chunks))
 
