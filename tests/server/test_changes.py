@@ -14,6 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 import marram
+from marram.foundation.coding.event import without_marks
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.app import Server
 from marram.server.node.features import feed_tail
@@ -144,6 +145,7 @@ class Stream:
         self._connection = http.client.HTTPConnection(*running.address("http"), timeout=DEADLINE_S)
         self._connection.request("GET", f"/v1/watch{query}", headers=headers)
         self.response = self._connection.getresponse()
+        self.last_id = ""
 
     def __enter__(self) -> Stream:
         return self
@@ -153,13 +155,13 @@ class Stream:
         self._connection.close()
 
     def events(self, count: int) -> list[tuple[str, Any]]:
-        """(id, data) of the next ones that have data."""
+        """(id, data) of the next ones that have data. Only `last_id` keeps the id's mark."""
         found: list[tuple[str, Any]] = []
         place, data = "", None
         while len(found) < count:
             name, _, value = self.response.readline().decode().rstrip("\n").partition(": ")
             if name == "id":
-                place = value
+                place, self.last_id = without_marks(value), value
             elif name == "data":
                 data = json.loads(value)
             elif not name and data is not None:
@@ -187,6 +189,19 @@ def test_events_reach_a_browser_and_go_on_where_it_was(running: Running, client:
     for query, headers in (("&after=1-2", {}), ("&after=0-0", {"Last-Event-ID": "1-2"})):
         with Stream(running, f"?prefix=k&encoding=utf-8{query}", **headers) as stream:
             assert stream.events(3) == expected[1:]
+
+
+def test_an_events_id_resumes_only_in_its_own_store(
+    running: Running, client: Client, tmp_path: Path
+):
+    with Stream(running, "") as stream:
+        client.ask(b"SET", b"k", b"ours")
+        stream.events(1)
+    with serving(tmp_path / "other", http_port=0) as other, other.connect() as writer:
+        writer.ask(b"SET", b"k", b"theirs")
+        for server, status in (running, 200), (other, 410):
+            with Stream(server, "", **{"Last-Event-ID": stream.last_id}) as resumed:
+                assert resumed.response.status == status
 
 
 def test_an_event_with_a_long_value_is_whole(running: Running, client: Client):
@@ -262,4 +277,5 @@ def test_a_stopping_server_lets_an_event_source_resume(running: Running, client:
     with closing(http.client.HTTPConnection(*running.address("http"), timeout=DEADLINE_S)) as web:
         web.request("GET", "/v1/watch")
         response = web.getresponse()
-        assert (response.status, response.read()) == (200, b"retry: 1000\n\nid: 1-1\n\n")
+        text = without_marks(response.read().decode())
+        assert (response.status, text) == (200, "retry: 1000\n\nid: 1-1\n\n")

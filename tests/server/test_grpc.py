@@ -165,7 +165,7 @@ def test_a_get_takes_the_position_of_any_event(kv: KVStub) -> None:
     watch = kv.Watch(WatchRequest(after="0-0"))
     position = next(watch).position
     watch.cancel()
-    assert position == "1-1.1"
+    assert position.startswith("1-1.1~")
     assert kv.Get(GetRequest(key=b"b", at_least=position)).found
 
 
@@ -247,20 +247,23 @@ def test_a_replica_names_its_primary(tmp_path: Path) -> None:
 
 def test_a_watch_reports_changes_from_its_start_on(kv: KVStub) -> None:
     watch = kv.Watch(WatchRequest(prefix=b"k"))
-    assert dict(watch.initial_metadata())["x-marram-position"] == "0-0"
+    assert dict(watch.initial_metadata())["x-marram-position"] == "0-0~00000000"
     kv.Put(PutRequest(key=b"other"))
     kv.Put(PutRequest(key=b"k", value=b"v", ttl_ms=60_000))
     kv.Delete(DeleteRequest(key=b"k"))
     first, second = next(watch), next(watch)
-    assert (first.position, first.kind, first.key, first.value) == ("1-2", Event.PUT, b"k", b"v")
+    assert [each.position[:4] for each in (first, second)] == ["1-2~", "1-3~"]
+    assert (first.kind, first.key, first.value) == (Event.PUT, b"k", b"v")
     assert first.deadline_ms > 1_600_000_000_000
-    assert second == Event(position="1-3", kind=Event.DELETE, key=b"k")
+    assert second == Event(position=second.position, kind=Event.DELETE, key=b"k")
     resumed = kv.Watch(WatchRequest(prefix=b"k", after="1-2"))
     assert dict(resumed.initial_metadata())["x-marram-position"] == "1-2"
     assert next(resumed) == second
     watch.cancel()
-    code, _, about = refusal(lambda: next(kv.Watch(WatchRequest(after="1-99"))))
-    assert (code, about["x-marram-error"]) == (StatusCode.OUT_OF_RANGE, "log_gone")
+    # The last two positions are of another store, and of a shard.
+    for after in "1-99", "1-2~00000000", "1-2@212f86574017":
+        code, _, about = refusal(partial(next, kv.Watch(WatchRequest(after=after))))
+        assert (code, about["x-marram-error"]) == (StatusCode.OUT_OF_RANGE, "log_gone"), after
     copy = kv.Watch(WatchRequest(after="1-99", snapshot=True))
     assert [next(copy).kind, next(copy).key] == [Event.DELETE_RANGE, b"other"]
 
@@ -277,7 +280,7 @@ def test_a_watch_ends_if_a_rollback_discards_its_start(tmp_path: Path) -> None:
         for _ in range(5):
             old.Put(PutRequest(key=b"lost"))
         watch = old.Watch(WatchRequest(), timeout=DEADLINE_S)
-        assert dict(watch.initial_metadata())["x-marram-position"] == "1-6"
+        assert dict(watch.initial_metadata())["x-marram-position"].startswith("1-6~")
         address = (str(part).encode() for part in promoted.address("frame"))
         stack.enter_context(former.connect()).ask(b"REPLICAOF", *address)
         assert refusal(partial(next, watch))[0] is StatusCode.OUT_OF_RANGE

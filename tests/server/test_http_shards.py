@@ -98,9 +98,10 @@ def test_a_minimum_position_is_that_of_the_other_shard(tmp_path: Path) -> None:
         while second.server.store.committed <= first.server.store.committed + 10:
             other.ask(b"SET", key.encode(), b"v")
         store = second.server.store
-        path = f"/v1/shards/{send(first, '/v1/shards')[1]['shards'][1]['id']}/command"
+        shard = send(first, "/v1/shards")[1]["shards"][1]["id"]
+        path = f"/v1/shards/{shard}/command"
         for ahead, status in ((0, 200), (1000, 504)):
-            position = f"{store.epoch}-{store.committed + ahead}"
+            position = f"{store.epoch}-{store.committed + ahead}@{shard[:12]}"
             headers = {"X-Marram-Min-Position": position, "X-Marram-Wait-Ms": "1"}
             assert send(first, path, f"GET {key}", headers)[0] == status
 

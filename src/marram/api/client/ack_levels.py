@@ -19,12 +19,13 @@ from marram.api.client.refusals import check_modifier
 from marram.api.handles.acks import Acks as Acks  # noqa: PLC0414 - old pickles import it here
 from marram.api.handles.acks import checked_acks
 from marram.errors import Behind, InvalidArgument
-from marram.foundation.coding.position import Position
-from marram.foundation.protocol.replies import Reply
+from marram.foundation.coding.position import NamedPosition, PartPosition, Position
+from marram.foundation.protocol.replies import ErrorReply, Reply
 
 T = TypeVar("T")
 
 _WAIT_MS = 5000
+_MALFORMED = "ERR a position must be written"
 
 
 def acked(call: Call[T], acks: int | Acks | None) -> Call[T]:
@@ -50,15 +51,23 @@ def reached(call: Call[T], position: Position, wait_ms: int) -> Call[T]:
 
     The call raises Behind if the server does not get there within wait_ms.
     """
-    at = "{}-{}".format(*_checked(position))
-    wait = (b"WAITPOS", at.encode(), b"%d" % wait_ms)
+    texts = ["{}-{}".format(*_checked(position))]
+    # A position of several shards is sent with its names too, because the server may be a replica
+    # of another shard. A server of 0.10.0 refuses that form, and waits only for the bare one.
+    if isinstance(position, NamedPosition):
+        texts.insert(0, position.text)
+    elif isinstance(position, PartPosition):
+        texts.insert(0, f"{position}@")
+    waits = [(b"WAITPOS", text.encode(), b"%d" % (wait_ms // len(texts) or 1)) for text in texts]
 
     def read(replies: list[Reply]) -> T:
-        if not read_int(replies):
-            raise Behind(f"the server is still behind position {at} after the wait")
-        return call.read(replies[1:])
+        for reply in replies[: len(waits)]:
+            is_malformed = isinstance(reply, ErrorReply) and reply.text.startswith(_MALFORMED)
+            if not is_malformed and not read_int([reply]):
+                raise Behind(f"the server is still behind position {texts[-1]} after the wait")
+        return call.read(replies[len(waits) :])
 
-    return Call([wait, *call.commands], read, call.writes, call.extra_s, call.key)
+    return Call([*waits, *call.commands], read, call.writes, call.extra_s, call.key)
 
 
 def includes(position: Position, snapshot: Opened) -> Call[None]:

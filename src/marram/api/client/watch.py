@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from marram.api.client.feeds import Feeds, Places, Question
+from marram.api.client.feeds import ByShard, Feeds, Question
 from marram.api.client.leader import Route
 from marram.api.client.refresh import refresh_if_due
 from marram.api.client.refusals import Redirected
@@ -31,7 +31,7 @@ class AsyncRemoteSource(Closable):
         router: Router,
         home: Transport,
         prefix: bytes,
-        after: Places | None,
+        after: ByShard | None,
         *,
         copies: bool,
         follows: bool = True,

@@ -71,6 +71,11 @@ _PLACE: Final = re.compile(
     r"([0-9]{1,19})-([0-9]{1,19})(?:\.([0-9]{1,9}))?"
     r"(?:~([0-9]{1,19}-[0-9]{1,19}-)?([0-9a-f]{8}))?"
 )
+_NAME: Final = re.compile(r"[0-9a-f]*")
+_MARK: Final = re.compile(r"~[-0-9a-f]+")
+
+NAME_DIGITS: Final = 12
+"""A position names a shard by this many hex digits of its id."""
 
 
 class Event(NamedTuple):
@@ -211,6 +216,48 @@ def read_feed_position(text: str, mark: str = "") -> FeedPosition:
     if match[5]:
         mark = (match[4] or f"{epoch}-{sequence}-") + match[5]
     return FeedPosition(epoch, sequence, int(match[3] or 0), mark)
+
+
+class Places(NamedTuple):
+    """A position in any form that a program can get: a place in each shard that it names.
+
+        1-42, 1-42.3~9f3a01bc                names no shard, so `by_shard` has the one name ""
+        1-42@3f2a9c01d4e5                    a reply's position, in one of several shards
+        3f2a9c01d4e5:1-42,77aa0b12c3d4:3-7   a position in the merged feed of all shards
+
+    Rule part-is-not-whole: a reply's position says nothing about the other shards, so the merged
+    feed does not resume from it. That is why it has a form of its own, for which `is_part` is set.
+    Its name is "" if the shard is not known.
+    """
+
+    by_shard: dict[str, FeedPosition]
+    is_part: bool = False
+
+    @property
+    def bare(self) -> FeedPosition | None:
+        """The only place of a position that names no shard; None for any other position."""
+        return None if self.is_part else self.by_shard.get("")
+
+
+def read_places(text: str, mark: str = "") -> Places:
+    """Parse a position of any form. mark: as for read_feed_position(). Raises ValueError.
+
+    >>> read_places("1-42@3f2a9c01d4e5").by_shard
+    {'3f2a9c01d4e5': FeedPosition(epoch=1, sequence=42, part=0, mark='')}
+    """
+    place, at, name = text.partition("@")
+    if ":" not in text and _NAME.fullmatch(name):
+        return Places({name: read_feed_position(place, mark)}, bool(at))
+    entries = [entry.rpartition(":") for entry in text.split(",")]
+    by_shard = {name: read_feed_position(place, mark) for name, _, place in entries}
+    if "" in by_shard or len(by_shard) < len(entries):
+        raise ValueError(f"a position must name each shard once, not {text[:60]!r}")
+    return Places(by_shard)
+
+
+def without_marks(position: str) -> str:
+    """Return a position of any form without its marks, which a server of 0.10.0 refuses."""
+    return _MARK.sub("", position)
 
 
 class Scope(NamedTuple):

@@ -15,8 +15,9 @@ feed-names-its-history). The first request has MARK "". After a reply without th
 keeps its mark. A reply without events from a feed that has not caught up has a fourth item: the
 sequence number that the feed has yet to reach.
 
-With MARKED, each event's position includes its own mark, as in 1-43~9f3a01bc. Any request may begin
-at such a position.
+With MARKED, each event's position includes its own mark, as in 1-43~9f3a01bc, and so does the
+cursor unless MARK is given too. Any request may begin at such a position. It may also begin at a
+position that names this shard, and gets LOGGONE for one that names only others.
 
 Not here: reading the log, and waiting for changes (server/node/features/feeds.py).
 Threading: control handlers, which run on the node's thread.
@@ -29,7 +30,8 @@ from typing import Final, NamedTuple
 
 from marram.commands.grammar import row
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, KeyRange, Support, integer
-from marram.foundation.coding.event import Scope, read_feed_position
+from marram.errors import LogGone
+from marram.foundation.coding.event import FeedPosition, Scope, read_places
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.slots import Slots
 from marram.server.control.cluster import slots_in
@@ -37,6 +39,7 @@ from marram.server.control.context import Context
 from marram.server.control.replication import timeout_of
 from marram.server.node.deferred import Answer
 from marram.server.node.features.feeds import ChangesRequest
+from marram.server.replication.shard_copy import share_of
 
 DEFAULT_COUNT: Final = 1000
 MAX_COUNT: Final = 100_000
@@ -97,19 +100,24 @@ def _options(args: Args) -> _Options:
 def _changes(context: Context, args: Args) -> Answer:
     """CHANGES after [option ...]: see this module's header."""
     prefix, slots, count, wait_ms, may_copy, moves, mark, marks = _options(args)
-    after = args[1]
+    after, store = args[1], context.node.store
     if after == NOW:
         # After a full sync, the log may begin at a position that is not known to be committed yet.
         # The cursor must not lie before that position.
-        newest = max(context.newest_position(), context.node.store.history.oldest)
+        newest = max(context.newest_position(), store.history.oldest)
         context.depend_on(newest)
-        return [b"%d-%d" % tuple(context.position(newest)), []]
+        known = store.history.mark(newest) if marks and mark is None else None
+        return [FeedPosition(*store.position_at(newest), 0, str(known or "")).text.encode(), []]
     position = None
     try:
-        position = read_feed_position(after.decode("ascii", "replace"), mark or "")
+        places = read_places(after.decode("ascii", "replace"), mark or "")
     except ValueError as error:
         if not may_copy:
             raise CommandError(f"ERR {error}") from None
+    else:
+        position = places.bare or share_of(store).place_in(places)
+        if position is None and not may_copy:
+            raise LogGone("the position is of another shard or store: begin with a snapshot")
     member = context.node.member
     if member is not None and slots is not None and position is None:
         member.membership.shard.check_whole(slots)

@@ -2,7 +2,8 @@
 
 A position names a commit by its epoch and sequence number. POSITION returns the newest one that a
 connection depends on. After WAITPOS with that position on any replica, reads there are at least as
-fresh; this gives read-your-writes across servers.
+fresh; this gives read-your-writes across servers. With several shards, a replica needs the form
+that POSITION NAMED returns (rule position-names-its-shard).
 
 Not here: the server's role, and tracking the replicas (server/replication/).
 Threading: control handlers, which run on the node's thread.
@@ -10,18 +11,19 @@ Threading: control handlers, which run on the node's thread.
 
 from __future__ import annotations
 
-import re
 from functools import partial
 from typing import Final
 
 from marram.commands.grammar import row
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
+from marram.foundation.coding.event import read_places
 from marram.foundation.protocol.replies import OK, Reply
 from marram.server.control.context import Context
 from marram.server.node.deferred import Answer
+from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.replication import figures
+from marram.server.replication.shard_copy import share_of
 
-_POSITION: Final = re.compile(rb"([0-9]{1,19})-([0-9]{1,19})")
 _REPLICAS_MAX: Final = 1000
 
 
@@ -90,22 +92,32 @@ def _waitaof(context: Context, args: Args) -> Answer:
 
 
 def _position(context: Context, args: Args) -> Reply:
-    """POSITION: [epoch, sequence number]; answered once it is committed."""
+    """POSITION [NAMED]: [epoch, sequence number], or a text; answered once it is committed."""
+    if [each.upper() for each in args[1:]] not in ([], [b"NAMED"]):
+        raise CommandError(SYNTAX)
     newest = context.newest_position()
     context.depend_on(newest)
-    return context.position(newest)
+    if len(args) == 1:
+        return context.position(newest)
+    store = context.node.store
+    share, position = share_of(store), store.position_at(newest)
+    return f"{position}@{share.names[0]}".encode() if share.names else str(position).encode()
 
 
 def _waitpos(context: Context, args: Args) -> Answer:
-    """WAITPOS epoch-sequence timeout: 1 once this server has the position, 0 on timeout."""
-    match = _POSITION.fullmatch(args[1])
-    if match is None:
-        raise CommandError("ERR a position must be written epoch-sequence, for instance 1-42")
-    epoch, sequence = int(match[1]), int(match[2])
+    """WAITPOS position timeout: 1 once this server has the position, 0 on timeout."""
+    try:
+        position = read_places(args[1].decode("ascii", "replace"))
+    except ValueError:
+        raise CommandError(
+            "ERR a position must be written epoch-sequence, for instance 1-42"
+        ) from None
     timeout_ms = timeout_of(args[2])
     if context.in_transaction:
         raise CommandError("ERR WAITPOS blocks, so it is not allowed inside MULTI")
-    return context.node.replication.waits.wait_position(epoch, sequence, timeout_ms, int)
+    # marram's handles know the shards. HTTP's sessions have their name too, but no version.
+    is_own = context.session.lib_name == OWN_CLIENT and bool(context.session.lib_version)
+    return context.node.replication.waits.wait_position(position, timeout_ms, is_own=is_own)
 
 
 def _acks(context: Context, args: Args) -> Reply:
@@ -208,9 +220,9 @@ ROWS: Final[tuple[Command, ...]] = (
         "marram",
         "position",
         _position,
-        1,
+        -1,
         "noscript loading stale fast",
-        "",
+        "[NAMED]",
         "Gives epoch and sequence number of the newest commit this connection depends on.",
         since="0.1.0",
         support=Support.OWN,
@@ -223,7 +235,7 @@ ROWS: Final[tuple[Command, ...]] = (
         3,
         "noscript blocking no_multi",
         "position timeout:integer",
-        "Waits until this server holds a position, epoch-sequence; gives 1, or 0 on timeout.",
+        "Waits until this server holds a position; gives 1, or 0 on timeout.",
         since="0.2.0",
         support=Support.OWN,
         control=True,

@@ -16,9 +16,9 @@ Threading: pure functions.
 
 from __future__ import annotations
 
-import re
 from typing import Final, NamedTuple
 
+from marram.foundation.coding.event import Places, read_places
 from marram.server.listeners.refused import bad_request
 from marram.server.node.session import AckRequest
 
@@ -35,19 +35,16 @@ HeaderValues = dict[str, list[str]]
 WAIT_MS_MAX: Final = 3_600_000
 _NAMES: Final = {name.lower() for name in (MIN_POSITION, ACKS, ACK_LEVEL, WAIT_MS, CONSISTENCY)}
 _REPLICAS_MAX: Final = 1000
-# An event's position may also name a part of its batch, and have a mark. A server has all of a
-# batch, or none.
-_POSITION: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})(?:\.[0-9]{1,9})?(?:~[-0-9a-f]{8,48})?")
 
 
 class AckHeaders(NamedTuple):
     """The parsed headers of one request.
 
-    position: (epoch, sequence) to wait for, or None. wait_ms: 0 for the server's own timeout.
+    position: the one to wait for, or None. wait_ms: 0 for the server's own timeout.
     is_local: a node that is not its shard's leader may answer.
     """
 
-    position: tuple[int, int] | None
+    position: Places | None
     acks: AckRequest | None
     wait_ms: int
     is_local: bool = False
@@ -83,12 +80,12 @@ def read_ack_headers(headers: HeaderValues, *, writes: bool) -> AckHeaders:
     return AckHeaders(position, acks, wait_ms, consistency == "local")
 
 
-def read_position(text: str, what: str) -> tuple[int, int]:
-    """Parse "epoch-sequence". what: the field's name, for the error. Raises Refused."""
-    match = _POSITION.fullmatch(text)
-    if match is None:
-        raise bad_request(f"{what} must be epoch-sequence, for instance 1-42")
-    return int(match[1]), int(match[2])
+def read_position(text: str, what: str) -> Places:
+    """Parse a position of any form. what: the field's name, for the error. Raises Refused."""
+    try:
+        return read_places(text)
+    except ValueError as error:
+        raise bad_request(f"{what}: {error}") from None
 
 
 def _number(headers: HeaderValues, name: str, most: int) -> int:

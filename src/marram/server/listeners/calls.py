@@ -388,16 +388,16 @@ class Calls:
 
         is_wanted: is asked after a wait, so that a write does not run once its client has left.
         """
-        if ack_headers.position is None:
+        if (position := ack_headers.position) is None:
             return
-        epoch, sequence = ack_headers.position
         replication, store = self._node.replication, self._node.store
         # A position of an earlier epoch is looked up in the background, but is not waited for. So a
         # client that has closed only its sending side must still get its write.
-        if epoch < store.epoch and sequence <= store.committed:
+        places = position.by_shard.values()
+        if all(at.epoch < store.epoch and at.sequence <= store.committed for at in places):
             is_wanted = None
         timeout_ms = ack_headers.wait_ms or self._node.settings.replication.ack_timeout_ms
-        reply = replication.waits.wait_position(epoch, sequence, timeout_ms, int)
+        reply = replication.waits.wait_position(position, timeout_ms)
         if isinstance(reply, Deferred):
             later = reply
             try:
@@ -410,10 +410,20 @@ class Calls:
                 raise _ended()
         self.raise_for(reply)
         if not reply:
-            message = f"this server is at {store.position}, and did not reach " + (
-                f"{epoch}-{sequence} in {timeout_ms} ms"
+            wanted = ",".join(map(str, places))
+            message = (
+                f"this server is at {store.position}, and did not reach {wanted} in {timeout_ms} ms"
             )
             raise Refused(504, "behind", message)
+
+    def position_text(self, sequence: int) -> str:
+        """Return the position of one of this store's batches, as a reply names it."""
+        return self._node.replication.position_text(sequence)
+
+    @property
+    def gives_marks(self) -> bool:
+        """Whether events' positions may have marks: no peer is of a release that refuses them."""
+        return self._node.replication.peers_read_names
 
     async def wait_for_turn(self) -> None:
         """Wait until a turn of the loop has time for a long step (rule turns-end-in-time).

@@ -68,12 +68,16 @@ async def read_changes(
         options.append(b"SNAPSHOT")
     # The first CHANGES has no BLOCK option, and runs even if the server is stopping.
     block: list[bytes] = []
+    marked: list[bytes] = []
     while not (block and calls.is_stopping):
+        # A change of the options would restart a copy.
+        if not cursor.startswith(b"copy"):
+            marked = [b"MARKED"] if calls.gives_marks else []
         if room is not None and cursor.startswith(b"copy"):
             # A piece of a copy can't be read twice, so it needs its room beforehand.
             await room.wait_for_room(ANSWER_BYTES)
         (reply,) = await call.execute(
-            [b"CHANGES", cursor, *options, b"COUNT", b"%d" % count, *block]
+            [b"CHANGES", cursor, *options, *marked, b"COUNT", b"%d" % count, *block]
         )
         if room is not None and isinstance(reply, list):
             items, size_bytes = len(reply[1]) // 6, size_of(reply[1][2::6], reply[1][3::6])

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.server.node")
 
+OTHER_STORE: Final = "NOPOSITION the position is of another store"
 _IS_A_COPY: Final = (
     "is a copy of a node's directory, and would be served without the writes of its cluster. To "
     "join that cluster, start it with --cluster HOST:PORT. If all its nodes were moved, or are "
@@ -263,6 +264,30 @@ class Replication(ServerRole):
     def has_peers(self) -> bool:
         """Whether this node is in a cluster, is a replica, or has one."""
         return self.is_member or self.is_replica or self.has_replicas
+
+    @property
+    def peers_read_names(self) -> bool:
+        """Whether this server's replicas and its upstream accept positions with marks and names.
+
+        A client may take a position to any of them, and a server of 0.10.0 refuses these forms.
+        """
+        upstream = self.upstream_connection
+        if upstream is not None and not upstream.follower.reads_names:
+            return False
+        return all(link.feed.reads_names for link in self.replica_connections)
+
+    def position_text(self, sequence: int) -> str:
+        """Return a batch's position for a reply: with its shard's name, if there are several."""
+        return str(self._store.position_at(sequence))
+
+    def refusal_of_position(self) -> str:
+        """The error for a position that does not name this shard; "" if reads need no wait."""
+        if not self.is_replica:
+            return OTHER_STORE
+        return (
+            "READONLY this replica cannot wait for a position that does not name its shard: read "
+            "at the leader, or take the position from POSITION NAMED at this shard"
+        )
 
     def shows_cluster(self, session: Session) -> bool:
         """Whether a client sees a node of Redis Cluster, with its slot map and its redirects."""

@@ -9,10 +9,11 @@ Threading: the thread that owns the store.
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from marram.foundation.coding.batch import OWN_KEYSPACE
 from marram.foundation.coding.entry import entry_of
+from marram.foundation.coding.event import NAME_DIGITS, FeedPosition, Places
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, SLOTS, Slots
 from marram.server.node.key_slots import OWN_CLIENT, slots_of_command
 from marram.server.node.rows import Row
@@ -24,6 +25,22 @@ SLOT_MAP_KEY: Final = b"atlas"
 MOVES_KEY: Final = b"moves"
 
 
+class Share(NamedTuple):
+    """What a store's rows say about its place in a cluster.
+
+    part: its slots, if other shards have the rest; otherwise None.
+    names: its shard's name in positions, followed by the earlier ones; empty outside a cluster.
+    """
+
+    part: Slots | None = None
+    names: tuple[str, ...] = ()
+
+    def place_in(self, position: Places) -> FeedPosition | None:
+        """Return this shard's place in a position; None if the position does not name it."""
+        named = (position.by_shard.get(name) for name in self.names)
+        return next(filter(None, named), None)
+
+
 def read_row(store: Store, key: bytes) -> bytes | None:
     """The value of a row in the store's internal keyspace; None if there is none."""
     stored = store.engine.spaces[OWN_KEYSPACE].get(key)
@@ -32,7 +49,12 @@ def read_row(store: Store, key: bytes) -> bytes | None:
 
 def part_held(store: Store) -> Slots | None:
     """The slots of a store that is a copy of one of several shards; None for any other store."""
-    return _part(read_row(store, MEMBERS_KEY), read_row(store, SLOT_MAP_KEY))
+    return share_of(store).part
+
+
+def share_of(store: Store) -> Share:
+    """Read a store's Share. Raises Corruption, OSError."""
+    return _share(read_row(store, MEMBERS_KEY), read_row(store, SLOT_MAP_KEY))
 
 
 def orphaned_slots(store: Store) -> Slots:
@@ -45,16 +67,19 @@ def orphaned_slots(store: Store) -> Slots:
 
 # The result is cached because a replica needs it before each command.
 @lru_cache(1)
-def _part(members: bytes | None, claims: bytes | None) -> Slots | None:
+def _share(members: bytes | None, claims: bytes | None) -> Share:
     if members is None or claims is None:
-        return None
+        return Share()
     # Imported here, because only the data of a cluster needs them.
     from marram.cluster.replication.members import decode
     from marram.cluster.sharding import slot_map
 
     roster, known = decode(members), slot_map.decode(claims)
-    own = known.slots_of(roster.shard_id, *roster.before)
-    return None if own == ALL_SLOTS or known.is_blank else own
+    ids = (roster.shard_id, *roster.before)
+    own = known.slots_of(*ids)
+    part = None if own == ALL_SLOTS or known.is_blank else own
+    names = tuple(each.hex()[:NAME_DIGITS] for each in ids)
+    return Share(part, names)
 
 
 def refusal_at_replica(part: Slots, session: Session, row: Row, args: list[bytes]) -> str:

@@ -1,6 +1,12 @@
 """The commands that wait for replicas or for a position: WAIT, WAITAOF, ACKS and WAITPOS.
 
-Not here: when a level is reached (ack_levels.py); the commands' syntax (control/replication.py).
+Rule position-names-its-shard: each shard numbers its own commits, so a server waits only for a
+position that is known to be of its shard. Any other position says nothing about how fresh a
+follower or a replica is, and they refuse it. A shard's leader needs no wait, because it has every
+acknowledged write of its keys, whichever shard has taken it.
+
+Not here: the forms of a position (coding/event.py); when a level is reached (ack_levels.py); the
+commands' syntax (control/replication.py).
 Threading: the thread that owns the node. A Work looks positions up in the log.
 """
 
@@ -9,23 +15,29 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from typing import TYPE_CHECKING
 
 from marram.cluster.replication.acks import Level, Verdict
 from marram.commands.spec import CommandError
-from marram.foundation.protocol.replies import ErrorReply, Reply
+from marram.errors import Corruption
+from marram.foundation.coding.event import Places
+from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import UNBLOCKED, Answer, Deferred
 from marram.server.node.session import AckRequest, Session
 from marram.server.node.work import Work
 from marram.server.replication.ack_levels import too_few
-from marram.server.replication.role import ServerRole
+from marram.server.replication.shard_copy import share_of
 from marram.storage.store import epochs
 from marram.storage.store.history import Mark
+
+if TYPE_CHECKING:
+    from marram.server.replication.replication import Replication
 
 
 class Waits:
     """Implements the waiting for WAIT, WAITAOF, ACKS and WAITPOS."""
 
-    def __init__(self, replication: ServerRole) -> None:
+    def __init__(self, replication: Replication) -> None:
         self._replication = replication
         self._node = replication.node
         self._work = Work(replication.node.env, replication.node.loop, "marram-positions")
@@ -136,10 +148,23 @@ class Waits:
             link.await_syncs(True)
         return Level.ON_DISK
 
-    def wait_position(
-        self, epoch: int, sequence: int, timeout_ms: int, answer: Callable[[bool], Reply]
-    ) -> Answer:
-        """WAITPOS: reply answer(whether the store reached a position in time).
+    def wait_position(self, position: Places, timeout_ms: int, *, is_own: bool = False) -> Answer:
+        """WAITPOS: reply 1 once reads here are as fresh as a position, and 0 on timeout.
+
+        is_own: the client has made sure that a position without a name is of this shard.
+        """
+        try:
+            share = share_of(self._node.store)
+        except (Corruption, OSError) as error:
+            return ErrorReply(self._node.refusal(error))
+        bare = position.bare if is_own or share.part is None else None
+        if place := bare or share.place_in(position):
+            return self._wait_for_batch(place.epoch, place.sequence, timeout_ms)
+        refusal = self._replication.refusal_of_position()
+        return ErrorReply(refusal) if refusal else 1
+
+    def _wait_for_batch(self, epoch: int, sequence: int, timeout_ms: int) -> Answer:
+        """Reply whether the store has reached a position of its own in time.
 
         A position of an earlier epoch is looked up in the log, because a failover may have
         discarded it. If it has, the reply is the error NOPOSITION.
@@ -151,8 +176,8 @@ class Waits:
 
         def look(_: object = None) -> Answer:
             if has_come():
-                return self._look_up(epoch, sequence, timeout_ms, answer)
-            return answer(False)
+                return self._look_up(epoch, sequence, timeout_ms)
+            return 0
 
         if has_come():
             return look()
@@ -161,14 +186,12 @@ class Waits:
             lambda: has_come() or feeds.is_stopping, timeout_ms, look
         )
 
-    def _look_up(
-        self, epoch: int, sequence: int, timeout_ms: int, answer: Callable[[bool], Reply]
-    ) -> Answer:
+    def _look_up(self, epoch: int, sequence: int, timeout_ms: int) -> Answer:
         """Check that the committed batch `sequence` is really the one of `epoch`."""
         node, store = self._node, self._node.store
         history = store.history
         if epoch == store.epoch and self._replication.is_verified:
-            return answer(True)
+            return 1
         deferred = Deferred()
         reply_with = partial(node.upkeep.settle_with, deferred)
 
@@ -187,7 +210,7 @@ class Waits:
                 text = f"NOPOSITION {epoch}-{sequence} was discarded by a failover"
                 reply_with(ErrorReply(text))
             elif epoch < store.positions.newest_epoch or (mark is not None and mark.epoch == epoch):
-                reply_with(answer(True))
+                reply_with(1)
             else:
                 # Our batch at `sequence` may be from an older epoch. Wait until our log is known to
                 # match the history of the current epoch, in which the position may have been
@@ -196,7 +219,7 @@ class Waits:
                     node.upkeep.wait_until(
                         lambda: self._replication.is_verified and sequence <= store.committed,
                         timeout_ms,
-                        lambda is_met: answer(is_met and not is_discarded(None)),
+                        lambda is_met: int(is_met and not is_discarded(None)),
                     )
                 )
 

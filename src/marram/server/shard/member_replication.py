@@ -21,7 +21,7 @@ from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.replication.record import Ballot
 from marram.server.replication.replica_connection import ReplicaConnection
-from marram.server.replication.replication import Replication
+from marram.server.replication.replication import OTHER_STORE, Replication
 from marram.server.shard import routing
 from marram.server.shard.figures import Figures
 from marram.server.shard.membership import Membership
@@ -97,6 +97,27 @@ class MemberReplication(Replication):
     def redirects_clients(self) -> bool:
         """Whether this node does not lead."""
         return not self.membership.leads
+
+    @property
+    def peers_read_names(self) -> bool:
+        """See Replication. A member that has not connected since the start may be of 0.10.0."""
+        others = self.membership.roster.members.all_nodes - {self.node_id}
+        return all(map(self.membership.mesh.reads_names.get, others)) and super().peers_read_names
+
+    def position_text(self, sequence: int) -> str:
+        """See Replication."""
+        # HOT: this method runs for every reply of HTTP and gRPC.
+        text, shard = str(self._store.position_at(sequence)), self.membership.shard
+        if shard.is_sharded and self.peers_read_names:
+            return f"{text}@{shard.name}"
+        return text
+
+    def refusal_of_position(self) -> str:
+        """See Replication. A node that does not lead redirects to its leader."""
+        if self.membership.leads:
+            return "" if self.membership.shard.is_sharded else OTHER_STORE
+        address = self.primary.get("resp")
+        return routing.redirect(0, address) if address else "CLUSTERDOWN no leader"
 
     def shows_cluster(self, session: Session) -> bool:
         """Whether a client sees a node of Redis Cluster. marram's own clients always do."""

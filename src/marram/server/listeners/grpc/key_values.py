@@ -25,7 +25,7 @@ from typing import Any, Final
 
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import check_key, check_value
-from marram.foundation.coding.event import Event, read_feed_position
+from marram.foundation.coding.event import Event
 from marram.foundation.coding.prefix import prefix_range
 from marram.foundation.coding.slots import slot_of_range
 from marram.foundation.knobs import knob
@@ -172,11 +172,8 @@ class KeyValues:
         """Stream changes as they are committed."""
         request = await rpc.receive(messages.WatchRequest.FromString)
         with await self._open(rpc) as call:
-            try:
-                if request.after:
-                    read_feed_position(request.after)
-            except ValueError as error:
-                raise bad_request(str(error)) from None
+            if request.after:
+                read_position(request.after, "after")
             feed = read_changes(
                 self._calls,
                 call,
@@ -267,7 +264,7 @@ class KeyValues:
             await rpc.wait_for_room(size_bytes)
 
     def _position(self, sequence: int) -> str:
-        return str(self._store.position_at(sequence))
+        return self._calls.position_text(sequence)
 
 
 def stopping() -> Refused:

@@ -136,7 +136,7 @@ class Api:
 
     def position_header(self, position: int) -> dict[str, str]:
         """Return the response header that says where a write is in the commit order."""
-        return {POSITION_HEADER: str(self.store.position_at(position))}
+        return {POSITION_HEADER: self.calls.position_text(position)}
 
     async def read_body(self, request: Request, reader: Callable[[Document], Sliced[T]]) -> T:
         """Parse the request's JSON body with `reader`, from bodies.py. Raises Refused."""

@@ -23,12 +23,12 @@ from marram.server.listeners.http.replies import JSON, POSITION_HEADER
 from marram.server.listeners.http.route import ERROR, NamedSchema, Route, Schema, header_parameter
 from marram.version import __version__
 
-_POSITION_PATTERN: Final = "^[0-9]+-[0-9]+$"
+_POSITION_PATTERN: Final = "^[-.~@:,0-9a-f]+$"
 
 _HEADERS: Final = [
     header_parameter(
         MIN_POSITION,
-        "Wait until the server has reached this position, epoch-sequence.",
+        "Wait until the server has reached this position, from a reply or an event.",
         pattern=_POSITION_PATTERN,
     ),
     header_parameter(

@@ -25,7 +25,8 @@ from typing import Any, Final
 from starlette.responses import Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
-from marram.foundation.coding.event import Event, read_feed_position
+from marram.foundation.coding.event import Event
+from marram.server.listeners.ack_headers import read_position
 from marram.server.listeners.feed import Changes, read_changes
 from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.bodies import key_members, value_members
@@ -35,7 +36,7 @@ from marram.server.listeners.http.listener import IS_FEED
 from marram.server.listeners.http.query import ENCODING_PARAMETER, WatchQuery, read_watch_query
 from marram.server.listeners.http.replies import SAFE_HEADERS, error_members, parts_of
 from marram.server.listeners.http.route import ERROR, Routes, header_parameter, query_parameter
-from marram.server.listeners.refused import Refused, bad_request
+from marram.server.listeners.refused import Refused
 
 routes: Final = Routes()
 
@@ -73,10 +74,7 @@ async def _get_watch(api: Api, request: Request) -> Response:
     query = read_watch_query(request)
     after = request.header("last-event-id") or query.after
     if after:
-        try:
-            read_feed_position(after)
-        except ValueError as error:
-            raise bad_request(str(error)) from None
+        read_position(after, "after")
     stream = _stream(api, request, query, after)
     # Fetch the first piece before sending headers, so that an error can still set the status code.
     first = await anext(stream)

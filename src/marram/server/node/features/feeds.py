@@ -477,9 +477,12 @@ class Feeds:
             reader.cursor = None
             self._node.settle(deferred, ErrorReply(self._node.refusal(outcome)))
             return
+        request = reader.request
+        if request.scope.marks and not request.wants_mark and not cursor.startswith(_COPY):
+            cursor = read_feed_position(cursor.decode(), mark).text.encode()
         reader.cursor = cursor
         reply: list[Reply] = [cursor, to_fields(outcome)]
-        if reader.request.wants_mark:
+        if request.wants_mark:
             reply.append(mark.encode())
         if due:
             reply.append(due)
