@@ -140,7 +140,8 @@ class Reader:
                 self._type(as_a_person_runs(line[2:]))
             elif server := re.fullmatch(r"(host\d)\$ (.*)", line):
                 machine, command = server.groups()
-                files = "secret users.acl" if "--users-file" in command else "secret"
+                named = re.findall(r"--(?:\w+-file|tls-ca|tls-cert|tls-key) (\S+)", command)
+                files = " ".join({"secret", *named})
                 self._type(
                     f"(mkdir {machine}; cp {files} {machine}; cd {machine}; exec {command}) &"
                 )

@@ -15,6 +15,7 @@
     stop_signals.py   when a second signal is a second request to stop
     ticks.py          its monotonic clock
     paths.py          `~` and URLs in the paths that people write
+    password_file.py  a password that is kept in a file
     host_port.py      HOST:PORT as text
     installation.py   the command that installs an extra
     limits.py         how many more files the process may open
