@@ -17,6 +17,7 @@ from marram.api.client.run_sync import block_on
 from marram.errors import Conflict, Unsupported
 from marram.foreign.driver import Commit, Put
 from marram.foundation.coding.entry import TYPE_STRING
+from marram.foundation.coding.prefix import after_prefix
 from marram.storage.interchange.dump import Row
 
 if TYPE_CHECKING:
@@ -36,10 +37,10 @@ def keys_of(db: RemoteDB) -> Keys | None:
     return db._db._keys
 
 
-def foreign_rows(keys: Keys) -> Generator[list[Row], None, None]:
-    """Yield all rows, as of one position. Raises LogGone if the store drops that state first."""
+def foreign_rows(keys: Keys, prefix: bytes) -> Generator[list[Row], None, None]:
+    """Yield the rows with a prefix, as of one position. Raises LogGone if that state is dropped."""
     driver, bare, at = keys.driver, len(keys.prefix), None
-    start, stop = keys.within(b"", None)
+    start, stop = keys.within(prefix, after_prefix(prefix))
     while True:
         page = block_on(
             driver.scan((start, stop), min(_PAGE_ROWS, driver.limits.portion.rows), at=at)

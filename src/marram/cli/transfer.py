@@ -1,8 +1,9 @@
 """The command dump: a store as JSON Lines.
 
-A dump of a directory is a consistent snapshot. A dump of a server or of a shared directory is
-consistent per keyspace, and in a cluster per shard. The output is named FILE.part until it is
-complete, so a partial dump can't be mistaken for a whole one.
+A dump is one snapshot of all keyspaces; in a cluster, one of each shard.
+
+An unfinished dump can't be mistaken for a whole one. A file is named FILE.part until it is
+complete. Standard output ends in the middle of a line until then, and `load` refuses such a line.
 
 Not here: the line format (storage/interchange/dump.py), and the way back (load.py).
 Threading: the main thread, which also reports the progress.
@@ -12,9 +13,11 @@ from __future__ import annotations
 
 import io
 import os
+import select
 import sys
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
@@ -29,8 +32,9 @@ from marram.cli.options import (
     store_options,
 )
 from marram.cli.progress import Callback
-from marram.errors import ConnectionLost, ServerError
+from marram.errors import ConnectionLost, ServerError, Unsupported
 from marram.foundation.coding.collections import by_clock
+from marram.foundation.coding.event import Event
 from marram.foundation.coding.live import TYPE_NUMBERS
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.env import posix_env
@@ -40,6 +44,7 @@ from marram.storage.interchange.dump import Row, dump_lines
 from marram.storage.store.clock import wall_time
 
 if TYPE_CHECKING:
+    from marram.api.client.pooled import PooledDB
     from marram.api.client.remote import RemoteDB
     from marram.api.embedded.db import DB
 
@@ -51,7 +56,8 @@ _OTHER_FORMATS = (
 )
 _GZIP_LEVEL = 6  # the gzip program's default; Python's is several times slower
 _FILE_MODE = 0o600
-_PROGRESS_ROWS = 1000  # rows between two updates of the progress bar
+_SLICE_ROWS = 1000
+_PIPE_BYTES = getattr(select, "PIPE_BUF", 4096)  # a pipe takes such a write whole or not at all
 # A slice of rows that is larger than this is encoded row by row, and not as one buffer.
 _JOINED_BYTES = knob("cli.transfer.joined_bytes", 4 << 20)
 
@@ -65,46 +71,62 @@ _JOINED_BYTES = knob("cli.transfer.joined_bytes", 4 << 20)
     type=click.IntRange(0, KEYSPACES - 1),
     help="Only this keyspace [all].",
 )
+@click.option("--prefix", default="", help="Only the keys that begin with this, such as 'users/'.")
 @click.argument("file", default="-", type=UserPath(dir_okay=False, allow_dash=True))
-def dump(location: Location, only: int | None, file: str) -> None:
-    """Write a store as JSON Lines to FILE [stdout].
+def dump(location: Location, only: int | None, prefix: str, file: str) -> None:
+    """Write a snapshot of a store as JSON Lines to FILE [stdout].
 
     {"key": ..., "value": ..., "deadline_ms"?: ..., "keyspace"?: ...}; "key_base64" and
     "value_base64" where the bytes are not UTF-8. Users and functions are left out; a backup has
     them. A FILE that ends with .gz is gzipped. Only its owner can read it.
     """
+    name = file.lower()
     with ExitStack() as stack:
-        on_progress = stack.enter_context(progress.show("dump"))
-        db = location.open(read_only=True)
-        stack.callback(db.close)
-        rows = stack.enter_context(closing(all_rows(db, only, on_progress)))
+        lines = stack.enter_context(closing(_lines(location, only, os.fsencode(prefix))))
         if file == "-":
-            _write(sys.stdout.buffer, rows)
+            _write_to_stdout(lines)
             return
-        name = file.lower()
         target = stack.enter_context(_new_file(file))
         if name.endswith(".gz"):
             target = stack.enter_context(_gzipped(target))
-        _write(target, rows)
+        target.writelines(lines)
     if name.removesuffix(".gz").endswith(_OTHER_FORMATS):
         click.echo(f"Note: {file} has JSON Lines, the only format that dump writes", err=True)
 
 
-def all_rows(db: DB | RemoteDB, only: int | None, on_progress: Callback | None) -> Rows:
-    """Yield the rows of a store, in slices. only: a keyspace, or None for all."""
+def _lines(location: Location, only: int | None, prefix: bytes) -> Generator[bytes, None, None]:
+    """Open the store, and yield its dump in pieces of whole lines."""
+    with (
+        progress.show("dump") as on_progress,
+        closing(location.open(read_only=True)) as db,
+        closing(all_rows(db, only, on_progress, prefix)) as slices,
+    ):
+        for rows in filter(None, slices):
+            if survey(rows)[2] <= _JOINED_BYTES:
+                yield dump_lines(rows)
+            else:
+                yield from (dump_lines([row]) for row in rows)
+
+
+def all_rows(
+    db: DB | RemoteDB, only: int | None, on_progress: Callback | None, prefix: bytes = b""
+) -> Rows:
+    """Yield the rows of a snapshot, in slices. only: a keyspace, or None for all."""
     from marram.api.embedded.db import DB
 
     if isinstance(db, DB):
-        return _store_rows(db, only, on_progress)
+        return _store_rows(db, only, on_progress, prefix)
     from marram.cli.foreign import foreign_rows, keys_of
 
     keys = keys_of(db)
     if keys is not None and only:
         raise click.UsageError(NO_KEYSPACES)
-    return _server_rows(db, only, on_progress) if keys is None else foreign_rows(keys)
+    if keys is not None:
+        return foreign_rows(keys, prefix)
+    return _server_rows(db, only, on_progress, prefix)
 
 
-def _store_rows(db: DB, only: int | None, on_progress: Callback | None) -> Rows:
+def _store_rows(db: DB, only: int | None, on_progress: Callback | None, prefix: bytes) -> Rows:
     from marram.server.replication.shard_copy import orphaned_slots
 
     store, orphaned = db.store, orphaned_slots(db.store)
@@ -113,7 +135,7 @@ def _store_rows(db: DB, only: int | None, on_progress: Callback | None) -> Rows:
     try:
         store.wait(snapshot.position)
         ahead_ms = store.clock.ahead_ms
-        for rows in store.rows(snapshot, store.now_ms(), on_progress):
+        for rows in store.rows(snapshot, store.now_ms(), on_progress, prefix):
             if rows[0][0] in wanted:  # all rows of a slice are in the same keyspace
                 own = [row for row in rows if slot_of(row[1]) not in orphaned] if orphaned else rows
                 yield [_by_wall_clock(row, ahead_ms) for row in own] if ahead_ms else own
@@ -141,39 +163,111 @@ def _has_keyspaces(server: RemoteDB, stats: list[dict[str, Any]]) -> bool:
     return True
 
 
-def _server_rows(server: RemoteDB, only: int | None, on_progress: Callback | None) -> Rows:
+def _server_rows(
+    server: RemoteDB, only: int | None, on_progress: Callback | None, prefix: bytes
+) -> Rows:
     from marram.api.client import calls
     from marram.api.client.pooled import PooledDB
 
     assert isinstance(server, PooledDB)
     # The figures are estimates, which are good for the progress bar only.
     stats = [each["keyspaces"] for each in server._send_everywhere(calls.stats())]
-    numbers = range(KEYSPACES if _has_keyspaces(server, stats) else 1) if only is None else (only,)
-    total = sum(each.get(str(number), {}).get("keys", 0) for each in stats for number in numbers)
-    done = 0
-    for number in numbers:
-        for at, event in enumerate(server.keyspace(number)._initial_copy()):
-            if at and event.kind == "delete_range":  # the copy starts over
-                raise ConnectionLost("the connection broke within the dump; run it again")
+    counts = [(int(name), it.get("keys", 0)) for each in stats for name, it in each.items()]
+    total = 0 if prefix else sum(keys for number, keys in counts if only in (None, number))
+    if only is None and _has_keyspaces(server, stats):
+        events = _copy_of_all(server, prefix, {number for number, keys in counts if keys})
+    else:
+        events = _copy(server.keyspace(only or 0), prefix)
+    rows: list[Row] = []
+    keyspace, done, size_bytes = only or 0, 0, 0
+    for event in events:
+        if event.kind == "select":
+            keyspace = event.number
+        elif event.kind == "put":
+            value = event.value or b""
+            rows.append((keyspace, event.key, value, event.deadline_ms, TYPE_NUMBERS[event.type]))
+            size_bytes += len(event.key) + len(value)
+        if len(rows) == _SLICE_ROWS or size_bytes >= _JOINED_BYTES:
+            yield rows
+            rows, done, size_bytes = [], done + len(rows), 0
+            if on_progress is not None:
+                on_progress(done, total and max(done, total))
+    yield rows
+
+
+def _copy(server: PooledDB, prefix: bytes, *, copies_all: bool = False) -> Iterator[Event]:
+    """Yield the events of one initial copy, to its end. Raises ConnectionLost."""
+    for at, event in enumerate(server._initial_copy(prefix, copies_all=copies_all)):
+        if at and event.kind == "delete_range":  # the copy starts over
+            raise ConnectionLost("the connection broke within the dump; run it again")
+        yield event
+        if event.position:
+            return
+    raise ConnectionLost("the server's copy of its keys ended early; run it again")
+
+
+def _copy_of_all(server: PooledDB, prefix: bytes, used: set[int]) -> Iterator[Event]:
+    """Return the events of all keyspaces. used: the keyspaces in which the server counts keys."""
+    from marram.api.client.feeds import UNKNOWN_OPTION
+
+    events = _copy(server, prefix, copies_all=True)
+    try:
+        return chain(list(islice(events, 1)), events)
+    except ServerError as error:
+        if str(error) != UNKNOWN_OPTION:
+            raise
+    return _copy_of_each(server, prefix, used)
+
+
+def _copy_of_each(server: PooledDB, prefix: bytes, used: set[int]) -> Iterator[Event]:
+    """_copy_of_all() for a server of 0.10.0, which takes a snapshot for each keyspace.
+
+    Raises Unsupported if several keyspaces have keys, and a write came between their snapshots.
+    """
+    positions = set()
+    for number in range(KEYSPACES):
+        yield Event("select", b"", None, number, "")
+        for event in _copy(server.keyspace(number), prefix):
             if event.kind == "put":
-                type_ = TYPE_NUMBERS[event.type]
-                yield [(number, event.key, event.value or b"", event.deadline_ms, type_)]
-                done += 1
-                if on_progress is not None and not done % _PROGRESS_ROWS:
-                    on_progress(done, max(done, total))
-            if event.position:  # the snapshot is complete
-                break
-        else:
-            raise ConnectionLost(f"the copy of keyspace {number} ended early; run it again")
+                used.add(number)
+            yield event
+        positions.add(event.position)
+    if len(used) > 1 and len(positions) > 1:
+        raise Unsupported(
+            "the keyspaces were written to during the dump, and this server is too old to give one "
+            "snapshot of them all: upgrade it, stop the writers, or dump each with --keyspace"
+        )
 
 
-def _write(target: BinaryIO, slices: Iterable[list[Row]]) -> None:
-    for rows in filter(None, slices):
-        if survey(rows)[2] <= _JOINED_BYTES:
-            target.write(dump_lines(rows))
-        else:
-            target.writelines(dump_lines([row]) for row in rows)
-    target.flush()
+def _write_to_stdout(pieces: Iterable[bytes]) -> None:
+    """Write pieces of whole lines. Until the last write, the output ends within a line.
+
+    So the output of a dump that fails or is killed does not load, even if a pipe was full.
+    """
+    target = sys.stdout.buffer
+
+    def write(data: bytes) -> None:
+        target.write(data)
+        target.flush()
+
+    held = b""  # the "}\n" of the last line
+    try:
+        for lines in pieces:
+            write(held + lines[:1])
+            at, end, held = 1, len(lines) - 2, lines[-2:]
+            while at < end:
+                stop = min(at + _PIPE_BYTES, end)
+                if (newline := lines.find(b"\n", stop - 1, stop + 1)) >= 0:
+                    stop = newline - 1
+                write(lines[at:stop])
+                at = stop
+    except BaseException:
+        # Without any output, the dump would look like that of an empty store.
+        if not held and not target.isatty():
+            with suppress(OSError):
+                write(b"{")
+        raise
+    write(held)
 
 
 @contextmanager

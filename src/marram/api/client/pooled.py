@@ -52,10 +52,15 @@ class PooledDB(KeyCalls, BlockingDB):
         router = Router(target, timeout_s, partial(ThreadTransport, size=max_connections))
         return cls(AsyncServerDB(router, target.keyspace), max_connections)
 
-    def _initial_copy(self) -> Watch:
-        """Iterate over a snapshot of each shard. Only the last event has a position."""
+    def _initial_copy(self, prefix: bytes, *, copies_all: bool = False) -> Watch:
+        """Iterate over a snapshot of each shard. Only the last event has a position.
+
+        copies_all: see Feeds.
+        """
         router = self._db._router
-        source = AsyncRemoteSource(router, self._home, b"", None, copies=True, follows=False)
+        source = AsyncRemoteSource(
+            router, self._home, prefix, None, copies=True, follows=False, copies_all=copies_all
+        )
         return Watch(_BlockingSource(source), 0)
 
     def _send(self, call: Call[T]) -> T:

@@ -35,6 +35,7 @@ class AsyncRemoteSource(Closable):
         *,
         copies: bool,
         follows: bool = True,
+        copies_all: bool = False,
     ) -> None:
         self._router = router
         self._home = home
@@ -49,6 +50,7 @@ class AsyncRemoteSource(Closable):
             copies=copies,
             timeout_s=home.timeout_s,
             follows=follows,
+            copies_all=copies_all,
         )
         self._feeds = self._new_feeds()
         self._timeouts = Timeouts(home.timeout_s)

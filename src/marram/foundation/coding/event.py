@@ -266,6 +266,7 @@ class Scope(NamedTuple):
     slots: report only keys in these slots (Slots.flags); None for all slots.
     moves: also report when the shard gives slots away or takes them over.
     marks: the events' positions include their marks.
+    copies_all: an initial copy has the keys of every keyspace, from one snapshot.
     """
 
     keyspace: int
@@ -273,6 +274,7 @@ class Scope(NamedTuple):
     slots: bytes | None = None
     moves: bool = False
     marks: bool = False
+    copies_all: bool = False
 
     @property
     def is_programs(self) -> bool:
@@ -288,7 +290,7 @@ def events_of(
     ahead_ms: how far the store's clock, which its deadlines use, is ahead of the wall clock.
     Raises LogGone if the keyspace was swapped with another, or if one of the scope's slots arrived.
     """
-    keyspace, prefix, slots, moves, marks = scope
+    keyspace, prefix, slots, moves, marks, _ = scope
     epoch, sequence, seen, _ = place
     # A batch that migrates keys between shards changes no data, so it has no events.
     if changes and changes[0][1:3] == (OWN_KEYSPACE, MOVED_KEY):

@@ -19,6 +19,9 @@ With MARKED, each event's position includes its own mark, as in 1-43~9f3a01bc, a
 cursor unless MARK is given too. Any request may begin at such a position. It may also begin at a
 position that names this shard, and gets LOGGONE for one that names only others.
 
+With KEYSPACES, a copy has the keys of all keyspaces, from one snapshot. An event "select" precedes
+those of each keyspace. The user must have the right to SELECT them.
+
 Not here: reading the log, and waiting for changes (server/node/features/feeds.py).
 Threading: control handlers, which run on the node's thread.
 """
@@ -31,21 +34,25 @@ from typing import Final, NamedTuple
 from marram.commands.grammar import row
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, KeyRange, Support, integer
 from marram.errors import LogGone
+from marram.foundation.coding.batch import DATABASES
 from marram.foundation.coding.event import FeedPosition, Scope, read_places
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.slots import Slots
+from marram.server.control import connection
 from marram.server.control.cluster import slots_in
 from marram.server.control.context import Context
 from marram.server.control.replication import timeout_of
 from marram.server.node.deferred import Answer
 from marram.server.node.features.feeds import ChangesRequest
+from marram.server.node.features.users import no_permission
 from marram.server.replication.shard_copy import share_of
 
 DEFAULT_COUNT: Final = 1000
 MAX_COUNT: Final = 100_000
 
 NOW: Final = b"$"
-_FLAGS: Final = (b"SNAPSHOT", b"MOVES", b"MARKED")
+_FLAGS: Final = (b"SNAPSHOT", b"MOVES", b"MARKED", b"KEYSPACES")
+_SELECT: Final = next(each for each in connection.ROWS if each.name == "select")
 _MARK: Final = re.compile(rb"[0-9]{1,19}-[0-9]{1,19}-[0-9a-f]{8}")
 
 
@@ -58,6 +65,7 @@ class _Options(NamedTuple):
     moves: bool
     mark: str | None
     marks: bool
+    copies_all: bool
 
 
 def _options(args: Args) -> _Options:
@@ -93,13 +101,15 @@ def _options(args: Args) -> _Options:
         else:
             raise CommandError(SYNTAX)
         at += 2
-    may_copy, moves, marks = (flag in flags for flag in _FLAGS)
-    return _Options(prefix, slots, count, wait_ms, may_copy, moves, mark, marks)
+    may_copy, moves, marks, copies_all = (flag in flags for flag in _FLAGS)
+    return _Options(prefix, slots, count, wait_ms, may_copy, moves, mark, marks, copies_all)
 
 
 def _changes(context: Context, args: Args) -> Answer:
     """CHANGES after [option ...]: see this module's header."""
-    prefix, slots, count, wait_ms, may_copy, moves, mark, marks = _options(args)
+    prefix, slots, count, wait_ms, may_copy, moves, mark, marks, copies_all = _options(args)
+    if copies_all:
+        _check_may_select(context)
     after, store = args[1], context.node.store
     if after == NOW:
         # After a full sync, the log may begin at a position that is not known to be committed yet.
@@ -122,12 +132,21 @@ def _changes(context: Context, args: Args) -> Answer:
     if member is not None and slots is not None and position is None:
         member.membership.shard.check_whole(slots)
     flags = None if slots is None else slots.flags
-    scope = Scope(context.session.keyspace, prefix, flags, moves, marks)
+    scope = Scope(context.session.keyspace, prefix, flags, moves, marks, copies_all)
     is_import = context.session.user is context.node.users.member
     request = ChangesRequest(
         scope, after, position, may_copy, count, wait_ms, mark is not None, is_import
     )
     return context.node.feeds.read(context.session, request)
+
+
+def _check_may_select(context: Context) -> None:
+    """Raise CommandError unless the session's user may select every keyspace."""
+    session = context.session
+    for keyspace in range(DATABASES):
+        if denied := session.user.denies(_SELECT, [b"SELECT", b"%d" % keyspace]):
+            context.node.users.note(session, denied, session.user.name)
+            raise CommandError(no_permission(denied))
 
 
 def _ranges(args: Args) -> list[KeyRange]:
@@ -150,7 +169,7 @@ ROWS: Final[tuple[Command, ...]] = (
         -2,
         "readonly noscript blocking no_multi",
         "position [PREFIX prefix] [SLOTS slots] [COUNT count] [BLOCK milliseconds] [SNAPSHOT] "
-        "[MOVES] [MARK mark] [MARKED]",
+        "[MOVES] [MARK mark] [MARKED] [KEYSPACES]",
         "Gives the changes after a position, in order, each change once.",
         since="0.3.0",
         complexity="O(N) for N changes since",

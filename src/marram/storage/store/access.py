@@ -187,12 +187,14 @@ class StoreAccess:
             self.release(pin)
             raise
 
-    def rows(self, pin: Pin, now_ms: int, progress: Progress | None = None) -> Iterator[list[Row]]:
+    def rows(
+        self, pin: Pin, now_ms: int, progress: Progress | None = None, prefix: bytes = b""
+    ) -> Iterator[list[Row]]:
         """Yield a snapshot's rows that are not expired at `now_ms`, in table order, in slices.
 
-        Raises Closed.
+        prefix: yield only the rows whose keys begin with it. Raises Closed.
         """
-        return rows_of(pin, now_ms, self.lock, self.check_open, progress, self.env.pause)
+        return rows_of(pin, now_ms, self.lock, self.check_open, progress, self.env.pause, prefix)
 
     def release(self, snapshot: Pin) -> None:
         """Unpin a snapshot. This never blocks.

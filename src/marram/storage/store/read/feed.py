@@ -6,6 +6,7 @@ it, the feed starts over with an initial copy.
 
 An initial copy is a deletion of the whole range, and then a put for each key of one snapshot. The
 changes continue from that snapshot's position. The first snapshot is taken when the feed is made.
+In a copy of all keyspaces, an event "select" precedes the keys of each one, and has its number.
 
 When a shard imports slots through a feed, a large collection is sent as a series of edits, over
 several reads. In one piece it might not fit into a message, and the importing leader would stall
@@ -34,7 +35,7 @@ from contextlib import suppress
 from typing import Final
 
 from marram.errors import Forked, LogGone, Moved, StoreFailed
-from marram.foundation.coding.batch import decode
+from marram.foundation.coding.batch import DATABASES, decode
 from marram.foundation.coding.collections import DUE, by_clock
 from marram.foundation.coding.entry import TYPE_STRING, Entry, entry_of, flat
 from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of, read_feed_position
@@ -349,10 +350,7 @@ class _Cursor:
 
         Returns None, without an event, if a failover may have discarded the snapshot.
         """
-        store, (keyspace, prefix, slots, *_) = self._store, self._scope
-        # An import of slots gets expired keys too, so that the new shard reports their deletion.
-        now_ms = self._pinned_ms if slots is None else 0
-        slots = slots or self._pinned_slots
+        store, scope = self._store, self._scope
         while store.committed < pin.position <= store.last:
             yield None
         # Check whether the snapshot is still in the history. A new epoch alone does not mean that
@@ -361,9 +359,29 @@ class _Cursor:
         is_kept = self._pinned_epoch in (store.positions.newest_epoch, mark and mark.epoch)
         if store.last < pin.position or (pin.position and not is_kept):
             return None
+        before = Event("delete_range", scope.prefix, after_prefix(scope.prefix), 0, "", "")
+        for keyspace in range(DATABASES) if scope.copies_all else (scope.keyspace,):
+            if scope.copies_all:
+                yield before
+                before = Event("select", b"", None, keyspace, "", "")
+            before = yield from self._copy_keyspace(pin, keyspace, before)
+        # Name the snapshot's own epoch, so that _changes() notices a failover during the copy.
+        place = FeedPosition(self._pinned_epoch, pin.position)
+        self.mark = store.history.mark(pin.position) or ""
+        mark_text = str(self.mark) if self._scope.marks else ""
+        yield before._replace(position=place._replace(mark=mark_text).text)
+        return place
+
+    def _copy_keyspace(
+        self, pin: Pin, keyspace: int, before: Event
+    ) -> Generator[Event | None, None, Event]:
+        """Generate `before` and the keys' events, except the last event, which is returned."""
+        store, (_, prefix, slots, *_) = self._store, self._scope
+        # An import of slots gets expired keys too, so that the new shard reports their deletion.
+        now_ms = self._pinned_ms if slots is None else 0
+        slots = slots or self._pinned_slots
         ahead_ms = store.clock.ahead_ms
         stop = after_prefix(prefix)
-        before = Event("delete_range", prefix, stop, 0, "", "")
         onward: bytes | None = prefix
         while onward is not None:
             with store.lock:
@@ -382,12 +400,7 @@ class _Cursor:
                         self.read_bytes += len(event.value or b"")
                         if self.read_bytes >= _PIECE_BYTES:
                             yield None
-        # Name the snapshot's own epoch, so that _changes() notices a failover during the copy.
-        place = FeedPosition(self._pinned_epoch, pin.position)
-        self.mark = store.history.mark(pin.position) or ""
-        mark_text = str(self.mark) if self._scope.marks else ""
-        yield before._replace(position=place._replace(mark=mark_text).text)
-        return place
+        return before
 
     def _building(self, key: bytes, entry: Entry, ahead_ms: int) -> Iterator[Event]:
         """Generate the events that recreate one key in an initial copy."""
