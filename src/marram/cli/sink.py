@@ -2,6 +2,7 @@
 
 A batch given to apply() is committed when the call returns. In a directory it is atomic. On a
 server its strings are atomic per shard, and each collection is written by a command of its own.
+These commands are pipelined, so that they share the server's syncs.
 
 apply_new() skips keys that exist. On a server it writes strings with SET NX, so it does not
 overwrite what other clients write meanwhile. A batch with a collection in it is checked first and
@@ -180,15 +181,17 @@ class ServerSink:
         return self._server._send(calls.time_ms())
 
     def apply(self, rows: list[Row]) -> None:
-        """Write each collection by itself, then the strings in one batch per shard."""
+        """Write the collections in one pipeline, then the strings in one batch per shard."""
         from marram.api.client.calls import Writes
 
-        strings = []
-        for row in rows:
-            if row[4] == TYPE_STRING:
-                strings.append(row)
-            else:
-                self._store(row[1], row[4], row[2], row[3], row[0])
+        db = self._server.keyspace(rows[0][0])
+        strings = [row for row in rows if row[4] == TYPE_STRING]
+        if len(strings) < len(rows):
+            # The rows are not written in their order, so keep only the last one of each key.
+            last = {row[1]: row for row in rows}.values()
+            strings = [row for row in last if row[4] == TYPE_STRING]
+            others = [row for row in last if row[4] != TYPE_STRING]
+            db._send_each([row[1] for row in others], lambda index: _restore(others[index]))
 
         def put(part: list[int]) -> Call[None]:
             writes = Writes()
@@ -196,15 +199,7 @@ class ServerSink:
                 writes.put_until(*strings[index][1:4])
             return writes.commit_if()
 
-        self._server.keyspace(rows[0][0])._send_by_shard([row[1] for row in strings], put)
-
-    def _store(self, key: bytes, type_: int, value: bytes, deadline_ms: int, keyspace: int) -> None:
-        """Write one collection with RESTORE, replacing the key's value."""
-        from marram.api.client.calls import Call, read_ok
-
-        until = (b"%d" % deadline_ms, payload_of(type_, value), b"REPLACE", b"ABSTTL")
-        call = Call([(b"RESTORE", key, *until)], read_ok, writes=True, key=key)
-        self._server.keyspace(keyspace)._send(call)
+        db._send_by_shard([row[1] for row in strings], put)
 
     def missing(self, keyspace: int, keys: Sequence[bytes]) -> list[bytes]:
         """See Sink.missing()."""
@@ -223,6 +218,12 @@ class ServerSink:
 
         replies = self._server.keyspace(rows[0][0])._send_each([row[1] for row in rows], put)
         return [row for row, reply in zip(rows, replies, strict=True) if reply is not None]
+
+
+def _restore(row: Row) -> Sequence[bytes]:
+    """Return the command that writes a collection, replacing the key's value."""
+    _, key, value, deadline_ms, type_ = row
+    return (b"RESTORE", key, b"%d" % deadline_ms, payload_of(type_, value), b"REPLACE", b"ABSTTL")
 
 
 def _apply_missing(sink: Sink, rows: list[Row]) -> list[Row]:
