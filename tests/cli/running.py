@@ -6,7 +6,9 @@ import io
 import os
 import subprocess
 import sys
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
 from marram.cli.app import run
@@ -58,6 +60,24 @@ class Cli:
         done = self(*arguments, stdin=stdin)
         assert (done.code, done.err) == (0, b""), done
         return done.text
+
+
+@contextmanager
+def piped(data: bytes) -> Iterator[str]:
+    """Yield the path of a pipe from which `data` can be read."""
+    reading, writing = os.pipe()
+
+    def write() -> None:
+        with suppress(BrokenPipeError), open(writing, "wb") as file:
+            file.write(data)
+
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        yield f"/dev/fd/{reading}"
+    finally:
+        os.close(reading)
+        writer.join()
 
 
 def process(*arguments: object, stdin: bytes = b"", **environment: str) -> Done:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import sys
 from functools import partial
 
@@ -68,12 +67,11 @@ def test_an_import_accounts_for_the_commands_of_an_append_only_log(cli, tmp_path
     command, way = b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n", "import from that server"
     for rest in (b"", b"5a" * 20):
         assert imported(snapshot, rest) == (0, b"OK (1 key copied, 2 bytes)\n", b"")
-    done = imported(base, b"")
-    assert done.code == 0 and "lacks the writes since" in done.error and way in done.error
-    assert way in json.loads(imported(base, b"", "--json").text)["warnings"][0]
-    assert "from byte 35, was ignored" in imported(snapshot, b"REDIS0010").error
+    done = imported(snapshot, b"REDIS0010")
+    assert done.code == 1 and "`head -c 35 FILE`" in done.error
     for done in (
-        imported(base, command),
+        imported(base, b""),
+        imported(snapshot, command),
         imported(b"\x0caof-preamble\xc0\x01", b"#TS:1\r\n" + command),
         cli("import", "-", stdin=command),
         cli("import", tmp_path),

@@ -19,12 +19,12 @@ from marram.cli.load import _Report
 from marram.cli.sink import StoreSink
 from marram.errors import InvalidArgument
 from marram.storage.interchange import json_records as json_reader
-from marram.storage.interchange.csv_records import csv_records
+from marram.storage.interchange.csv_records import Dialect, csv_records
 from marram.storage.interchange.dump import Row
-from marram.storage.interchange.json_records import json_records
+from marram.storage.interchange.json_records import json_records, place_of_records
 from marram.storage.interchange.records import unique_slices
 from marram.storage.interchange.text_stream import HEAD_BYTES, PIECE_BYTES
-from tests.cli.running import Cli
+from tests.cli.running import Cli, Done, piped
 from tests.server.serving import serving
 
 ADA, BOB = {"id": "007", "name": "Müller, A."}, {"id": "8", "name": 'B "b"\r\nb'}
@@ -88,7 +88,7 @@ def test_a_list_within_a_cell_is_not_the_header(cli, delimiter, cell):
 
 @pytest.mark.parametrize("above", ["code,state\nCA,\n", "id,n,\n"])
 def test_a_header_that_may_be_data_is_refused_unless_an_empty_row_precedes_it(cli, above):
-    table = "ID,Idaho,x\nNY,y\n" if "id" in above else "ID,Idaho\nNY,y\n"
+    table = "ID,Idaho,x\nNY,y,z\n" if "id" in above else "ID,Idaho\nNY,y\n"
     error = cli("load", "--key", "id", stdin=f"{above}{table}".encode()).error
     assert ("the header may be line 1" in error, os.listdir()) == (True, [])
     assert cli("load", "--key", "id", stdin=f"{above},\n{table}".encode()).code == 0
@@ -137,7 +137,7 @@ def test_a_quote_in_the_header_swallows_no_rows(cli):
 
 def test_a_cell_that_may_have_swallowed_rows_is_noted(cli):
     for table in (b'id,a\n1,"x\n2,y"\n3,"x\n4,y"\n', b'id\ta\tb\n1\t"x\ty\n2\tz"\n3\t\t\n'):
-        done = cli("load", "--key", "id", "--dir", "data", stdin=table)
+        done = cli("load", "--key", "id", "--dir", "data", "--pad-rows", stdin=table)
         assert done.text == "OK (2 records)\n" and "lines 2 to 3 are one row" in done.error
 
 
@@ -158,33 +158,119 @@ def test_a_quoted_cell_that_is_not_in_doubt_is_loaded_without_a_note(cli, cell):
     assert (done.code, done.error, stored()) == (0, "", {"1": {"id": "1", "a": cell}})
 
 
-def test_a_later_header_is_followed(cli):
+def test_a_later_header_with_another_order_is_followed_only_on_request(cli):
     for number, (more, record) in enumerate(
         (
             ("name,city,id\nBob,Bonn,2", {"id": "2", "name": "Bob", "city": "Bonn"}),
             ("City, ID,Name,\nBonn,2,Bob,", {"id": "2", "name": "Bob", "city": "Bonn"}),
             ("name  ,iD  ,city\nBob,2,Bonn", {"id": "2", "name": "Bob", "city": "Bonn"}),
-            ("ID,Name,City\n2,Bob,Bonn", {"id": "2", "name": "Bob", "city": "Bonn"}),
             ("ID,Name,City,n\n2,Bob,,9", {"id": "2", "name": "Bob", "city": "", "n": "9"}),
             ("\ufeffid,city\n2,Bonn", {"id": "2", "city": "Bonn"}),
             ("n,id,name,city\n9,2,Bob,", {"n": "9", "id": "2", "name": "Bob", "city": ""}),
         )
     ):
         table = f"id,name,city\n1,Ada,Kiel\n\n{more}".encode()
-        done = cli("load", "--key", "id", "--dir", number, stdin=table)
-        assert done.text == "OK (2 records)\n" and "line 4 is another header" in done.error, more
+        load = ("load", "--key", "id", "--dir", number)
+        done = cli(*load, stdin=table)
+        assert done.code == 1 and "line 4" in done.error and "--many-headers" in done.error, more
+        assert cli.ok(*load, "--many-headers", stdin=table) == "OK (2 records)\n"
         assert stored(str(number))["2"] == record
 
 
-def test_a_row_that_may_be_a_header_with_other_names_is_noted(cli):
+def test_a_repeated_header_is_left_out_in_any_case(cli):
+    cli.ok("load", "--key", "id", stdin=b"id,name\n1,Ada\nID,Name\n2,Bob\n")
+    assert stored() == {"1": {"id": "1", "name": "Ada"}, "2": {"id": "2", "name": "Bob"}}
+
+
+def test_a_row_that_may_be_a_header_with_other_names_is_refused(cli):
     for more in (b"id,town,n\n2,Bonn,9", b"town,id,name\nBonn,2,Bob", b"Name,city,n\nBob,Bonn,2"):
-        done = cli("load", "--key", "id", "--dir", "data", stdin=b"id,name,city\n1,Ada,\n\n" + more)
-        assert "line 4 looks like another header" in done.error, more
+        done = cli("load", "--key", "id", stdin=b"id,name,city\n1,Ada,\n\n" + more)
+        assert (done.code, os.listdir()) == (1, []), more
+        assert "line 4 may be the header of a table" in done.error
 
 
-def test_a_list_of_words_may_have_the_name_of_its_column_in_another_case(cli):
-    cli.ok("load", "--key", "word", "--dir", "data", stdin=b"word\nWord\nWORD\nword\nzoo\n")
-    assert list(stored()) == ["WORD", "Word", "zoo"]
+def test_data_that_looks_like_a_header_is_loaded_only_on_request(cli):
+    for key, table, keys in (
+        ("word", b"word\nWord\nword\nzoo\n", ["Word", "word", "zoo"]),
+        ("word", b"word,count\nword,7\nzoo,1\n", ["word", "zoo"]),
+        ("from", b"from,to\nto,from\na,b\n", ["a", "to"]),
+    ):
+        load = ("load", "--key", key, "--dir", len(table))
+        done = cli(*load, stdin=table)
+        assert done.code == 1 and "--one-header" in done.error, table
+        cli.ok(*load, "--one-header", stdin=table)
+        assert list(stored(str(len(table)))) == keys
+
+
+def test_a_short_row_is_padded_only_on_request(cli):
+    table = b"id,name,price,\n1,tea,3\n2,cof"
+    done = cli("load", "--key", "id", stdin=table)
+    assert (done.code, list(stored())) == (1, ["1"])
+    assert done.err.startswith(b"line 3: ") and b"--pad-rows" in done.err
+    cli.ok("load", "--key", "id", "--pad-rows", stdin=table)
+    assert stored()["2"] == {"id": "2", "name": "cof", "price": ""}
+
+
+def load_both_ways(cli: Cli, data: bytes, *options: object) -> list[Done]:
+    """Load from a file into the directory "file", and from a pipe into "pipe"."""
+    with piped(data) as path:
+        from_pipe = cli("load", path, "--dir", "pipe", *options)
+    return [cli("load", "--dir", "file", *options, stdin=data), from_pipe]
+
+
+LONG = [{"id": f"a{number}", "name": "n" * 1000} for number in range(HEAD_BYTES // 1000 + 80)]
+
+
+@pytest.mark.parametrize("pack", [bytes, gzip.compress])
+def test_a_long_first_line_is_a_record_like_a_short_one(cli, pack):
+    documents = [{"authors": LONG, "id": "1"}, {"authors": LONG[:1], "id": "2"}]
+    data = pack("\n".join(map(json.dumps, documents)).encode())
+    assert {done.text for done in load_both_ways(cli, data, "--key", "id")} == {"OK (2 records)\n"}
+    assert stored("file") == stored("pipe") == {each["id"]: each for each in documents}
+
+
+def test_the_records_of_a_long_object_are_found_wherever_they_begin(cli):
+    data = json.dumps({"about": "x" * HEAD_BYTES, "data": {"users": LONG}}).encode("utf-16")
+    assert [done.code for done in load_both_ways(cli, data, "--key", "id")] == [0, 0]
+    assert stored("file") == stored("pipe") == {each["id"]: each for each in LONG}
+
+
+def test_a_long_object_with_two_places_for_records_is_refused(cli):
+    for more in ({"orders": [{"id": 1}]}, {"id": 1}):
+        data = json.dumps({"users": LONG, **more}).encode()
+        done = cli("load", "--key", "id", stdin=data)
+        assert (done.code, "--in users" in done.error, os.listdir()) == (1, True, [])
+    assert "--in ." in done.error
+    assert cli.ok("load", "--key", "id", "--in", ".", stdin=data) == "OK (1 records)\n"
+
+
+def test_the_key_may_be_a_dotted_path(cli):
+    first, second = {"user": {"id": 1}, "amount": 5}, {"user.id": 2}
+    for number, data in enumerate(([first, second], {"orders": [first, second]})):
+        done = cli("load", "--key", "user.id", "--dir", number, stdin=json.dumps(data).encode())
+        assert (done.code, stored(str(number))) == (0, {"1": first, "2": second})
+    compound = cli("load", "--key", "user.id", stdin=b'[{"user": {"id": [1]}}]')
+    assert "'user.id' must be text or a number" in compound.error
+
+
+@pytest.mark.parametrize("options", [(), ("--key", "key")], ids=["dump", "records"])
+def test_a_damaged_gzip_file_changes_nothing(cli, options):
+    lines = b"".join(b'{"key": "%d", "value": "%b"}\n' % (at, b"1" * 200) for at in range(3000))
+    whole = gzip.compress(lines, 0)
+    for data in (whole.replace(b"111", b"911", 1), whole[:-100]):
+        for done in load_both_ways(cli, data, *options):
+            assert (done.code, "gzip file is damaged" in done.error, os.listdir()) == (1, True, [])
+    assert {done.text for done in load_both_ways(cli, whole, *options)} == {"OK (3000 records)\n"}
+
+
+def test_a_file_with_an_unfinished_dump_changes_nothing(cli):
+    cut = b"".join(b'{"key": "%d", "value": "%b"}\n' % (at, b"1" * 99) for at in range(3000))[:-2]
+    for data in (cut, gzip.compress(cut), cut.decode().encode("utf-16"), b"{"):
+        done = cli("load", stdin=data)
+        assert (done.code, "dump is unfinished" in done.error, os.listdir()) == (1, True, [])
+    with piped(cut) as path:
+        error = cli("load", path).error
+    assert "dump is unfinished" in error and "lines 1 to 2000 were loaded" in error
 
 
 def test_the_ids_of_mongoexport_are_keys(cli):
@@ -339,7 +425,8 @@ def test_records_without_a_key_of_their_own_are_reported_and_the_others_loaded(c
         "line 2004: the key '1' is on line 2 already",
         "line 2005: the column 'id' is empty",
         "line 2006: the header has 2 cells, and this row 3",
-        "line 2007: the header has 2 cells, and this row 1",
+        "line 2007: the header has 2 cells, and this row 1; if its last cells are empty, give "
+        "--pad-rows",
         "Error: 4 records skipped, and 2001 loaded",
     ]
     assert (done.code, stored()["1"]["a"]) == (1, "a\nb")
@@ -348,8 +435,8 @@ def test_records_without_a_key_of_their_own_are_reported_and_the_others_loaded(c
     assert (report["records"], [each["line"] for each in report["examples"]]) == (1, [1, 3])
 
 
-def test_a_dump_that_ends_within_a_string_says_where_that_begins(cli):
-    assert "string starting at character 9;" in cli("load", stdin=b'{"key": "a').error
+def test_a_line_that_ends_within_a_string_says_where_that_begins(cli):
+    assert "string starting at character 9;" in cli("load", stdin=b'{"key": "a\n').error
 
 
 def test_a_late_error_says_how_much_was_loaded(cli):
@@ -386,11 +473,8 @@ def test_a_dump_may_be_gzipped_marked_or_in_a_named_pipe(cli):
     line = '{"key": "a", "value": "\\"é\\""}\r\n'
     forms = [line.encode("utf-8-sig"), line.encode("utf-16"), gzip.compress(line.encode())]
     for number, data in enumerate(forms):
-        reading, writing = os.pipe()
-        os.write(writing, data)
-        os.close(writing)
-        cli.ok("load", "--dir", number, f"/dev/fd/{reading}")
-        os.close(reading)
+        with piped(data) as path:
+            cli.ok("load", "--dir", number, path)
         assert stored(str(number)) == {"a": "é"}
 
 
@@ -421,12 +505,15 @@ def test_reading_takes_memory_for_a_slice_and_not_for_the_file(form):
     count, value = 20_000, "v" * 1000
     if form == "csv":
         text = "id,v\n" + "".join(f"{number},{value}\n" for number in range(count))
-        records = csv_records(io.StringIO(text), text[:5000], "id", _Report())
+        records = csv_records(io.StringIO(text), text[:5000], "id", _Report(), Dialect())
     else:
         text = form % ",".join(f'{{"id":{number},"v":"{value}"}}' for number in range(count))
-        records = json_records(io.StringIO(text), text[:5000], "id", None, _Report())
+        first, second = io.StringIO(text), io.StringIO(text)
     tracemalloc.start()
     try:
+        if form != "csv":
+            within = place_of_records(text[:5000], "id", lambda: first, _Report())
+            records = json_records(second, text[:5000], "id", within, _Report())
         assert sum(map(len, unique_slices(records, _Report()))) == count
         assert tracemalloc.get_traced_memory()[1] < len(text) / 4
     finally:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dbm.dumb
 import json
+import os
 import pickle
 import shelve
 import sqlite3
@@ -220,3 +221,35 @@ def test_a_value_that_json_cannot_store_is_skipped_with_a_remedy_that_works(cli,
     cli.ok(*command, "plain")
     with marram.open(tmp_path / "d") as db:
         assert db.typed(str, "plain")["a"] == {1, 2}
+
+
+def test_keys_that_become_the_same_bytes_are_reported(cli, tmp_path):
+    rows = [(key, 1, None, 1, None, repr(key)) for key in (1, "1", b"1", "t/red/a", "a")]
+    cache = diskcache(tmp_path / "cache", rows)
+    with closing(sqlite3.connect(cache / "cache.db")) as database, database:
+        database.execute("UPDATE Cache SET tag = 'red' WHERE key = 'a'")
+    done = cli("migrate", cache, "--dir", tmp_path / "d", "--tags", "t/")
+    assert done.code == 1 and done.text.startswith("2 keys")
+    assert "2 with the same bytes as another key (1, 1), 1 whose tag's key is taken" in done.error
+    assert contents(tmp_path / "d") == {b"1": b"1", b"t/red/a": b"'t/red/a'"}
+
+
+def test_with_allow_pickle_no_value_of_a_shelf_is_stored_as_its_bytes(cli, tmp_path):
+    with closing(dbm.dumb.open(str(tmp_path / "shelf"), "n")) as shelf:
+        for protocol in range(pickle.HIGHEST_PROTOCOL + 1):
+            shelf[f"{protocol}"] = pickle.dumps([1], protocol)
+        shelf["cut"], shelf["empty"] = pickle.dumps([1])[:-1], b""
+    options = ("--allow-pickle", "--value", "auto", "--json")
+    done = cli("migrate", tmp_path / "shelf", "--dir", tmp_path / "d", *options)
+    assert (done.code, sum(it["keys"] for it in json.loads(done.out)["left"].values())) == (1, 2)
+    with marram.open(tmp_path / "d") as db:
+        assert list(db.typed(str, "auto").values()) == [[1]] * (pickle.HIGHEST_PROTOCOL + 1)
+
+
+def test_the_values_that_a_cut_file_lacks_are_reported(cli, tmp_path):
+    with closing(dbm.dumb.open(str(tmp_path / "old"), "n")) as old:
+        old.update(whole="1", cut="22", lost="3")
+    os.truncate(tmp_path / "old.dat", 513)
+    done = cli("migrate", tmp_path / "old", "--dir", tmp_path / "d")
+    assert done.code == 1 and "2 whose file is cut short (cut, lost)" in done.error
+    assert contents(tmp_path / "d") == {b"whole": b"1"}

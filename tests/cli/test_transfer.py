@@ -7,6 +7,7 @@ import io
 import itertools
 import json
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,12 +16,18 @@ import marram
 from marram.api.client import ack_levels
 from marram.api.client.blocking import _BlockingSource
 from marram.cli import load, sink, transfer
+from marram.cli.app import run
+from marram.commands.spec import SYNTAX, CommandError
+from marram.foundation.coding.collections import ADD, HASH
+from marram.foundation.coding.live import made_by
+from marram.foundation.native.elements import op
 from marram.foundation.protocol.replies import OK
-from marram.server.control import info
+from marram.server.control import changes, info
 from marram.server.node.features.feeds import Feeds
 from marram.storage.interchange.dump import dump_lines, read_rows
-from tests.cli.running import Cli
-from tests.server.serving import serving, wire
+from marram.storage.interchange.rdb_file import pieces_of_file
+from tests.cli.running import Cli, piped
+from tests.server.serving import Running, serving, wire
 
 
 @pytest.fixture
@@ -39,6 +46,10 @@ def store(tmp_path: Path) -> Path:
         db.keyspace(7).put(b"seven", "sieben ☃".encode(), ttl=500)
         db.keyspace(9).put(b"nine", b"9")
     return directory
+
+
+def address_of(running: Running) -> str:
+    return ":".join(map(str, running.address()))
 
 
 def contents(directory: Path) -> dict[int, list[Any]]:
@@ -62,7 +73,7 @@ def test_a_dump_to_a_file_loads_as_an_equal_store(cli, store, tmp_path):
 
 def test_a_dump_piped_between_two_servers_gives_an_equal_store(cli, store, tmp_path):
     with serving(tmp_path / "one") as one, serving(tmp_path / "two") as two:
-        first, second = (":".join(map(str, running.address())) for running in (one, two))
+        first, second = (address_of(running) for running in (one, two))
         done = cli("dump", "--dir", store)
         assert cli.ok("load", "--connect", first, stdin=done.out) == "OK (2505 records)\n"
         again = cli("dump", "--connect", first)
@@ -90,7 +101,7 @@ def test_one_keyspace_can_be_dumped_alone(cli, store, tmp_path):
     (line,) = cli.ok("dump", "--dir", store, "-n", "9").splitlines()
     assert json.loads(line) == {"key": "nine", "value": "9", "keyspace": 9}
     with serving(tmp_path) as running:
-        address = ":".join(map(str, running.address()))
+        address = address_of(running)
         cli.ok("load", "--connect", address, stdin=cli("dump", "--dir", store).out)
         assert cli.ok("dump", "--connect", address, "-n", "9").splitlines() == [line]
         assert cli.ok("dump", "--connect", address, "-n", "10") == ""
@@ -100,7 +111,7 @@ def test_one_keyspace_can_be_dumped_alone(cli, store, tmp_path):
 def test_a_copy_has_the_keyspaces_that_the_server_does_not_list(cli, store, tmp_path, monkeypatch):
     whole = cli("dump", "--dir", store).out
     with serving(tmp_path) as running:
-        address = ":".join(map(str, running.address()))
+        address = address_of(running)
         cli.ok("load", "--connect", address, stdin=whole)
         monkeypatch.setitem(info._SECTIONS, "Keyspace", (lambda node: {}, True))
         with running.connect() as client:
@@ -134,13 +145,13 @@ def test_a_dump_waits_for_a_write_that_is_not_committed_yet(cli, tmp_path, monke
         monkeypatch.setattr(Feeds, "_answer", commit_after_some_empty_answers)
         running.call(lambda server: levels.hold_after(server.store.last))
         running.in_one_turn([(client, wire(b"SET", b"new", b"v"))])
-        lines = cli.ok("dump", "--connect", ":".join(map(str, running.address()))).splitlines()
+        lines = cli.ok("dump", "--connect", address_of(running)).splitlines()
     assert [json.loads(line)["key"] for line in lines] == ["new", "old"]
 
 
 def test_a_dump_of_a_cluster_asks_for_no_other_keyspace(cli, tmp_path):
     with serving(tmp_path, cluster="new", frame_port=0) as running:
-        address = ":".join(map(str, running.address()))
+        address = address_of(running)
         with marram.connect(f"marram://{address}") as db:
             db.put(b"k", b"v")
         assert json.loads(cli.ok("dump", "--connect", address)) == {"key": "k", "value": "v"}
@@ -150,9 +161,141 @@ def test_a_dump_of_a_cluster_asks_for_no_other_keyspace(cli, tmp_path):
 def test_a_dump_whose_feed_ends_early_fails(cli, tmp_path, monkeypatch):
     with serving(tmp_path) as running:
         monkeypatch.setattr(_BlockingSource, "more", lambda self, wait_s, on_quiet: [])
-        done = cli("dump", "--connect", ":".join(map(str, running.address())), tmp_path / "file")
+        done = cli("dump", "--connect", address_of(running), tmp_path / "file")
     assert "ended early" in done.error
     assert not (tmp_path / "file").exists()
+
+
+def rows_beside_a_swap(running: Running) -> list[tuple[int, bytes]]:
+    """Return the keys of a dump during which two keyspaces are swapped."""
+    with marram.connect(f"marram://{address_of(running)}") as db, running.connect() as client:
+        db.put_many({b"%d" % number: b"" for number in range(2500)})
+        db.keyspace(15).put(b"other", b"")
+        slices = transfer.all_rows(db, None, None)
+        first = next(slices)
+        assert client.ask(b"SWAPDB", b"0", b"15") == OK
+        return [row[:2] for rows in (first, *slices) for row in rows]
+
+
+@pytest.mark.parametrize("engine", ["memory", "lsm"])
+def test_a_dump_of_a_server_is_one_snapshot_of_all_keyspaces(tmp_path, engine):
+    with serving(tmp_path, engine=engine) as running:
+        *rows, last = rows_beside_a_swap(running)
+    assert (rows, last) == (sorted((0, b"%d" % at) for at in range(2500)), (15, b"other"))
+
+
+def test_a_server_without_such_snapshots_is_dumped_only_at_rest(cli, store, tmp_path, monkeypatch):
+    def refuse(context: Any) -> None:
+        raise CommandError(SYNTAX)
+
+    monkeypatch.setattr(changes, "_check_may_select", refuse)
+    whole = cli("dump", "--dir", store).out
+    with serving(tmp_path) as running:
+        cli.ok("load", "--connect", address_of(running), stdin=whole)
+        assert cli("dump", "--connect", address_of(running)).out == whole
+        with pytest.raises(marram.Unsupported, match="--keyspace"):
+            rows_beside_a_swap(running)
+
+
+def test_a_user_that_may_not_select_gets_no_other_keyspace(cli, tmp_path):
+    with serving(tmp_path) as running, running.connect() as client:
+        assert client.ask(*b"ACL SETUSER bob on >pw ~* +@all -select".split()) == OK
+        place = ("--connect", f"marram://bob:pw@{address_of(running)}")
+        done = cli("dump", *place)
+        assert done.code == 1 and "'select'" in done.error
+        cli.ok("dump", *place, "-n", 0)
+
+
+def test_a_dump_with_a_prefix_restores_one_dict_with_its_times_to_live(cli, tmp_path):
+    with marram.open(tmp_path / "d") as db:
+        db.dict("users").put("ada", {"n": 1}, ttl=1000)
+        db.keyspace(2).dict("users")["bob"] = 2
+        db.put_many({b"users": b"", b"users0": b""})
+    part = cli("dump", "--dir", tmp_path / "d", "--prefix", "users/").out
+    assert cli.ok("load", "--dir", tmp_path / "new", stdin=part) == "OK (2 records)\n"
+    with marram.open(tmp_path / "new") as db:
+        assert db.dict("users")["ada"] == {"n": 1} and 900 < db.dict("users").ttl("ada") <= 1000
+    with serving(tmp_path) as running:
+        place = ("--connect", address_of(running))
+        cli.ok("load", *place, stdin=cli("dump", "--dir", tmp_path / "d").out)
+        assert cli("dump", *place, "--prefix", "users/").out == part
+
+
+def test_no_write_but_the_last_leaves_a_dump_that_loads(monkeypatch):
+    pieces = [dump_lines([(0, b"k", b"v" * at, 0, 0)] * 9) for at in range(40)]
+    writes: list[bytes] = []
+    target = SimpleNamespace(write=writes.append, flush=lambda: None)
+    monkeypatch.setattr(transfer, "_PIPE_BYTES", 64)
+    monkeypatch.setattr("sys.stdout", SimpleNamespace(buffer=target))
+    transfer._write_to_stdout(pieces)
+    assert b"".join(writes) == b"".join(pieces) and max(map(len, writes)) <= 64
+    for so_far in itertools.accumulate(writes[:-1]):
+        with pytest.raises(marram.InvalidArgument, match="unfinished"):
+            list(read_rows(io.BytesIO(so_far[-1000:].rpartition(b"\n")[2])))
+
+
+@pytest.mark.parametrize("slices", [None, 0, 2])
+def test_a_dump_that_has_failed_does_not_load(cli, store, tmp_path, monkeypatch, slices):
+    all_rows = transfer.all_rows
+
+    def failing(*arguments: Any) -> Any:
+        yield from itertools.islice(all_rows(*arguments), slices)
+        raise marram.Corruption("a table is damaged")
+
+    monkeypatch.setattr(transfer, "all_rows", failing)
+    dumped = cli("dump", "--dir", tmp_path / "none" if slices is None else store)
+    loaded = cli("load", "--dir", tmp_path / "new", stdin=dumped.out)
+    assert (dumped.code, loaded.code, "dump is unfinished" in loaded.error) == (1, 1, True)
+
+
+@pytest.mark.parametrize("source", ["dump", "file", "kept", "server"])
+def test_collections_share_the_servers_syncs(cli, tmp_path, source):
+    rows = [(0, b"%d" % at, made_by(HASH, op(ADD, [b"f", b"v"])), 0, HASH) for at in range(1000)]
+    with serving(tmp_path / "one") as one, serving(tmp_path / "two") as two:
+        place = ("--connect", address_of(one))
+        if source == "dump":
+            cli.ok("load", *place, stdin=dump_lines(rows))
+        elif source == "server":
+            cli.ok("load", "--connect", address_of(two), stdin=dump_lines(rows))
+            cli.ok("import", f"redis://{address_of(two)}", *place)
+        else:
+            way = "--keep-existing" if source == "kept" else "--replace"
+            cli.ok("import", "-", *place, way, stdin=b"".join(pieces_of_file([], rows)))
+        with marram.connect(f"marram://{address_of(one)}") as db:
+            assert (len(db), dict(db.hash(b"999"))) == (1000, {b"f": b"v"})
+            assert db.stats()["sync"]["count"] < 100
+
+
+def test_the_last_line_of_a_key_counts_whatever_its_type(cli, tmp_path):
+    text, fields = (b"v", 0, 0), (made_by(HASH, op(ADD, [b"f", b"v"])), 0, HASH)
+    rows = [(0, b"a", *text), (0, b"b", *fields), (0, b"a", *fields), (0, b"b", *text)]
+    with serving(tmp_path) as running:
+        cli.ok("load", "--connect", address_of(running), stdin=dump_lines(rows))
+        assert cli("dump", "--connect", address_of(running)).out == dump_lines(rows[2:])
+
+
+def test_a_damaged_rdb_file_changes_nothing(cli, tmp_path):
+    rows = [(0, b"%d" % at, b"balance=100" * 5, 0, 0) for at in range(2500)]
+    whole = b"".join(pieces_of_file([], rows))
+    place = ("--dir", tmp_path / "d")
+    for data in (whole.replace(b"=100", b"=900", 1), whole[:-20]):
+        with piped(data) as path, open(path) as pipe, pytest.MonkeyPatch.context() as patched:
+            patched.setattr("sys.stdin", pipe)
+            assert run(["import", "-", *map(str, place)]) == 1
+        assert "nothing was copied" in cli("import", "-", *place, stdin=data).error
+        assert not (tmp_path / "d").exists()
+    with piped(whole) as path, open(path) as pipe, pytest.MonkeyPatch.context() as patched:
+        patched.setattr("sys.stdin", pipe)
+        assert run(["import", "-", *map(str, place)]) == 0
+    assert cli("dump", *place).out == dump_lines(sorted(rows))
+
+
+def test_a_key_with_keydbs_expiring_members_is_reported(cli, tmp_path):
+    deadline = b"\xfa\x13keydb-subexpire-key\1m\xfa\x14keydb-subexpire-when\0011"
+    file = b"REDIS0009\2\1s\1\1m%b\0\1k\1v\xff%b" % (deadline, bytes(8))
+    done = cli("import", "-", "--dir", tmp_path / "d", stdin=file)
+    assert done.code == 1 and "1 with KeyDB's expiring members (s)" in done.error
+    assert cli.ok("scan", "--dir", tmp_path / "d", "--keys") == "k\n"
 
 
 def test_only_its_owner_can_read_a_dump(cli, store, tmp_path):
@@ -216,7 +359,7 @@ def test_a_bad_line_stops_before_its_batch(cli, tmp_path, monkeypatch, where):
         place = (
             ("--dir", tmp_path / "e")
             if where == "directory"
-            else ("--connect", ":".join(map(str, running.address())))
+            else ("--connect", address_of(running))
         )
         done = cli("load", *place, stdin=lines)
         assert done.code == 1
@@ -240,7 +383,7 @@ def test_a_batch_is_one_commit(cli, tmp_path, monkeypatch):
 def test_a_collection_may_be_longer_than_each_of_its_elements(tmp_path):
     with marram.open(tmp_path / "d", max_value_bytes=100) as db:
         db.hash(b"hash").update({b"%d" % number: b"v" * 90 for number in range(9)})
-        lines = b"".join(map(dump_lines, transfer._store_rows(db, None, None)))
+        lines = b"".join(map(dump_lines, transfer.all_rows(db, None, None)))
         db.clear()
         report = load._Report()
         load._write_dump(read_rows(io.BytesIO(lines)), sink.StoreSink(db), report)

@@ -151,9 +151,12 @@ def test_marram_import_brings_everything(cli: Cli, tmp_path: Path, from_file: bo
         (_, port) = redis.ask(b"CONFIG", b"GET", b"port")
         source = tmp_path / "redis/dump.rdb" if from_file else f"redis://127.0.0.1:{port.decode()}"
         there = ":".join(map(str, running.address()))
-        said_of_it = cli.ok("import", source, "--connect", there)
+        done = cli("import", source, "--connect", there)
+        assert done.code == 1 and "but not the functions" in done.error
+        assert cli.ok("import", source, "--connect", there, "--match", "text").startswith("OK")
+        said_of_it = cli.ok("import", source, "--connect", there, "--skip-other-types")
         assert "12 keys copied" in said_of_it
-        assert ("Libraries of functions (1)" in said_of_it) == from_file
+        assert "Libraries of functions (1)" in said_of_it
         with connect(*running.address()) as marram:
             marram.ask(b"FUNCTION", b"LOAD", LIBRARY)
             questions = QUESTIONS + "LRANGE many 0 -1"

@@ -1,9 +1,12 @@
 """The command load: a dump, or the records of a CSV or JSON file, into a store.
 
-It streams, and writes in batches. A line that can't be read stops it before any row of that line's
-batch is written, and the error says what was loaded. A record without a usable key is skipped and
-reported. After Ctrl-C the command says how much it has loaded. A new store is created only when its
-first batch is written.
+A gzip file's checksum is checked before the first write, and so is the end of a dump, unless that
+comes from a pipe.
+
+The command streams, and writes in batches. A line that can't be read stops it before any row of
+that line's batch is written, and the error says what was loaded. A record without a usable key is
+skipped and reported. After Ctrl-C the command says how much it has loaded. A new store is created
+only when its first batch is written.
 
 Not here: the formats (storage/interchange/), and writing the batches (sink.py).
 Threading: the main thread, which also reports the progress.
@@ -19,7 +22,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from itertools import chain, islice
 from typing import BinaryIO
 
@@ -27,6 +30,7 @@ import click
 
 from marram.api.handles.loading import survey
 from marram.cli import progress
+from marram.cli.imports.rereading import can_reread, temporary_copy
 from marram.cli.imports.skipped import number_of
 from marram.cli.options import (
     ENGINE_IS_THE_SERVERS,
@@ -45,16 +49,17 @@ from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.env import layout, posix_env
 from marram.foundation.env.paths import without_password
 from marram.foundation.options import Options
-from marram.storage.interchange.csv_records import csv_options, csv_records
-from marram.storage.interchange.dump import FIELDS, Row, read_rows
+from marram.storage.interchange.csv_records import Dialect, csv_options, csv_records
+from marram.storage.interchange.dump import FIELDS, UNFINISHED, Row, Unfinished, read_rows
 from marram.storage.interchange.json_records import (
     first_fields,
     is_json,
     json_options,
     json_records,
+    place_of_records,
 )
-from marram.storage.interchange.records import NeedsOptions, listed, unique_slices
-from marram.storage.interchange.text_stream import PIECE_BYTES, open_text
+from marram.storage.interchange.records import NeedsOptions, Record, listed, unique_slices
+from marram.storage.interchange.text_stream import GZIP, PIECE_BYTES, open_text
 from marram.storage.store.commit.group import BATCH_BYTES_MAX
 
 _GC_THRESHOLD = 50_000
@@ -71,7 +76,7 @@ class _Plan:
     within: str | None
     prefix: bytes
     keyspace: int
-    quotes: bool | None
+    dialect: Dialect
 
 
 class _Report:
@@ -132,9 +137,15 @@ def _encoding(_: click.Context, __: click.Parameter, name: str | None) -> str | 
 
 @click.command()
 @store_options
-@click.option("--key", metavar="FIELD", help="The column or field that is each record's key.")
+@click.option(
+    "--key",
+    metavar="FIELD",
+    help="The column or field that is each record's key, such as id or user.id.",
+)
 @click.option("--by-name", is_flag=True, help="Store each member of a JSON object under its name.")
-@click.option("--prefix", default="", help="A prefix to add to each record's key, such as 'user:'.")
+@click.option(
+    "--prefix", default="", help="A prefix to add to each record's key, such as 'users/'."
+)
 @click.option(
     "--in",
     "within",
@@ -151,6 +162,14 @@ def _encoding(_: click.Context, __: click.Parameter, name: str | None) -> str | 
     "--quotes/--no-quotes",
     default=None,
     help="Whether a table's cells may be quoted [yes, but stop where that is in doubt].",
+)
+@click.option(
+    "--pad-rows", is_flag=True, help="Take the missing cells at the end of a row for empty ones."
+)
+@click.option(
+    "--one-header/--many-headers",
+    default=None,
+    help="Whether a later row with names of columns is data or a header [stop if in doubt].",
 )
 @click.option(
     "-n",
@@ -171,6 +190,8 @@ def load(
     within: str | None,
     encoding: str | None,
     quotes: bool | None,
+    pad_rows: bool,
+    one_header: bool | None,
     into: int | None,
     no_create: bool,
     engine: str | None,
@@ -184,7 +205,7 @@ def load(
     command then fails.
 
     \b
-    marram load users.csv --key id --prefix user:
+    marram load users.csv --key id --prefix users/
     marram load settings.json --by-name
 
     Without --key or --by-name, FILE is JSON Lines as `marram dump` writes them; expired keys are
@@ -194,7 +215,8 @@ def load(
         raise click.UsageError(ENGINE_IS_THE_SERVERS)
     if key is not None and (by_name or not key):
         raise click.UsageError("give --key with the name of a field, or --by-name")
-    plan = _Plan(key, within, os.fsencode(prefix), into or 0, quotes) if key or by_name else None
+    dialect = Dialect(quotes, pad_rows, one_header)
+    plan = _Plan(key, within, os.fsencode(prefix), into or 0, dialect) if key or by_name else None
     if plan is None and (prefix or within is not None or into is not None):
         raise click.UsageError("--prefix, --in and --keyspace need --key or --by-name")
     report = _Report()
@@ -209,18 +231,17 @@ def load(
             return opened() if no_create or not _is_new(location) else _NewStore(opened)
 
         source = sys.stdin.buffer if file == "-" else stack.enter_context(open(file, "rb"))
-        pieces = _pieces(source, stack.enter_context(progress.show("load", size=True)))
+        on_progress = stack.enter_context(progress.show("load", size=True))
         # Run the garbage collector less often. Rows have no reference cycles, and with the default
         # threshold it takes a fifth of the time.
         stack.callback(gc.set_threshold, *gc.get_threshold())
         gc.set_threshold(_GC_THRESHOLD)
         try:
-            head, stream = open_text(pieces, encoding)
-            beginning = head.decode(errors="surrogateescape")
+            text = _Input(source, encoding, stack, on_progress)
             if plan is None:
-                _load_dump(stream, beginning, sink, report)
+                _load_dump(text, sink, report)
             else:
-                _load_records(stream, beginning, plan, sink, report)
+                _load_records(text, plan, sink, report)
         except NeedsOptions as error:
             raise InvalidArgument(f"{error}{_advice(error.options)}") from None
         except MemoryError:
@@ -231,9 +252,64 @@ def load(
     report.end(as_json=as_json)
 
 
+class _Input:
+    """The text to load, in UTF-8. A gzip file is checked at once. Raises InvalidArgument.
+
+    head: the text's beginning.
+    end: the last bytes of a file, or of a gzipped pipe; b"" for another pipe.
+    """
+
+    def __init__(
+        self, source: BinaryIO, encoding: str | None, stack: ExitStack, on_progress: Callback | None
+    ) -> None:
+        self._stack, self._on_progress = stack, on_progress
+        # This is the file, the text's offset in it, and its encoding. It is None for a pipe.
+        self._origin = (source, source.tell(), encoding) if can_reread(source) else None
+        self.end = b"" if self._origin is None else _last_piece(source)
+        pieces = _pieces(source, on_progress)
+        first = next(pieces)
+        self._unread: BinaryIO | None = None
+        if first.startswith(GZIP):
+            if self._origin is None:
+                self._origin = temporary_copy(chain([first], pieces), stack), 0, encoding
+            head, stream = self._reopen()
+            for piece in iter(partial(stream.read, PIECE_BYTES), b""):
+                self.end = piece
+        else:
+            head, self._unread = open_text(chain([first], pieces), encoding)
+        self.head = head.decode(errors="surrogateescape")
+
+    def read(self) -> BinaryIO:
+        """Return the text from its beginning, for the last time."""
+        stream, self._unread = self._unread, None
+        return stream or self._reopen()[1]
+
+    def preview(self) -> BinaryIO:
+        """Like read(), which may still follow."""
+        if self._origin is None:
+            pieces = iter(partial(self.read().read, PIECE_BYTES), b"")
+            self._origin = temporary_copy(pieces, self._stack), 0, None
+        return self.read()
+
+    def _reopen(self) -> tuple[bytes, BinaryIO]:
+        assert self._origin is not None
+        file, start, encoding = self._origin
+        file.seek(start)
+        return open_text(_pieces(file, self._on_progress), encoding)
+
+
+def _last_piece(file: BinaryIO) -> bytes:
+    """Return the end of a file, and keep its offset."""
+    start = file.tell()
+    file.seek(max(start, file.seek(0, os.SEEK_END) - PIECE_BYTES))
+    piece = file.read()
+    file.seek(start)
+    return piece
+
+
 def _pieces(source: BinaryIO, on_progress: Callback | None) -> Iterator[bytes]:
     size = done = 0
-    if source.seekable():  # a pipe has no size
+    if can_reread(source):  # a pipe has no size
         done, size = source.tell(), source.seek(0, os.SEEK_END)
         source.seek(done)
     while True:
@@ -258,7 +334,10 @@ def _advice(options: list[str]) -> str:
     kept |= {"directory": "--dir", "address": "--connect", "engine": "--engine"}
     for name, flag in kept.items():
         words += [flag, str(given[name])] if given[name] else []
-    return f". Try: {shlex.join(words + ['--ask-password'] * given['ask_password'])}"
+    words += ["--pad-rows"] * given["pad_rows"] + ["--ask-password"] * given["ask_password"]
+    if given["one_header"] is not None:
+        words.append("--one-header" if given["one_header"] else "--many-headers")
+    return f". Try: {shlex.join(words)}"
 
 
 # -- a store that does not exist yet ---------------------------------------------------------------
@@ -294,20 +373,27 @@ class _NewStore:
 # -- records ---------------------------------------------------------------------------------------
 
 
+def _records(text: _Input, plan: _Plan, report: _Report) -> Iterator[Record]:
+    """Return the records of a table or of JSON. Raises InvalidArgument."""
+    head, key, within = text.head, plan.key, plan.within
+    # In a table, a line break within a cell stays as it is.
+    newline = None if is_json(head) else ""
+    decoded = partial(io.TextIOWrapper, encoding="utf-8", errors="surrogateescape", newline=newline)
+    if is_json(head):
+        if key is not None and within is None:
+            within = place_of_records(head, key, lambda: decoded(text.preview()), report)
+        return json_records(decoded(text.read()), head, key, within, report)
+    if key is None or within is not None:
+        raise NeedsOptions("--by-name and --in are for a JSON object", csv_options(head))
+    return csv_records(decoded(text.read()), head, key, report, plan.dialect)
+
+
 def _load_records(
-    stream: BinaryIO, head: str, plan: _Plan, open_sink: Callable[[], Sink], report: _Report
+    text: _Input, plan: _Plan, open_sink: Callable[[], Sink], report: _Report
 ) -> None:
     """Raises InvalidArgument."""
-    newline = None if is_json(head) else ""  # a line break within a cell stays as it is
-    text = io.TextIOWrapper(stream, "utf-8", "surrogateescape", newline)
-    if is_json(head):
-        records = json_records(text, head, plan.key, plan.within, report)
-    elif plan.key is None or plan.within is not None:
-        raise NeedsOptions("--by-name and --in are for a JSON object", csv_options(head))
-    else:
-        records = csv_records(text, head, plan.key, report, plan.quotes)
-    slices = unique_slices(records, report)
     try:
+        slices = unique_slices(_records(text, plan, report), report)
         # Read first, so that a bad file is refused without waiting for a large store to open.
         first = list(islice(slices, 1))
         sink = open_sink()
@@ -330,15 +416,20 @@ def _load_records(
 # -- dumps -----------------------------------------------------------------------------------------
 
 
-def _load_dump(stream: BinaryIO, head: str, open_sink: Callable[[], Sink], report: _Report) -> None:
+def _load_dump(text: _Input, open_sink: Callable[[], Sink], report: _Report) -> None:
     """Raises InvalidArgument for a bad line, and NeedsOptions if that is the first one."""
-    slices = read_rows(stream)
+    head, slices = text.head, read_rows(text.read())
     try:
         # Reject JSON that is not a dump early. A large file may be a single line, which read_rows()
         # would read to its end.
         if "\n" not in head.strip() and (names := first_fields(head)) and names[0] not in FIELDS:
             raise InvalidArgument(f"line 1: unknown field {listed(names[:1])}")
         first = list(islice(slices, 1))
+        # In UTF-16 and UTF-32, zeros may follow the last brace.
+        if first and text.end.rstrip(b" \t\r\n\v\f\0")[-1:] not in (b"}", b""):
+            raise Unfinished(UNFINISHED)
+    except Unfinished as error:
+        raise InvalidArgument(f"{error}; nothing was loaded") from None
     except InvalidArgument as error:
         options = json_options(head) if is_json(head) else csv_options(head)
         forms = _DUMP if options or is_json(head) else f"{_DUMP}. {_TABLE}"

@@ -32,7 +32,6 @@ class Tally:
     gone: it had expired or was deleted before it was read.
     others: skipped because its type is unsupported, or changed during the import.
     unfit: skipped because the store can't hold it, for example because it is too long.
-    warnings: why the source may have more than was read.
     """
 
     copied: int = 0
@@ -41,7 +40,6 @@ class Tally:
     gone: int = 0
     others: dict[str, SkippedKeys] = field(default_factory=dict)  # by type
     unfit: dict[str, SkippedKeys] = field(default_factory=dict)  # by reason
-    warnings: list[str] = field(default_factory=list)
 
 
 class Importer:
@@ -86,15 +84,17 @@ class Importer:
 # -- the report ------------------------------------------------------------------------------------
 
 
-def report(tally: Tally, outcome: dict[str, Any], skips: bool, as_json: bool) -> None:
-    """Print the report. Raises click.ClickException if keys were skipped.
+def report(
+    tally: Tally, outcome: dict[str, Any], *, skips: bool, is_part: bool, as_json: bool
+) -> None:
+    """Print the report. Raises click.ClickException if keys or functions were skipped.
 
-    skips: keys of unsupported types are no error (--skip-other-types).
+    skips: functions, and keys of unsupported types, are no error (--skip-other-types).
+    is_part: the options select some of the keys, so the functions were not asked for.
     """
     skipped = [(name, keys) for name, keys in tally.others.items() if name == CHANGED or not skips]
-    ok = not skipped and not tally.unfit
-    for warning in tally.warnings:
-        click.echo(f"Warning: {warning}", err=True)
+    lacks_functions = bool(outcome.get("libraries")) and not (skips or is_part)
+    ok = not (skipped or tally.unfit or lacks_functions)
     if as_json:
         print_json({"ok": ok, **_figures(tally), **outcome})
     else:
@@ -111,6 +111,11 @@ def report(tally: Tally, outcome: dict[str, Any], skips: bool, as_json: bool) ->
             click.echo("This was one node of a cluster; import from each of its primaries.")
     if ok:
         return
+    if not (skipped or tally.unfit):
+        raise click.ClickException(
+            "all keys were copied, but not the functions; --skip-other-types skips them without "
+            "an error"
+        )
     reasons = skipped_text([*skipped, *tally.unfit.items()])
     hint = "" if tally.unfit else "; --skip-other-types skips them without an error"
     if CHANGED in tally.others:
@@ -156,5 +161,4 @@ def _figures(tally: Tally) -> dict[str, Any]:
         "gone": tally.gone,
         "other_types": {name: skipped.figures() for name, skipped in tally.others.items()},
         "unfit": {name: skipped.figures() for name, skipped in tally.unfit.items()},
-        **({"warnings": tally.warnings} if tally.warnings else {}),
     }

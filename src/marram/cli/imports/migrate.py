@@ -4,6 +4,9 @@ Converts keys and values to bytes, and reports every key as copied, expired, or 
 reason. Nothing is unpickled without --allow-pickle. With it, only plain data is accepted, and is
 re-encoded with the codec that --value names.
 
+Keys that the source keeps apart, such as 1, "1" and b"1", may become the same bytes. The first of
+them is copied, and the others are reported.
+
 With --tags, each diskcache item that has a tag also gets an index key with the same deadline,
 PREFIX + tag + "/" + key, whose value is the item's key.
 
@@ -17,8 +20,8 @@ Threading: the main thread.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, closing, nullcontext
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any
@@ -27,7 +30,7 @@ import click
 
 from marram.api.codecs.values import CODECS, Codec, to_json, value_codec
 from marram.cli import progress
-from marram.cli.imports.old_stores import MISSING, Item, Pickled, kind_of, read
+from marram.cli.imports.old_stores import CUT, MISSING, Item, Pickled, kind_of, read
 from marram.cli.imports.skipped import SkippedKeys, number_of, skipped_text
 from marram.cli.options import (
     ENGINE_IS_THE_SERVERS,
@@ -45,6 +48,7 @@ from marram.errors import Error
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.env import layout
 from marram.foundation.options import size_text
+from marram.storage.interchange.records import Origin, seen_keys
 
 # Don't reword the reasons for skipping: they are keys of the JSON report, which scripts read.
 _UNFIT = "not for --value"
@@ -143,7 +147,7 @@ def migrate(
     tally = _Tally()
     with ExitStack() as stack:
         if own is None:
-            items = read(source, table)
+            items = read(source, table, has_pickles=allow_pickle)
         else:
             origin = own.open(read_only=True)
             stack.callback(origin.close)
@@ -153,7 +157,9 @@ def migrate(
         sink = sink_for(db)
         on_progress = stack.enter_context(progress.show("migrate"))
         try:
-            _copy(items, sink, plan, tally, on_progress)
+            # The keys of a marram store are bytes already, so they cannot collide.
+            with seen_keys() if own is None else nullcontext(lambda *_: None) as add_key:
+                _copy(items, sink, plan, tally, add_key, on_progress)
         except (Error, OSError) as error:
             done = number_of(tally.copied, "key")
             raise click.ClickException(f"{error}; {done} copied so far") from error
@@ -180,8 +186,20 @@ def _strings(slices: Rows, tally: _Tally) -> Iterator[Item]:
 
 
 def _copy(
-    items: Iterable[Item], sink: Sink, plan: _Plan, tally: _Tally, on_progress: Callback | None
+    items: Iterable[Item],
+    sink: Sink,
+    plan: _Plan,
+    tally: _Tally,
+    add_key: Callable[[bytes, Origin], Origin | None],
+    on_progress: Callback | None,
 ) -> None:
+    """Write the items. add_key: see seen_keys()."""
+
+    def claim(key: bytes, origin: bytes, reason: str) -> None:
+        # The same origin is the same item, which a program has written again during the copy.
+        if add_key(key, origin) not in (None, origin):
+            raise _Skipped(reason)
+
     batches, index = Batches(sink), Batches(sink)
     now_ms = sink.now_ms()
     for number, item in enumerate(items, 1):
@@ -194,6 +212,9 @@ def _copy(
         try:
             key, value = _row(item, plan, sink)
             index_key = _index_key(item.tag, key, plan, sink)
+            claim(key, type(item.key).__name__.encode(), "with the same bytes as another key")
+            if index_key is not None:
+                claim(index_key, b"tag of " + key, "whose tag's key is taken")
         except _Skipped as reason:
             tally.skipped.setdefault(str(reason), SkippedKeys()).add(
                 plan.keyspace, _shown(item.key)
@@ -253,6 +274,8 @@ def _row(item: Item, plan: _Plan, sink: Sink) -> tuple[bytes, bytes]:
     """Convert an item's key and value to bytes. Raises _Skipped."""
     if item.value is MISSING:
         raise _Skipped("whose file is missing")
+    if item.value is CUT:
+        raise _Skipped("whose file is cut short")
     if isinstance(item.key, Pickled):
         raise _Skipped("with a pickled key")
     try:

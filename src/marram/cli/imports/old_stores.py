@@ -47,6 +47,9 @@ class Pickled(NamedTuple):
 MISSING: Final = object()
 """The value of an item whose file does not exist."""
 
+CUT: Final = object()
+"""The value of an item whose file ends before the value does."""
+
 
 class Item(NamedTuple):
     """A key and its value as Python objects. until_s: expiry in seconds since 1970, or None."""
@@ -70,17 +73,20 @@ def kind_of(path: str) -> str:
     raise InvalidArgument(f"{path} is not a store of diskcache, sqlitedict, shelve or dbm")
 
 
-def read(path: str, table: str | None = None) -> Iterator[Item]:
-    """Yield all items of a store, or of one sqlitedict table. Raises InvalidArgument, OSError."""
+def read(path: str, table: str | None, *, has_pickles: bool) -> Iterator[Item]:
+    """Yield all items of a store, or of one sqlitedict table. Raises InvalidArgument, OSError.
+
+    has_pickles: all bytes are pickles, unless the store records which values are.
+    """
     kind = kind_of(path)
     try:
         if kind == "diskcache":
             for folder in old_folders(path):
                 yield from _diskcache(folder)
-        elif kind == "sqlitedict":
-            yield from _sqlitedict(path, table)
-        else:
-            yield from _dbm(path)
+            return
+        for key, value in _sqlitedict(path, table) if kind == "sqlitedict" else _dbm(path):
+            is_pickle = isinstance(value, bytes) and (has_pickles or _looks_pickled(value))
+            yield Item(key, Pickled(value) if is_pickle else value)
     except (sqlite3.Error, *dbm.error) as error:
         raise InvalidArgument(f"{path} cannot be read: {error}") from error
 
@@ -124,7 +130,7 @@ def _unpacked(data: Any) -> Any:
         return data
 
 
-def _sqlitedict(path: str, wanted: str | None) -> Iterator[Item]:
+def _sqlitedict(path: str, wanted: str | None) -> Iterator[tuple[Any, Any]]:
     with closing(_database(path)) as database:
         names = database.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
         tables = {name: '"' + name.replace('"', '""') + '"' for (name,) in names}
@@ -146,22 +152,19 @@ def _sqlitedict(path: str, wanted: str | None) -> Iterator[Item]:
                 f"{path} has the tables {', '.join(found)}: choose one with "
                 "--table, and a --prefix for each"
             )
-        for key, value in database.execute(f"SELECT key, value FROM {tables[found[0]]}"):
-            yield Item(key, _guessed(value))
+        yield from database.execute(f"SELECT key, value FROM {tables[found[0]]}")
 
 
-def _dbm(path: str) -> Iterator[Item]:
+def _dbm(path: str) -> Iterator[tuple[Any, Any]]:
     with dbm.open(path, "r") as database:
+        # dbm.dumb returns a short value if its data file was cut. Only its index has the lengths.
+        index = getattr(database, "_index", {})
         keys = database.keys()  # not every dbm can be iterated over
         for key in keys:
-            yield Item(key, _guessed(database[key]))
+            value = database[key]
+            yield key, CUT if key in index and len(value) < index[key][1] else value
 
 
-def _guessed(value: Any) -> Any:
-    """Wrap a value in Pickled if it looks like a pickle; these stores don't record that.
-
-    All pickles of protocol 2 (2003) and later have these first and last bytes.
-    """
-    if isinstance(value, bytes) and value[:1] == b"\x80" and value[1:2] <= b"\x05":
-        return Pickled(value) if value[-1:] == b"." else value
-    return value
+def _looks_pickled(value: bytes) -> bool:
+    """Whether a value begins and ends as all pickles of protocol 2 (2003) and later do."""
+    return value[:1] == b"\x80" and value[1:2] <= b"\x05" and value[-1:] == b"."

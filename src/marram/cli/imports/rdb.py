@@ -1,5 +1,7 @@
 """Import from an RDB file: selects its keys, and writes them in batches.
 
+A file's checksum comes last, so the file is read twice, and a damaged one changes nothing.
+
 A key keeps its deadline to the millisecond; an expired key is not copied. At most one batch, or one
 value larger than a batch, is in memory at a time.
 
@@ -10,11 +12,14 @@ Threading: the main thread.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
-from itertools import chain, islice
+from contextlib import ExitStack
+from functools import partial
 from typing import BinaryIO, Final, NamedTuple
 
 from marram.cli.imports.importer import Importer
+from marram.cli.imports.rereading import can_reread, temporary_copy
 from marram.cli.imports.skipped import SkippedKeys
 from marram.cli.options import KEYSPACES
 from marram.cli.progress import Callback
@@ -22,7 +27,8 @@ from marram.cli.sink import BATCH_ROWS, longest
 from marram.commands.glob import Glob
 from marram.foundation.knobs import knob
 from marram.storage.interchange.dump import Row
-from marram.storage.interchange.rdb_file import Doubt, Item, Library, OtherKey, read_file
+from marram.storage.interchange.rdb_file import Item, Library, OtherKey, read_file
+from marram.storage.interchange.text_stream import PIECE_BYTES
 
 _BATCH_BYTES: Final = knob("imports.rdb.batch_bytes", 16 << 20)
 
@@ -40,24 +46,29 @@ class Selection(NamedTuple):
     pattern: bytes | None
 
 
-def begin_file(stream: BinaryIO) -> Iterator[Item]:
-    """Return a file's items. The first is read now, so a wrong file fails before a store is made.
+def checked_items(
+    source: BinaryIO, stack: ExitStack, on_progress: Callback | None
+) -> Iterator[Item]:
+    """Read a file to its end, and then return its items from the beginning.
 
-    Raises InvalidArgument if it is not an RDB file, or its beginning is damaged.
+    stack: keeps the copy of a pipe.
+    Raises InvalidArgument if it is not an RDB file, is damaged, or lacks writes of its server.
     """
-    items = read_file(stream)
-    # Wrap the list in an iterator, so that the first item is freed once it has been consumed.
-    first = iter(list(islice(items, 1)))
-    return chain(first, items)
+    if not can_reread(source):
+        source = temporary_copy(iter(partial(source.read, PIECE_BYTES), b""), stack)
+    start, end = source.tell(), source.seek(0, os.SEEK_END)
+    source.seek(start)
+    for count, _ in enumerate(read_file(source)):
+        if on_progress is not None and not count % BATCH_ROWS:
+            on_progress(source.tell(), end)
+    source.seek(start)
+    return read_file(source)
 
 
 def copy_file(
     items: Iterator[Item], importer: Importer, selection: Selection, on_progress: Callback | None
 ) -> int:
-    """Copy a file's keys; return the number of its function libraries, which are skipped.
-
-    Raises InvalidArgument if the file is damaged. Keys written until then stay.
-    """
+    """Copy a file's keys; return the number of its function libraries, which are skipped."""
     tally, sink = importer.tally, importer.sink
     glob = None if selection.pattern is None else Glob(selection.pattern)
     rows: list[Row] = []
@@ -66,9 +77,6 @@ def copy_file(
     for found in items:
         if isinstance(found, Library):
             libraries += 1
-            continue
-        if isinstance(found, Doubt):
-            tally.warnings.append(found.text)
             continue
         database, key = found[:2]
         if selection.database not in (None, database) or (glob and not glob.matches(key)):

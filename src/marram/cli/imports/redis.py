@@ -7,7 +7,7 @@ The copy walks each database with SCAN, reads the keys of each page, and writes 
   and one that is created or deleted meanwhile may or may not be.
 * A deadline may become earlier by one round trip, but never later.
 * Every key that SCAN returns is counted; one that it returns twice is counted twice.
-* Memory holds at most _PIECE_BYTES of values, or one larger value.
+* Memory holds at most _PIECE_BYTES of values, and one larger string or one read of collections.
 * Keys that were written stay written if the import fails later, and it is safe to run it again.
 
 Not here: the commands sent to Redis (redis_source.py), RDB files (rdb.py), the report
@@ -22,6 +22,7 @@ import os
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, BinaryIO, cast
 
 import click
@@ -29,7 +30,7 @@ import click
 from marram.api.client.tls import Tls
 from marram.cli import progress
 from marram.cli.imports.importer import CHANGED, Importer, Tally, fail, report, so_far
-from marram.cli.imports.rdb import Selection, begin_file, copy_file
+from marram.cli.imports.rdb import Selection, checked_items, copy_file
 from marram.cli.imports.redis_source import MAX_VALUE_BYTES, RedisSource, RedisUrl, parse_redis_url
 from marram.cli.imports.redis_values import READS
 from marram.cli.imports.skipped import SkippedKeys
@@ -102,7 +103,9 @@ def _tls_options(function: Any) -> Any:
     help="What to do with keys that exist already [replace].",
 )
 @click.option(
-    "--skip-other-types", is_flag=True, help="Skip the types that marram lacks without failing."
+    "--skip-other-types",
+    is_flag=True,
+    help="Skip functions, and the types that marram lacks, without failing.",
 )
 @click.option(
     "--batch",
@@ -139,8 +142,8 @@ def import_(
 
     URL is redis://[[user]:password@]host[:port][/database], rediss://... (TLS), or
     unix:///path/of/the/socket?db=N; or the path of an RDB file, or - for standard input. Keys of
-    types that marram lacks, such as those of modules, are skipped and reported, and the command
-    then fails unless --skip-other-types is given.
+    types that marram lacks, such as those of modules, are skipped and reported, and so are
+    functions. The command then fails unless --skip-other-types is given.
 
     Keys can change during the copy, so run it again after all writes to the Redis have stopped.
     It is safe to repeat; with --keep-existing it resumes an interrupted import.
@@ -157,11 +160,14 @@ def import_(
         raise click.UsageError("--cacert, --cert, --key and --insecure need rediss://")
     tally = Tally()
     outcome: dict[str, Any] = {"cluster": False}
+    is_part = number is not None or pattern is not None
+    finish = partial(report, tally, outcome, skips=skip_other_types, is_part=is_part)
     try:
         with ExitStack() as stack:
             if is_file:
                 stream = stack.enter_context(click.open_file(url, "rb"))
-                items = begin_file(cast(BinaryIO, stream))
+                with progress.show("check", size=True) as on_progress:
+                    items = checked_items(cast(BinaryIO, stream), stack, on_progress)
                 sink = _sink(stack, location, create=not no_create, engine=engine)
                 on_progress = stack.enter_context(progress.show("import"))
                 selection = Selection(
@@ -169,7 +175,7 @@ def import_(
                 )
                 importer = Importer(sink, tally, replaces=replaces)
                 outcome["libraries"] = copy_file(items, importer, selection, on_progress)
-                report(tally, outcome, skip_other_types, as_json)
+                finish(as_json=as_json)
                 return
             source = stack.enter_context(RedisSource(where, Tls(**tls)))
             info = source.info()
@@ -188,12 +194,14 @@ def import_(
             sink = _sink(stack, location, create=not no_create, engine=engine)
             on_progress = stack.enter_context(progress.show("import"))
             _Copy(source, Importer(sink, tally, replaces=replaces), plan, on_progress).run()
+            if libraries := source.count_libraries(info):
+                outcome["libraries"] = libraries
     except (Error, OSError) as error:
         fail(error, tally, outcome, as_json)
     except KeyboardInterrupt:
         click.echo(f"interrupted; {so_far(tally)}", err=True)
         raise
-    report(tally, outcome, skip_other_types, as_json)
+    finish(as_json=as_json)
 
 
 # -- what the options mean -------------------------------------------------------------------------
@@ -322,8 +330,8 @@ class _Copy:
         types = self._source.types(fitting)
         names = self._strings(database, fitting, types)
         others = [(key, name) for key, name in zip(fitting, types, strict=True) if name in READS]
-        for at in range(0, len(others), _COLLECTIONS):
-            self._collections(database, keyspace, others[at : at + _COLLECTIONS])
+        if others:
+            self._collections(database, keyspace, others)
         if names and not self._plan.replaces:
             missing = self._sink.missing(keyspace, names)  # existing keys need not be read
             self._tally.kept += len(names) - len(missing)
@@ -341,6 +349,21 @@ class _Copy:
             missing = set(self._sink.missing(keyspace, [key for key, _ in keys]))
             self._tally.kept += len(keys) - len(missing)
             keys = [pair for pair in keys if pair[0] in missing]
+        rows: list[Row] = []
+        size_bytes = 0
+        for at in range(0, len(keys), _COLLECTIONS):
+            some = self._read_collections(database, keyspace, keys[at : at + _COLLECTIONS])
+            rows += some
+            size_bytes += sum(len(row[2]) for row in some)
+            # Write several reads together, because each write waits for a sync.
+            if rows and (size_bytes >= _PIECE_BYTES or at + _COLLECTIONS >= len(keys)):
+                self._importer.write(rows)
+                rows, size_bytes = [], 0
+
+    def _read_collections(
+        self, database: int, keyspace: int, keys: list[tuple[bytes, str]]
+    ) -> list[Row]:
+        """Read collections in one round trip; return the rows of those that are to be written."""
         importer, longest = self._importer, self._sink.max_collection_bytes
         rows: list[Row] = []
         now_ms = self._sink.now_ms()
@@ -352,8 +375,7 @@ class _Copy:
             elif importer.takes_value(database, key, len(found[2]), longest):
                 left_ms, type_, value = found
                 rows.append((keyspace, key, value, now_ms + left_ms if left_ms > 0 else 0, type_))
-        if rows:
-            importer.write(rows)
+        return rows
 
     def _strings(self, database: int, keys: list[bytes], types: list[str]) -> list[bytes]:
         strings = []

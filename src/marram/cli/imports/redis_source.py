@@ -169,6 +169,14 @@ class RedisSource:
         pairs = (line.partition(":") for line in text.splitlines())
         return {name: value for name, colon, value in pairs if colon}
 
+    def count_libraries(self, info: dict[str, str] | None) -> int:
+        """Return the number of function libraries; 0 if the server has none, or does not tell."""
+        if info is not None and "marram_version" not in info:
+            count = info.get("number_of_libraries", "")
+            return int(count) if count.isdecimal() else 0
+        (reply,) = self._exchange([(b"FUNCTION", b"LIST")])
+        return len(reply) if isinstance(reply, list) else 0
+
     def select(self, database: int) -> int | None:
         """Select a database, and return its number of keys; None if DBSIZE is refused."""
         self._ask(b"SELECT", b"%d" % database)

@@ -6,6 +6,9 @@ the first of the widest candidates. So a title above the header needs no special
 data may have that name too, so the file is refused if the text above the header looks like a part
 of the table.
 
+Where a row has two readings, the reader does not choose. A row with too few cells may be cut off,
+so it is skipped. A row that may be another header stops the reading. Dialect decides both.
+
 Not here: encodings (text_stream.py), and duplicates (records.py).
 Threading: one thread.
 """
@@ -45,6 +48,20 @@ _SEARCHED_ROWS: Final = 50
 _to_json: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
+class Dialect(NamedTuple):
+    """What the user has said about a table. None means that it is not known.
+
+    quotes: whether cells may be quoted.
+    pads: whether a row may omit the empty cells at its end.
+    has_one_header: True if all rows below the header are data; False if later headers may reorder,
+    add or drop columns.
+    """
+
+    quotes: bool | None = None
+    pads: bool = False
+    has_one_header: bool | None = None
+
+
 class _Row(NamedTuple):
     """One of the file's first rows, split by a candidate delimiter. line: its last line."""
 
@@ -81,47 +98,56 @@ def csv_options(head: str, quotes: bool | None = None) -> list[str]:
 
 
 def csv_records(
-    text: TextIO, head: str, key: str, report: Report, quotes: bool | None = None
+    text: TextIO, head: str, key: str, report: Report, dialect: Dialect
 ) -> Iterator[Record]:
-    """Yield the rows below the header. Raises InvalidArgument.
-
-    head: the beginning of `text`. quotes: whether cells may be quoted; None if that is not known.
-    """
-    header, key = _header(head, key, quotes)
+    """Yield the rows below the header. head: the beginning of `text`. Raises InvalidArgument."""
+    header, key = _header(head, key, dialect.quotes)
     if header.has_title:
         report.note(f"the header is on line {header.line}; the text above it is not loaded")
     names, unnamed, named, key_at = _layout(header, key)
-    known = _lowered(names)
-    for line, cells in _rows(text, header, key, report, quotes):
-        names_key = key.lower() in map(str.lower, map(str.strip, cells))
+    known, may_repeat = _lowered(names), not dialect.has_one_header
+    for line, cells in _rows(text, header, key, report, dialect.quotes):
+        names_key = may_repeat and key.lower() in map(str.lower, map(str.strip, cells))
         if names_key and (again := _as_header(cells, header, key)):
-            if _names(cells) != header.names:
-                report.note(f"line {line} is another header; the rows below it follow that one")
-                header = again
-                names, unnamed, named, key_at = _layout(header, key)
-                known = _lowered(names)
+            # With a single column, even an equal row may be data, as "word" in a list of words.
+            is_same = again.names == header.names and header.width > 1
+            if not is_same and dialect.has_one_header is None:
+                raise InvalidArgument(
+                    f"line {line} may be another header. Give --many-headers if it is one, or "
+                    "--one-header if it is data"
+                )
+            header = again
+            names, unnamed, named, key_at = _layout(header, key)
+            known = _lowered(names)
             continue
         if len(cells) != (width := len(names)):
-            if any(map(str.strip, cells[named:])) or (len(cells) == 1 < named and cells[0].strip()):
-                report.skip(line, f"the header has {width} cells, and this row {len(cells)}")
+            is_short = len(cells) < named and not dialect.pads
+            if any(map(str.strip, cells if is_short else cells[named:])):
+                way = "; if its last cells are empty, give --pad-rows" if is_short else ""
+                report.skip(line, f"the header has {width} cells, and this row {len(cells)}{way}")
                 continue
             cells += [""] * (width - len(cells))  # noqa: PLW2901 - empty cells at the end
         found = cells[key_at].strip()
         if not found:
             if any(map(str.strip, cells)):
                 report.skip(line, f"the column {key!r} is empty")
-        else:
-            if found.lower() in _TOTALS:
-                report.note(f"line {line} looks like a row of totals, and is loaded as {found!r}")
-            elif (names_key and found in names) or (
-                (names_key or found.lower() in known) and len(known & _lowered(cells)) > 1
-            ):
-                report.note(f"line {line} looks like another header, but is loaded as {found!r}")
-            record = dict(zip(names, cells, strict=False))
-            for name in unnamed:
-                if not record[name]:
-                    del record[name]
-            yield line, found, _to_json(record)
+            continue
+        if found.lower() in _TOTALS:
+            report.note(f"line {line} looks like a row of totals, and is loaded as {found!r}")
+        elif (names_key and found in names) or (
+            may_repeat
+            and (names_key or found.lower() in known)
+            and len(known & _lowered(cells)) > 1
+        ):
+            raise InvalidArgument(
+                f"line {line} may be the header of a table with other columns. Put each table into "
+                "its own file, or give --one-header if that line is data"
+            )
+        record = dict(zip(names, cells, strict=False))
+        for name in unnamed:
+            if not record[name]:
+                del record[name]
+        yield line, found, _to_json(record)
 
 
 def _layout(header: _Row, key: str) -> tuple[list[str], set[str], int, int]:

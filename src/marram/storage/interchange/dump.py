@@ -13,6 +13,7 @@ Each record is one line of UTF-8 that ends with "\\n":
 
 * Every row survives the round trip: parse_line(dump_line(row), n) == row.
 * A line that is not exactly one such record is refused with its line number, never guessed at.
+* A dump that has failed ends in the middle of a line, and is refused as unfinished.
 * A dumped line contains no control characters, so it is safe to show on a terminal.
 
 Not here: choosing the rows to dump (the caller pins a snapshot), and writing them back in batches
@@ -48,10 +49,16 @@ MAX_LINE_BYTES = 3 << 30
 FIELDS = frozenset(
     ("key", "key_base64", "value", "value_base64", "deadline_ms", "keyspace", "type")
 )
+UNFINISHED = "the dump is unfinished, because it ends in the middle of a line: dump the store again"
 # json escapes only the controls below 0x20; 0x7f to 0x9f would reach a terminal unescaped.
 _CONTROLS = re.compile("[\x7f-\x9f]")
 _PIECE_BYTES = knob("interchange.dump.piece_bytes", 1 << 16)
+_BEGINNING = b'{"key'
 _NO_OBJECT = "a record is a JSON object"
+
+
+class Unfinished(InvalidArgument):
+    """A dump ends in the middle of a line."""
 
 
 def dump_lines(rows: Iterable[Row]) -> bytes:
@@ -133,6 +140,9 @@ def read_rows(
             number += whole.count(b"\n") + 1 if rows is None else len(rows)
         if begun:
             line = _whole_line(stream, begun, number, max_line_bytes)
+            is_cut = not line.endswith((b"\n", b"}")) and _BEGINNING.startswith(line[:5])
+            if is_cut and not line.rstrip().endswith(b"}"):
+                raise Unfinished(f"line {number}: {UNFINISHED}")
             if not line.isspace():
                 yield number, [parse_line(line, number)]
             number += 1

@@ -4,7 +4,9 @@ Python's json module parses each record; _Scanner only steps through the array o
 them. So memory depends on the largest record, and not on the file. A record is stored as it was
 written, without line breaks and indentation, so that its numbers keep their digits.
 
-The records are located by examining a sample: the first value in the beginning of the file.
+The records are located by examining a sample: the first value in the beginning of the file. If
+that value goes on beyond the sample, it may be a wrapper around all records, or the first of them.
+So the file is then read twice, and the first pass finds out which.
 
 Not here: dumps (dump.py), encodings (text_stream.py), and duplicates (records.py).
 Threading: one thread.
@@ -16,7 +18,7 @@ import io
 import json
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final, NoReturn, TextIO
 
@@ -31,6 +33,7 @@ _PIECE: Final = 64 << 10
 # characters.
 _TOKEN: Final = 16
 _SAMPLE_DEPTH: Final = 5
+_TOP: Final = "."  # the path of the top level
 _MONGO_IDS: Final = ("$oid", "$uuid", "$numberInt", "$numberLong")
 # If the first _MANY records all lack the key's field, the field's name is taken to be wrong. Also,
 # an object with _MANY members is taken for a table of records.
@@ -80,12 +83,12 @@ def json_records(
     """Yield the records. Raises InvalidArgument.
 
     head: the beginning of `text`. key: the field that is the key; None for the members' names.
-    within: the path of the array or object that has the records, such as "data.users"; None to
-    find them.
+    within: the path of the array or object that has the records, such as "data.users". None or "."
+    if they are at the top level, or in an array there.
     """
     scanner = _Scanner(text)
-    if within is None:
-        within = "" if key is None else _place_of_records(head, key, report)
+    if within in (None, _TOP):
+        within = "" if key is None else None
     count, is_found = 0, False
     for name in _steps(scanner, within, report):
         line = scanner.line()
@@ -93,8 +96,7 @@ def json_records(
         count += 1
         if key is None and name is None:
             raise NeedsOptions(f"line {line}: an array's items have no names", json_options(head))
-        field = record.get(key) if isinstance(record, dict) else None
-        found = name if key is None else _text(field)
+        found = name if key is None else _text(_field(record, key))
         if found:
             is_found = True
             yield line, found, _INDENTATION.sub("", written)
@@ -107,12 +109,12 @@ def json_records(
         fields = f"; line {line} has {listed(record)}" if isinstance(record, dict) else ""
         problem = f"the records have no field {key!r} with text or a number{fields}"
         # If the field exists, only its type is wrong, so don't suggest another field.
-        if isinstance(record, dict) and key in record:
+        if isinstance(record, dict) and _has(record, key):
             raise InvalidArgument(_not_a_key(record, key, line))
         # The object may be one page of an API's reply, with the records somewhere inside it.
         if isinstance(record, dict) and not within:
             for path, inner in (_lists(record) | _tables(record)).items():
-                if key in inner:
+                if _has(inner, key):
                     raise NeedsOptions(problem, ["--key", key, "--in", path])
         options = _key_option(record)
         raise NeedsOptions(
@@ -126,7 +128,7 @@ def json_records(
 def _not_a_key(record: dict[str, object], key: str, line: int) -> str:
     """Return the message for a field that exists, but cannot be a key."""
     problem = f"the field {key!r} must be text or a number, and on line {line} it is neither"
-    column = record[key]
+    column = _field(record, key)
     if isinstance(column, dict) and all(
         isinstance(each, dict) and each.keys() == column.keys() for each in record.values()
     ):
@@ -163,18 +165,36 @@ def _steps_within(scanner: _Scanner, at: str, path: str, report: Report) -> Iter
 # -- finding the records ---------------------------------------------------------------------------
 
 
-def _place_of_records(head: str, key: str, report: Report) -> str | None:
+def place_of_records(
+    head: str, key: str, reread: Callable[[], TextIO], report: Report
+) -> str | None:
     """Return the path of the records within the file's only top-level object.
 
+    reread: returns the text from its beginning, for a pass before the records are read.
     Returns None if the records are at the top level, or in a top-level array.
+    Raises InvalidArgument.
     """
-    first, is_alone = _sample(head)
-    if not isinstance(first, dict) or not is_alone or key in _texts(first):
+    sample, is_alone = _sample(head)
+    if not isinstance(sample, dict) or not is_alone or _text(_field(sample, key)) is not None:
         return None
-    if _is_of_objects(first) and any(key in _texts(each) for each in first.values()):
-        return ""
+    scanner = _Scanner(reread())
+    outline = _outline(scanner, key, _SAMPLE_DEPTH)
+    assert isinstance(outline, dict)
+    if scanner.peek():
+        return None
+    first = sample | outline
     lists = _lists(first)
-    paths = [path for path, record in lists.items() if key in record]
+    paths = [path for path, record in lists.items() if _has(record, key)]
+    if _text(_field(first, key)) is not None:
+        if paths:
+            raise NeedsOptions(
+                f"the file's object has {key!r}, and so have the objects in {listed(paths)}. Give "
+                f"--in {_TOP} if the whole file is one record",
+                ["--key", key, "--in", paths[0]],
+            )
+        return None
+    if _is_of_objects(first) and any(_text(_field(it, key)) is not None for it in first.values()):
+        return ""
     if len(paths) > 1:
         raise NeedsOptions(
             f"there are records in {listed(paths)}: choose one", ["--key", key, "--in", paths[0]]
@@ -183,6 +203,21 @@ def _place_of_records(head: str, key: str, report: Report) -> str | None:
         report.note(f"the records are taken from {listed(paths)}")
         return paths[0]
     return "" if len(first) >= _MANY else next(iter(lists), None)
+
+
+def _outline(scanner: _Scanner, key: str, depth: int) -> object:
+    """Read a value of any size. Of a long array return one item, and of a long object _MANY."""
+    first = scanner.peek()
+    if not depth or first not in ("[", "{"):
+        return scanner.value()[0]
+    if (short := scanner.buffered_value()) is not None:
+        return short
+    found: dict[str | None, object] = {}
+    for at, name in enumerate(scanner.items()):
+        member = _outline(scanner, key, depth - 1)
+        if not at or (name is not None and (at < _MANY or name in (key, *key.split(".")))):
+            found[name] = member
+    return found if first == "{" else list(found.values())
 
 
 def _sample(head: str) -> tuple[object, bool]:
@@ -232,6 +267,20 @@ def _tables(value: dict[str, object]) -> dict[str, dict[str, object]]:
 
 def _is_of_objects(value: dict[str, object]) -> bool:
     return all(each is None or isinstance(each, dict) for each in value.values())
+
+
+def _field(record: object, path: str, default: object = None) -> object:
+    """Return the field with this name, or else the one at this path, such as "user.id"."""
+    if not isinstance(record, dict):
+        return default
+    if path in record:
+        return record[path]
+    name, dot, rest = path.partition(".")
+    return _field(record.get(name), rest, default) if dot else default
+
+
+def _has(record: object, path: str) -> bool:
+    return _field(record, path, ...) is not ...
 
 
 def _texts(record: object) -> list[str]:
@@ -325,6 +374,13 @@ class _Scanner:
                     f"line {self.line()}: the JSON is nested too deeply for Python's recursion "
                     f"limit, {sys.getrecursionlimit()}"
                 ) from None
+
+    def buffered_value(self) -> object:
+        """Read the next array or object if all of it is in the buffer; otherwise return None."""
+        with suppress(ValueError, RecursionError):
+            value, self._at = _DECODER.raw_decode(self._text, self._at)
+            return value
+        return None
 
     def fail(self, problem: str, at: int | None = None) -> NoReturn:
         """Raise the error for the text at an index of the buffer; by default for the next token."""

@@ -9,7 +9,7 @@ Files are streamed in both directions: only one piece and one value are in memor
 value is validated before it is yielded, but the file's checksum can only be checked at the end.
 
 Redis also begins its append-only log with such a file. The commands that follow are not read, so
-the reader says that they are missing: by an error if they are in the file, and else by a Doubt.
+the reader refuses a file that has such commands, or that is the base of a log in several files.
 
 Not here: the encoding of values (rdb.py, rdb_reading.py), and where the rows come from or go.
 
@@ -52,6 +52,8 @@ _READ_BYTES: Final = knob("interchange.rdb_file.read_bytes", 1 << 20)
 _END_MARK: Final = re.compile(rb"[0-9a-f]{40}|\0*")
 # In an append-only log, a command begins with "*" and an annotation with "#".
 _COMMANDS: Final = (b"*", b"#")
+# KeyDB writes such a field after a key, for each member of it that expires.
+_KEYDB_DEADLINE: Final = b"\xfa\x13keydb-subexpire-key"
 FROM_A_LOG: Final = "start Redis on its append-only files, and import from that server"
 """How to import the data of an append-only log."""
 _LIBRARY, _AUX, _COUNTS, _UNTIL_MS, _UNTIL_S, _DATABASE, _END = (
@@ -111,13 +113,7 @@ class OtherKey(NamedTuple):
     type_name: str
 
 
-class Doubt(NamedTuple):
-    """A warning that the file may lack some keys of the server that has written it."""
-
-    text: str
-
-
-Item = Row | Library | OtherKey | Doubt
+Item = Row | Library | OtherKey
 
 
 class _FileReader(Reader):
@@ -148,6 +144,12 @@ class _FileReader(Reader):
         """Return the next `size` bytes, or as many as are left, without consuming them."""
         self._fill(size)
         return self._data[:size]
+
+    def is_next(self, expected: bytes) -> bool:
+        """Whether these bytes come next. They are not consumed."""
+        if len(expected) > len(self._data) - self._at:
+            self._fill(len(expected))
+        return self._data.startswith(expected, self._at)
 
     def _fill(self, size: int) -> None:
         """Buffer `size` bytes, or the rest of the stream if that is shorter.
@@ -181,7 +183,7 @@ def read_file(stream: BinaryIO) -> Iterator[Item]:
     reader.version = int(match[1])
     try:
         yield from _read(reader)
-        yield from _read_rest(reader)
+        _check_rest(reader)
     except NewerForm as error:
         raise InvalidArgument(
             f"the file is from a newer server than this release knows, or damaged: at byte "
@@ -238,7 +240,7 @@ def _read(reader: _FileReader) -> Iterator[Item]:
             yield Library(reader.string())
         elif code == _AUX:
             if (reader.string(), reader.string()) == (b"aof-base", b"1"):
-                yield Doubt(
+                raise InvalidArgument(
                     "the file is the base of an append-only log, and lacks the writes since that "
                     f"log's last rewrite. To get them, {FROM_A_LOG}"
                 )
@@ -248,6 +250,8 @@ def _read(reader: _FileReader) -> Iterator[Item]:
             key = reader.string()
             try:
                 type_, value = read_value(code, reader)
+                if reader.is_next(_KEYDB_DEADLINE):
+                    raise OtherType("with KeyDB's expiring members")
             except OtherType as other:
                 yield OtherKey(database, key, str(other))
             else:
@@ -261,8 +265,8 @@ def _read(reader: _FileReader) -> Iterator[Item]:
         raise ValueError("the checksum is wrong")
 
 
-def _read_rest(reader: _FileReader) -> Iterator[Doubt]:
-    """Check the bytes after the checksum: refuse commands, and yield a Doubt for unknown data."""
+def _check_rest(reader: _FileReader) -> None:
+    """Raise InvalidArgument if commands or unknown data follow the checksum."""
     rest = reader.peek(64)
     if rest.startswith(_COMMANDS):
         raise InvalidArgument(
@@ -270,4 +274,7 @@ def _read_rest(reader: _FileReader) -> Iterator[Doubt]:
             f"be imported: {FROM_A_LOG}"
         )
     if not _END_MARK.fullmatch(rest):
-        yield Doubt(f"what follows the end of the RDB data, from byte {reader.offset}, was ignored")
+        raise InvalidArgument(
+            f"the RDB data ends at byte {reader.offset}, but the file goes on. If the rest has no "
+            f"keys that you need, import the output of `head -c {reader.offset} FILE`"
+        )

@@ -10,8 +10,8 @@ Threading: one thread.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Iterator
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager
 from typing import Final, Protocol
 
 from marram.errors import InvalidArgument
@@ -21,6 +21,9 @@ Record = tuple[int, str, str]
 
 Encoded = tuple[int, bytes, bytes]
 """A Record in UTF-8."""
+
+Origin = int | bytes
+"""Where a key comes from: a line, or any bytes that identify its source."""
 
 _SLICE_RECORDS: Final = 1000
 _SLICE_BYTES: Final = 1 << 20
@@ -59,37 +62,50 @@ def listed(names: Iterable[str]) -> str:
     return ", ".join(shown[:_SHOWN_NAMES] + ["..."] * (len(shown) > _SHOWN_NAMES))
 
 
-def unique_slices(records: Iterable[Record], report: Report) -> Iterator[list[Encoded]]:
-    """Yield the records in slices. A record with a duplicate key is reported and left out.
+@contextmanager
+def seen_keys() -> Iterator[Callable[[bytes, Origin], Origin | None]]:
+    """Yield a function that records a key with its origin, such as its line.
 
+    For a key that is already recorded, the function returns the first origin, and otherwise None.
     The keys are kept in a temporary SQLite file, so that memory does not grow with their number.
-    Raises InvalidArgument for text that is not UTF-8, and OSError if that file can't be written.
+    Raises OSError if that file can't be written.
     """
+
+    def add(key: bytes, origin: Origin) -> Origin | None:
+        if execute("INSERT OR IGNORE INTO keys VALUES (?, ?)", (key, origin)).rowcount:
+            return None
+        first: Origin = execute("SELECT origin FROM keys WHERE key = ?", (key,)).fetchone()[0]
+        return first
+
     try:
         with closing(sqlite3.connect("")) as seen:
-            seen.execute("PRAGMA journal_mode = OFF")
-            seen.execute("PRAGMA cache_size = -16384")  # KiB
-            seen.execute("CREATE TABLE keys (key BLOB PRIMARY KEY, line INTEGER) WITHOUT ROWID")
-            for found in _slices(records):
-                if kept := _without_duplicates(seen, found, report):
-                    yield kept
+            execute = seen.cursor().execute
+            execute("PRAGMA journal_mode = OFF").fetchall()
+            execute("PRAGMA cache_size = -16384")  # KiB
+            execute("CREATE TABLE keys (key BLOB PRIMARY KEY, origin) WITHOUT ROWID")
+            yield add
     except sqlite3.OperationalError as error:
         raise OSError(f"the temporary list of keys can't be written to TMPDIR: {error}") from None
 
 
-def _without_duplicates(
-    seen: sqlite3.Connection, records: list[Encoded], report: Report
-) -> list[Encoded]:
-    add = seen.cursor().execute
-    kept = []
-    for record in records:
-        line, key, _ = record
-        if add("INSERT OR IGNORE INTO keys VALUES (?, ?)", (key, line)).rowcount:
-            kept.append(record)
-        else:
-            (first,) = seen.execute("SELECT line FROM keys WHERE key = ?", (key,)).fetchone()
-            report.skip(line, f"the key {listed([key.decode()])} is on line {first} already")
-    return kept
+def unique_slices(records: Iterable[Record], report: Report) -> Iterator[list[Encoded]]:
+    """Yield the records in slices. A record with a duplicate key is reported and left out.
+
+    Raises InvalidArgument for text that is not UTF-8, and OSError as seen_keys() does.
+    """
+    with seen_keys() as add:
+        for found in _slices(records):
+            kept = []
+            for record in found:
+                line, key, _ = record
+                if (first := add(key, line)) is None:
+                    kept.append(record)
+                else:
+                    report.skip(
+                        line, f"the key {listed([key.decode()])} is on line {first} already"
+                    )
+            if kept:
+                yield kept
 
 
 def _slices(records: Iterable[Record]) -> Iterator[list[Encoded]]:

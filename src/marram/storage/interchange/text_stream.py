@@ -1,6 +1,6 @@
 """A file or a pipe that `marram load` reads, as a stream of UTF-8: gunzipped and converted.
 
-The input is read once, in pieces, without seeking.
+The input is read in pieces, without seeking. A gzip file's checksum is checked only at its end.
 
 Not here: byte order marks and UTF-16 (coding/text.py), and what the text means (dump.py,
 csv_records.py, json_records.py).
@@ -28,6 +28,9 @@ HEAD_BYTES: Final = 256 << 10
 
 PIECE_BYTES: Final = 64 << 10
 
+GZIP: Final = b"\x1f\x8b"
+"""The first bytes of a gzip file."""
+
 _NOT_TEXT: Final = {
     rb"PK\x03\x04|\xd0\xcf\x11\xe0": "a spreadsheet or a zip archive: save it as CSV, or unzip it",
     rb"REDIS\d{4}|VALKEY\d{3}": "an RDB file: use `marram import`",
@@ -47,7 +50,7 @@ def open_text(pieces: Iterator[bytes], encoding: str | None) -> tuple[bytes, io.
     This and the stream raise InvalidArgument.
     """
     first = next(pieces, b"")
-    if first.startswith(b"\x1f\x8b"):
+    if first.startswith(GZIP):
         pieces = _gunzipped(chain([first], pieces))
         first = next(pieces, b"")
     for beginning, what in _NOT_TEXT.items():
