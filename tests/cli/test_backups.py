@@ -15,15 +15,16 @@ from marram.foundation.env import posix_env
 from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.options import Options
 from marram.shared import local_host
+from marram.storage.bucket.upkeep import RENEW_MS
 from marram.storage.log.format import FRAME_HEADER_SIZE
 from marram.storage.store import opening
 from marram.storage.tools import backup as backup_module
 from marram.storage.tools.restore import time_text
-from marram.storage.tools.series import RENEW_MS
 from tests.cli.running import Cli
 from tests.polling import until
 from tests.server.serving import Running, config_for, serving
 from tests.server.test_bucket import figures
+from tests.storage.bucket.folders import extend
 
 
 def now() -> str:
@@ -42,16 +43,29 @@ def flip(path: Path, offset: int) -> None:
 
 
 class Folder:
-    """A store with the keys a and b, and one backup that has their history."""
+    """A store with the keys a and b, and one backup that has their history.
 
-    def __init__(self, cli: Cli, root: Path, engine: str) -> None:
+    is_earlier: that backup is a store, as releases up to 0.10 made it, and not an archive.
+    """
+
+    def __init__(self, cli: Cli, root: Path, engine: str, *, is_earlier: bool) -> None:
         self.cli, self.root, self.engine = cli, root, engine
         self.data, self.backups = root / "data", root / "backups"
-        self.add("a")
-        self.before_b = now()
-        self.add("b")
-        (self.backup,) = self.backups.iterdir()
+        self.backup = self.backups / ("20231114T221320.000Z" if is_earlier else "archive")
         self.log = self.backup / "logfile.0"
+        add = self.add_as_0_10 if is_earlier else self.add
+        add("a")
+        self.before_b = now()
+        add("b")
+
+    def add_as_0_10(self, keys: str = "") -> None:
+        self.write(keys)
+        now()
+        with marram.open(self.data) as db:
+            if self.backup.exists():
+                extend(db.store, self.backup.as_posix())
+            else:
+                db.backup(self.backup)
 
     def write(self, keys: str) -> None:
         with marram.open(self.data, engine=self.engine) as db:
@@ -86,11 +100,14 @@ class Folder:
 
 @pytest.fixture
 def folder(request, monkeypatch, capfdbinary, tmp_path) -> Folder:
-    return Folder(Cli(monkeypatch, capfdbinary), tmp_path, getattr(request, "param", "memory"))
+    engine, _, kind = getattr(request, "param", "memory").partition(" ")
+    return Folder(Cli(monkeypatch, capfdbinary), tmp_path, engine, is_earlier=bool(kind))
 
 
 on_both_engines = pytest.mark.parametrize("folder", ["memory", "lsm"], indirect=True)
 on_lsm = pytest.mark.parametrize("folder", ["lsm"], indirect=True)
+of_0_10 = pytest.mark.parametrize("folder", ["memory 0.10"], indirect=True)
+both_of_0_10 = pytest.mark.parametrize("folder", ["memory 0.10", "lsm 0.10"], indirect=True)
 EAGER = {"checkpoint_log_bytes": 1, "memtable_bytes": 1000}
 
 
@@ -104,11 +121,11 @@ def opened_as_by_0_6(backup: Path):
             yield db
 
 
-@on_both_engines
+@both_of_0_10
 def test_reading_a_backup_changes_nothing_that_a_restore_needs(folder, monkeypatch, caplog):
     with marram.open(folder.data) as db:
         db.put(b"brief", bytes(3000), ttl=0.001)
-    folder.add()
+    folder.add_as_0_10()
     before = folder.needed_bytes()
     for shared in (False, True):
         with marram.open(folder.backup, shared=shared, **EAGER) as db:
@@ -128,7 +145,7 @@ def test_reading_a_backup_changes_nothing_that_a_restore_needs(folder, monkeypat
     assert folder.add("c") == ""
 
 
-@on_both_engines
+@both_of_0_10
 def test_a_write_to_a_backup_warns_and_is_not_restored_as_the_stores(folder, caplog):
     with marram.open(folder.backup) as db:
         for key in (b"x", b"y"):
@@ -157,13 +174,16 @@ def test_a_single_copy_goes_on_as_a_store_but_not_as_its_folders_newest_state(fo
     assert folder.restore(source=copy)[0] == "abxy"
 
 
+@of_0_10
 def test_a_backup_that_0_6_has_opened_restores_what_its_bytes_allow(folder):
     folder.write("c")
     after_c = now()
     with opened_as_by_0_6(folder.backup):
         pass
     assert folder.restore("--to", after_c)[0] is None, "its last mark claims that time"
-    folder.add()
+    folder.log.write_bytes(folder.log.read_bytes()[:-FRAME_HEADER_SIZE])
+    (folder.backup / "LOCK").unlink()
+    folder.add_as_0_10()
     assert folder.restore("--to", after_c) == ("abc", "")
 
     with opened_as_by_0_6(folder.backup) as db:
@@ -172,6 +192,7 @@ def test_a_backup_that_0_6_has_opened_restores_what_its_bytes_allow(folder):
     assert keys == "abc" and "leaves them out" in warnings
 
 
+@of_0_10
 def test_an_old_backup_that_0_6_has_checkpointed_is_not_taken_for_the_newest(folder):
     folder.write("c")
     folder.cli.ok("checkpoint", "--dir", folder.data)
@@ -183,24 +204,16 @@ def test_an_old_backup_that_0_6_has_checkpointed_is_not_taken_for_the_newest(fol
 
 
 @pytest.mark.parametrize("later", ["c", "cdef"])
-def test_after_the_store_went_back_a_restore_gives_the_history_written_last(folder, later):
+def test_after_the_store_went_back_a_restore_names_both_histories(folder, later):
     shutil.copytree(folder.data, folder.root / "snapshot")
     folder.add("xyz")
     folder.data = folder.root / "snapshot"
-    assert "was put back to an earlier state" in folder.add(later)
-    keys, warnings = folder.restore()
-    assert keys == "ab" + later and f"passes over {folder.backup} (up to position 5" in warnings
+    assert "another copy of this directory" in folder.add(later)
+    keys, error = folder.restore()
+    assert keys is None and all(f"marram restore {it} " in error for it in folder.backups.iterdir())
     assert folder.restore(source=folder.backup) == ("abxyz", "")
-    keys, error = folder.restore("--to", f"1-{2 + len(later)}")
-    assert keys == "abcdef" if later == "cdef" else "two histories have position 3" in error
-
-
-def test_after_a_start_on_an_empty_disk_a_restore_names_both_stores(folder):
-    shutil.rmtree(folder.data)
-    assert "is of another store" in folder.add()
-    keys, warnings = folder.restore()
-    assert keys == "" and "restore its path" in warnings
-    assert all(str(each) in warnings for each in folder.backups.glob("2*"))
+    assert folder.restore(source=folder.backups / "archive-2") == ("ab" + later, "")
+    assert "--dir DIR --to 1-3" in folder.restore("--to", "1-3")[1]
 
 
 def test_restore_and_verify_say_how_far_they_reach(folder):
@@ -215,15 +228,17 @@ def test_restore_and_verify_say_how_far_they_reach(folder):
 
 
 @pytest.mark.parametrize("beyond_a_mark", [0, 30])
+@of_0_10
 def test_a_backup_that_was_cut_short_is_restored_and_says_what_it_lacks(folder, beyond_a_mark):
     size = folder.log.stat().st_size
-    folder.add("cd")
+    folder.add_as_0_10("cd")
     folder.log.write_bytes(folder.log.read_bytes()[: size + beyond_a_mark])
     keys, warnings = folder.restore()
     assert keys == "ab" and "lacks its end: positions 3 to 4" in warnings
     assert "lacks its end" in folder.verify()["problems"][0]
 
 
+@of_0_10
 def test_a_backup_of_0_6_without_its_end_mark_warns(folder):
     (folder.backup / "backup.end").unlink()
     folder.log.write_bytes(folder.log.read_bytes()[:-FRAME_HEADER_SIZE])
@@ -232,8 +247,9 @@ def test_a_backup_of_0_6_without_its_end_mark_warns(folder):
     assert "has no end mark" in folder.verify()["warnings"][0]
 
 
+@of_0_10
 def test_damage_does_not_block_a_restore_to_an_earlier_time(folder):
-    folder.add("c")
+    folder.add_as_0_10("c")
     flip(folder.log, -FRAME_HEADER_SIZE - 5)
     keys, error = folder.restore()
     assert keys is None and "--to restores up to position 1-2" in error
@@ -244,25 +260,9 @@ def test_damage_does_not_block_a_restore_to_an_earlier_time(folder):
 
 @on_both_engines
 def test_a_damaged_backup_is_followed_by_a_whole_one(folder):
-    flip(next(folder.backup.glob("tables/*"), folder.backup / "checkpoint.0"), 90)
-    assert "a whole backup follows" in folder.add("c")
+    flip(min(folder.backup.glob("log/*")), 90)
+    assert "a new series begins" in folder.add("c")
     assert folder.restore() == ("abc", "")
-
-
-def test_a_backup_without_its_version_file_is_named(folder):
-    folder.write("c")
-    folder.cli.ok("checkpoint", "--dir", folder.data)
-    folder.add()
-    newest = max(folder.backups.iterdir())
-    (newest / "version").unlink()
-    keys, warnings = folder.restore()
-    assert keys == "ab" and f"{newest} is passed over" in warnings
-    report = folder.verify()
-    assert f"{newest} is passed over" in report["warnings"][0]
-    assert not report["ok"] and report["problems"] == [f"{newest}/version: the file is missing"]
-    # A backup that is still being made, or whose run was killed, has no record of its end yet.
-    (newest / "backup.end").unlink()
-    assert folder.verify()["ok"]
 
 
 @on_lsm
@@ -276,11 +276,10 @@ def test_a_copy_has_its_own_bytes_and_checks_them(folder):
 
 
 @on_lsm
-def test_without_room_a_copy_links_and_says_so(folder, monkeypatch):
+def test_without_room_a_copy_fails_and_shares_no_file_with_the_store(folder, monkeypatch):
     monkeypatch.setattr(backup_module, "_RESERVE_BYTES", 1 << 60)
     done = folder.cli("backup", "--dir", folder.data, folder.root / "copy")
-    assert done.code == 0 and "shares its tables with the store" in done.error
-    assert folder.restore(source=folder.root / "copy") == ("ab", "")
+    assert done.code and "a backup needs" in done.error and not (folder.root / "copy").exists()
 
 
 def test_add_uses_the_log_that_a_stopped_server_has_kept(folder: Folder) -> None:
@@ -357,7 +356,7 @@ def test_a_backup_keeps_the_log_that_the_stores_other_backups_lack(folder):
     assert folder.restore("--to", before_mistake) == ("abc", "")
 
 
-@on_both_engines
+@both_of_0_10
 def test_a_folder_is_verified_and_listed_while_one_of_its_backups_is_served(folder):
     closed = folder.verify()
     with Running(replace(config_for(folder.root), dir=str(folder.backup))):
@@ -369,10 +368,11 @@ def test_a_folder_is_verified_and_listed_while_one_of_its_backups_is_served(fold
         assert not folder.verify()["ok"]
 
 
-@on_lsm
+@both_of_0_10
 def test_the_index_folders_of_a_nas_do_not_change_the_list(folder):
+    folder.add()
     listed = folder.cli.ok("backup", "--list", folder.backups)
-    for parent in (folder.backups, folder.backup, folder.backup / "tables"):
+    for parent in [folder.backups, *filter(Path.is_dir, folder.backups.rglob("*"))]:
         (parent / "@eaDir").mkdir()
     assert folder.cli.ok("backup", "--list", folder.backups) == listed
 
@@ -397,5 +397,9 @@ def test_add_keeps_the_days_that_were_last_stated_and_prints_what_it_deletes(
     with serving(folder.root, backup_every="1h", backup_keep_days=9, **where) as running:
         until(lambda: figures(running)["backup"]["count"])
     assert [deleted_on_the_next_day() for _ in range(10)] == [0] * 9 + [1]
+    folder.write("c")
+    with serving(folder.root, backup_every="1h", **where) as running:
+        until(lambda: figures(running)["backup"]["count"])
+    assert [it.name for it in path.glob("**/keep/*")] == [str(9 * 24 * 3600)], "nor does a server"
     assert deleted_on_the_next_day("--keep-days", "5") == 5
     assert [deleted_on_the_next_day() for _ in range(3)] == [0, 0, 1], "it keeps seven days"

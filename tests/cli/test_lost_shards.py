@@ -21,7 +21,6 @@ from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import OK
 from marram.server.shard import slot_migration
 from marram.storage.tools.backup import backup
-from marram.storage.tools.series import backups_in
 from tests.api.client.spread import (
     address_of,
     await_groups,
@@ -34,6 +33,7 @@ from tests.api.client.spread import (
 from tests.cli.running import Cli
 from tests.e2e.cluster import until
 from tests.server.serving import Running, serving
+from tests.storage.bucket.folders import periodic_backups
 
 pytestmark = pytest.mark.slow
 
@@ -209,7 +209,7 @@ def test_a_recovered_survivor_goes_on_with_its_folder_of_backups(cli: Cli, tmp_p
     cli.ok("backup", "--dir", data, "--add", folder)
     cli.ok("cluster", "recover", "--dir", data, "--yes")
     cli.ok("backup", "--dir", data, "--add", folder)
-    assert len({each.history for each in backups_in(posix_env(), str(folder))}) == 1
+    assert len(periodic_backups(posix_env(), str(folder))) == 1
 
 
 def test_a_backup_with_moves_that_a_recovery_has_undone_takes_no_live_slots(

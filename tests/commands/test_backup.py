@@ -11,10 +11,10 @@ from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import Deferred
 from marram.server.node.maintenance.backups import Backups
 from marram.server.node.settings import Settings
-from marram.storage.tools.series import backups_in
 from tests.server.node.harness import Client, World
 from tests.server.node.replicas import Net
 from tests.simulated.faulty import Fault
+from tests.storage.bucket.folders import periodic_backups
 
 ROOT = "/backups"
 
@@ -110,7 +110,7 @@ def test_scheduled_backups_cover_every_point_in_time_and_report_failure() -> Non
     client("SET", "k", "1")
     tick(world, 100)
     client("SET", "k", "2")
-    world.env.add(Fault("allocate", f"{ROOT}/*", error=errno.ENOSPC, times=None))
+    world.env.add(Fault("write", f"{ROOT}/*", error=errno.ENOSPC, times=None))
     tick(world, 60_000)
     client("SET", "k", "3")
     info = client("INFO", "marram").data.decode()
@@ -120,11 +120,11 @@ def test_scheduled_backups_cover_every_point_in_time_and_report_failure() -> Non
     world.env.clear()
     tick(world, 60_000)
     assert "backup_last_status:ok" in client("INFO", "marram").data.decode()
-    (found,) = backups_in(world.machine, ROOT)
-    assert (found.start, found.stop) == (1, 3)
+    (found,) = periodic_backups(world.machine, ROOT)
+    assert (found.start, found.stop) == (0, 3)
 
     client("SET", "k", "4")
-    world.env.add(Fault("allocate", f"{ROOT}/*", error=errno.ENOSPC, times=None))
+    world.env.add(Fault("write", f"{ROOT}/*", error=errno.ENOSPC, times=None))
     restarted = Backups(world.node.store, settings, world.env)
     restarted.tick()
     world.settle()
@@ -158,7 +158,7 @@ def test_scheduled_backups_do_not_move_to_the_stores_disk_unnoticed(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def run(world: World, *, is_mounted: bool) -> str:
-        monkeypatch.setattr(f"{Backups.__module__}.is_on_disk_of", lambda *_: not is_mounted)
+        monkeypatch.setattr("marram.storage.bucket.folder.is_on_disk_of", lambda *_: not is_mounted)
         tick(world, 60_000)
         return world.node.upkeep.backups.figures()["last_error"]
 

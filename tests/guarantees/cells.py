@@ -52,7 +52,6 @@ class Trait(Flag):
     LOCKS = auto()  # it takes the write lock, and so is called last
     ONE_SHARD = auto()  # it covers only the keys of the shard that it is sent to
     KEYLESS = auto()  # a user's key patterns do not limit it
-    KEEPS_LOG = auto()  # it leaves a directory the logs that its server has kept
     RELAYS = auto()  # it needs a cluster
     DIRECTORY = auto()  # it opens a directory, and does not connect to a server
 
@@ -62,7 +61,7 @@ LEVEL, CHECKS, FREES, POSITION = Trait.LEVEL, Trait.CHECKS, Trait.FREES, Trait.P
 SCANS, EARLY, FOLLOWS, LOCAL = Trait.SCANS, Trait.EARLY, Trait.FOLLOWS, Trait.LOCAL
 NOTIFIES, COPIES, KEYLESS = Trait.NOTIFIES, Trait.COPIES, Trait.KEYLESS
 LOCKS, ONE_SHARD, RELAYS, DIRECTORY = Trait.LOCKS, Trait.ONE_SHARD, Trait.RELAYS, Trait.DIRECTORY
-LATE, KEEPS_LOG = Trait.LATE, Trait.KEEPS_LOG
+LATE = Trait.LATE
 ALL, NONE = WRITES | READS | TENDS | OPERATES, Trait(0)
 
 

@@ -30,7 +30,6 @@ from tests.guarantees.cells import (
     FOLLOWS,
     FREES,
     JOB,
-    KEEPS_LOG,
     KEY,
     KEYLESS,
     LEVEL,
@@ -418,10 +417,8 @@ _AT_BOTH = [
         lambda it: it.run("queue", "revive", it.name, it.job),
         REVIVED_JOB,
     ),
-    _row("get", READS | KEEPS_LOG, lambda it: values_in(it.run("get", FIRST), 1)),
-    _row(
-        "scan", READS | SCANS | KEEPS_LOG, lambda it: values_in(it.run("scan", "--prefix", SHARED))
-    ),
+    _row("get", READS, lambda it: values_in(it.run("get", FIRST), 1)),
+    _row("scan", READS | SCANS, lambda it: values_in(it.run("scan", "--prefix", SHARED))),
     _row("shell, MGET", READS, lambda it: values_in(_shell(it, b"MGET %b %b" % (FIRST, SECOND)))),
     _row("shell, an expired key", READS, lambda it: values_in(_shell(it, b"MGET " + EXPIRED), 0)),
     _row("shell, SCAN", READS | SCANS, lambda it: values_in(_shell(it, b"SCAN %b" % SHARED))),
@@ -432,12 +429,12 @@ _AT_BOTH = [
         lambda it: state_of_queue(it.run("queue", "jobs", QUEUE, "--json").count(b"\n")),
     ),
     _row("queue show", READS | SCANS, _show_job),
-    _row("dump", _COPY | KEEPS_LOG, lambda it: values_in(it.run("dump"))),
-    _row("backup", _COPY | KEYLESS | KEEPS_LOG, _backup),
+    _row("dump", _COPY, lambda it: values_in(it.run("dump"))),
+    _row("backup", _COPY | KEYLESS, _backup),
     _row("migrate, as the source", _COPY, _migrate_from),
     _row("stats", _FIGURES, lambda it: it.run("stats")),
-    _row("doctor", _FIGURES | KEEPS_LOG, _doctor),
-    _row("verify", _FIGURES | KEEPS_LOG, lambda it: it.run("verify")),
+    _row("doctor", _FIGURES, _doctor),
+    _row("verify", _FIGURES, lambda it: it.run("verify")),
     _row("checkpoint", _FIGURES, lambda it: it.run("checkpoint")),
     _row("compact", _FIGURES, lambda it: it.run("compact")),
 ]
@@ -458,10 +455,10 @@ _IN_A_DIRECTORY = [
     _row("backup, --add", _COPY, _add_to_folder),
     _row(
         "restore",
-        _COPY | KEEPS_LOG,
+        _COPY,
         lambda it: it.copy("restore", it.trial.directory, "--dir", it.path),
     ),
-    _row("convert", _COPY | KEEPS_LOG, _convert),
+    _row("convert", _COPY, _convert),
     _row("cluster recover", _FIGURES | RELAYS, lambda it: it.run("cluster", "recover")),
 ]
 

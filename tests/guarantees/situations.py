@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -13,8 +13,11 @@ from unittest.mock import patch
 import marram
 from marram.cli import app
 from marram.foundation.coding.slots import slot_of
+from marram.foundation.env import posix_env
+from marram.foundation.options import Options
 from marram.foundation.protocol.replies import OK
 from marram.server.shard.slot_migration import OrphanSweeper
+from marram.storage.store.opening import open_store
 from tests.api.client.faces import url_of
 from tests.e2e.cluster import until
 from tests.guarantees.cells import (
@@ -28,7 +31,6 @@ from tests.guarantees.cells import (
     FIRST,
     FOLLOWS,
     FREES,
-    KEEPS_LOG,
     KEYLESS,
     LATE,
     LEVEL,
@@ -65,6 +67,7 @@ from tests.guarantees.guarantees import (
 from tests.guarantees.trial import Trial, drop_links
 from tests.server.serving import Running
 from tests.server.test_replication import caught_up, info
+from tests.storage.bucket.folders import extend
 from tests.storage.bucket.unreliable import Unreliable
 
 
@@ -954,16 +957,16 @@ def _marram(*words: object) -> None:
     Excuse("the manual forbids writes and checkpoints in a backup", WRITES | TENDS),
 )
 def the_directory_of_a_backup(trial: Trial) -> None:
-    """It is in a folder, and must still restore the time before the change."""
+    """Release 0.10 has made it in a folder. It must still restore the time before the change."""
     server, folder = trial.serve("server"), trial.folder / "backups"
     trial.fill(server)
     server.stop()
-    _marram("backup", "--add", folder, "--dir", server.server.directory)
+    trial.directory = folder / "20231114T221320.000Z"
+    _marram("backup", trial.directory, "--dir", server.server.directory)
     server = trial.restart(server)
     _stop_with_expired_key(trial, server, server)
-    _marram("backup", "--add", folder, "--dir", server.server.directory)
-    # The paused clock may have counted as a step, after which the folder has a second backup.
-    trial.directory = min(path for path in folder.iterdir() if path.is_dir())
+    with closing(open_store(server.server.directory, posix_env(), Options(), "test")) as store:
+        extend(store, str(trial.directory))
     trial.call()
     _marram("restore", folder, "--to", trial.start, "--dir", trial.folder / "earlier")
     _marram("restore", folder, "--dir", trial.folder / "restored" / "data")
@@ -987,9 +990,7 @@ def the_directory_of_a_single_copy(trial: Trial) -> None:
     trial.end(trial.serve("copy"))
 
 
-@situation(
-    NO_SERVER, served(ALL), Excuse("the manual says to add to the backups first", but=KEEPS_LOG)
-)
+@situation(NO_SERVER, served(ALL))
 def a_directory_whose_last_writes_are_not_backed_up(trial: Trial) -> None:
     """The change is in a log from before the last checkpoint, and must remain restorable."""
     server, folder = trial.serve("server"), trial.folder / "backups"

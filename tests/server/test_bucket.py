@@ -25,11 +25,11 @@ from marram.storage.bucket import archive, continuous
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.continuous import ContinuousBackup
 from marram.storage.bucket.uploader import upload_once
-from marram.storage.tools.backup import extend
-from marram.storage.tools.series import backups_in
+from marram.storage.tools.folder import stores_in
 from tests.cli.running import Cli
 from tests.polling import until
 from tests.server.serving import DEADLINE_S, Running, config_for, serving
+from tests.storage.bucket.folders import extend, periodic_backups
 from tests.storage.bucket.unreliable import Unreliable
 
 pytestmark = pytest.mark.slow
@@ -472,9 +472,8 @@ def test_a_served_backup_does_not_become_the_newest(tmp_path: Path, place: str) 
         assert not any(figures(running)["backup"][name] for name in ("running", "count"))
         assert "until its first write" in figures(running)["backup"]["last_error"]
     assert sorted(root.rglob("*")) == before
-    assert [(it.start, it.stop) for it in backups_in(posix_env(), str(tmp_path / "old"))] == [
-        (1, 2)
-    ]
+    ((backup,), _) = stores_in(posix_env(), str(tmp_path / "old"))
+    assert (backup.start, backup.stop) == (1, 2)
 
 
 def test_an_upload_erases_no_points_in_time_of_a_backup(
@@ -482,12 +481,13 @@ def test_an_upload_erases_no_points_in_time_of_a_backup(
 ) -> None:
     cli, folder = Cli(monkeypatch, capfdbinary), tmp_path / "backups"
     (tmp_path / "bucket").mkdir()
-    for value in "123":
-        cli.ok("put", "--dir", tmp_path / "data", "a", value)
-        cli.ok("backup", "--dir", tmp_path / "data", "--add", folder)
-    (backup,) = backups_in(posix_env(), str(folder))
+    with marram.open(tmp_path / "data") as db:
+        db.backup(path := f"{folder}/20231114T221320.000Z")
+        db.put(b"a", b"1")
+        extend(db.store, path)
+    (backup,), _ = stores_in(posix_env(), str(folder))
     assert "restore it" in cli("backup", "--dir", backup.path, f"file://{tmp_path}/bucket").error
-    assert backups_in(posix_env(), str(folder)) == [backup]
+    assert stores_in(posix_env(), str(folder))[0] == [backup]
 
 
 def test_the_commands_take_a_url(tmp_path: Path, monkeypatch: Any, capfdbinary: Any) -> None:
@@ -536,7 +536,7 @@ def test_a_restart_keeps_the_log_that_no_backup_has_yet(
         history = running.server.store.history
         until(lambda: list(history.stats()["followers"].values()) == [3])
     if place == "backup_dir":
-        assert [(each.start, each.stop) for each in backups_in(posix_env(), root)] == [(0, 3)]
+        assert [(each.start, each.stop) for each in periodic_backups(posix_env(), root)] == [(0, 3)]
     else:
         (series,), _ = Archive.open(posix_env(), URL).series()
         assert (series.copies[0].sequence, series.end.mark.sequence) == (0, 3)
@@ -554,7 +554,7 @@ def test_a_late_backup_is_one_of_the_servers_problems(
     monkeypatch.setattr(continuous, "_LATE_S", 0.05)
     if place == "folder":  # for a bucket, this would report the lack before the round is late
         monkeypatch.setattr("marram.server.node.maintenance.backups._LATE_S", -3601)
-    monkeypatch.setattr("marram.storage.tools.series.BackupSeries._prune", hang)
+    monkeypatch.setattr("marram.storage.bucket.folder.record_place", hang)
     folder = {"backup_dir": str(tmp_path / "backups"), "backup_every": "1h"}
     with serving(tmp_path, **({"backup_to": URL} if place == "bucket" else folder)) as running:
 

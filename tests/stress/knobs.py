@@ -22,7 +22,7 @@ SPECIAL = {
     "log.writer.prewritten_frame_max": _SIZES,
     "log.writer.stored_max": _SIZES,
     "store.history.noted_every": _SIZES,
-    "tools.series.long_log": _SIZES,
+    "bucket.uploader.long_log": _SIZES,
     # Multiples of three, for base64.
     "http.json_pieces.piece_bytes": (48, 99, 999),
     # Whole pages of memory.

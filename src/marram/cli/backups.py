@@ -1,7 +1,7 @@
 """The commands backup and restore.
 
-Owns their arguments and output. Not here: the copying itself (storage/tools/backup.py, restore.py
-and series.py; for a URL, storage/bucket/).
+Owns their arguments and output. Not here: the copying itself (storage/tools/backup.py and
+restore.py; for a folder or a URL, storage/bucket/).
 
 Threading: the main thread.
 """
@@ -35,7 +35,7 @@ from marram.foundation.env.paths import absolute, directory_path
 from marram.foundation.options import size_text
 
 if TYPE_CHECKING:
-    from marram.storage.bucket.archive import Archive
+    from marram.storage.bucket.archive import Archive, Copy, Series
     from marram.storage.store.store import Store
     from marram.storage.tools.restore import Reached
     from marram.storage.tools.verify import Report
@@ -83,7 +83,7 @@ def reach_fields(reached: Reached | None, warnings: list[str]) -> dict[str, obje
 def archive_at(place: str, key_file: str) -> Archive | None:
     """Return the archive at a URL, or in a directory that has one; None for any other directory."""
     from marram.foundation.env import posix_env
-    from marram.storage.tools.series import PROBE
+    from marram.storage.bucket.plan import PROBE
 
     if "://" in place or posix_env().exists(absolute(f"{place}/{PROBE}")):
         from marram.storage.bucket.archive import Archive
@@ -149,7 +149,7 @@ def backup(
     archive = None if is_name and not key_file else archive_at(target, key_file)
     if lists:
         if archive is None:
-            _list(_listed(absolute(target)), as_json)
+            _list_folder(absolute(target), as_json)
         else:
             _list_archive(archive, as_json)
         return
@@ -234,12 +234,12 @@ def _open_alone(directory: str, advice: str) -> closing[Store]:
 def _add(
     directory: str, root: str, keep_s: int | None, report: Callable[[str], None]
 ) -> tuple[str, Position]:
-    from marram.storage.tools.series import BackupSeries
+    from marram.storage.bucket.folder import FolderBackup
 
     advice = "make a full backup without --add, or run `marram serve --backup-every` there"
     with _open_alone(directory, advice) as store:
-        made = BackupSeries(store, root, keep_s, report).run(verifies=True)
-        return made.path, Position(store.epoch, made.stop)
+        end = FolderBackup(store, root, keep_s, report).run(verifies=True)
+        return root, Position(end.epoch, end.mark.sequence)
 
 
 def _upload(
@@ -265,10 +265,12 @@ class _Row(NamedTuple):
     size_bytes: int
 
 
-def _listed(root: str) -> list[_Row]:
+def _list_folder(root: str, as_json: bool) -> None:
+    """Like _list_archive(), for all stores and archives in a folder."""
     from marram.foundation.env import posix_env
     from marram.foundation.env.layout import VERSION
-    from marram.storage.tools.series import backups_in, size_of
+    from marram.storage.bucket.folder import archive_in
+    from marram.storage.tools.folder import archives_in, size_of, stores_in
 
     env = posix_env()
     if not env.exists(root):  # the disk may not be mounted, so don't report "no backups"
@@ -278,19 +280,36 @@ def _listed(root: str) -> list[_Row]:
             f"{root} is a single backup or a store, and --list is for a series of backups: "
             "`marram stats --dir` shows what it holds"
         )
-    return [
-        _Row(each.name, each.start_ms, each.stop_ms, each.start, each.stop, size_of(env, each))
-        for each in backups_in(env, root)
+    rows = [
+        _Row(it.name, it.start_ms, it.stop_ms, it.start, it.stop, size_of(env, it.path))
+        for it in stores_in(env, root)[0]
     ]
+    archives = [archive_in(env, path) for path in archives_in(env, root)]
+    for archive in archives:
+        name = archive.url.rpartition("/")[2]
+        found, _ = archive.series(skips_damage=True)
+        rows += [row._replace(name=name) for row in _rows_of(archive, found)]
+    _list(sorted(rows, key=lambda row: row.start_ms), as_json)
+    if archives:
+        _check_newest(archives[-1], archives[-1].copies())
 
 
 def _list_archive(archive: Archive, as_json: bool) -> None:
     """Print the restorable ranges. Then raise Corruption if the newest state is not restorable."""
+    listed = archive.copies()
+    _list(_rows_of(archive, archive.series(listed)[0]), as_json)
+    _check_newest(archive, listed)
+
+
+def _check_newest(archive: Archive, listed: list[Copy]) -> None:
     from marram.storage.bucket.copies import check_copy
 
-    listed = archive.copies()
-    found, newest = archive.series(listed)
-    rows = [
+    if listed:
+        check_copy(archive, listed[-1], archive.end(listed[-1].segment))
+
+
+def _rows_of(archive: Archive, found: list[Series]) -> list[_Row]:
+    return [
         _Row(
             f"series {end.series}",
             copies[0].wall_ms,
@@ -301,9 +320,6 @@ def _list_archive(archive: Archive, as_json: bool) -> None:
         )
         for (copies, end), size_bytes in zip(found, archive.sizes_of(found), strict=True)
     ]
-    _list(rows, as_json)
-    if listed:
-        check_copy(archive, listed[-1], newest)
 
 
 def _list(backups: list[_Row], as_json: bool) -> None:
@@ -354,24 +370,27 @@ def restore(
     or passes over.
     """
     from marram.foundation.env import posix_env
+    from marram.storage.bucket.choice import choose
+    from marram.storage.bucket.folder import archive_in
+    from marram.storage.tools.folder import archives_in, is_folder
     from marram.storage.tools.restore import parse_restore_point
     from marram.storage.tools.restore import restore as restore_backup
-    from marram.storage.tools.series import choose, is_series
 
     assert location.directory is not None
     env, path, target = posix_env(), absolute(source), new_directory(location.directory)
     to = None if moment is None else parse_restore_point(moment)
     archive = archive_at(source, key_file)
     with printed_warnings() as warnings, progress.show("restore", size=True) as on_progress:
+        if is_in_folder := archive is None and is_folder(env, path):
+            archives, path = archives_in(env, path), choose(env, path, to)
+            archive = archive_in(env, path) if path in archives else None
         if archive is not None:
             from marram.storage.bucket.restore import restore as restore_archive
 
             path = archive.url
             reached = restore_archive(archive, target, on_progress, to)
         else:
-            is_folder = is_series(env, path)
-            path = choose(env, path, to).path if is_folder else path
-            reached = restore_backup(env, path, target, on_progress, to, is_in_series=is_folder)
+            reached = restore_backup(env, path, target, on_progress, to, is_in_series=is_in_folder)
     slots = _slots_of_part(target)
     if as_json:
         part = {} if slots is None else {"slots": slots}

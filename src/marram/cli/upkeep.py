@@ -226,17 +226,21 @@ def _verify_shared(target: Target) -> tuple[Report, Reached | None]:
 
 
 def _verify_directory(directory: str) -> tuple[Report, Reached | None]:
+    from tempfile import TemporaryDirectory
+
     from marram.foundation.env import posix_env
-    from marram.storage.tools.series import is_series, verify_backup, verify_series
+    from marram.storage.bucket.choice import verify_folder
+    from marram.storage.tools.folder import is_folder, verify_backup
 
     path = absolute(directory)
     env = posix_env()
     if not env.exists(path):
         raise NotAStore(f"{directory} does not exist")
     with progress.show("verify", size=True) as on_progress:
-        if is_series(env, path):
-            return verify_series(env, path, on_progress)
-        return verify_backup(env, path, on_progress)
+        if not is_folder(env, path):
+            return verify_backup(env, path, on_progress)
+        with TemporaryDirectory(prefix="marram-verify-") as scratch:
+            return verify_folder(env, path, absolute(scratch), on_progress)
 
 
 def _echo_lines(lines: Iterable[str]) -> None:

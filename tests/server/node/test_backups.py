@@ -11,14 +11,15 @@ import pytest
 import marram
 from marram.errors import InvalidArgument
 from marram.foundation.options import Options
+from marram.storage.bucket.folder import FolderBackup
 from marram.storage.store.opening import open_store
 from marram.storage.tools.backup import backup
 from marram.storage.tools.restore import RestorePoint, restore
-from marram.storage.tools.series import BackupSeries, choose
 from tests.server.node import test_shards
 from tests.server.node.harness import World
 from tests.server.node.replicas import Net
 from tests.server.node.test_health import begin, membership
+from tests.storage.bucket.folders import restore_from
 
 ROOT = "/backups"
 _numbers = count()
@@ -37,7 +38,7 @@ def leader_of_three(net: Net) -> World:
     begin(net, "abc")
     leader = net.worlds["a"]
     write(net, leader, "first")
-    BackupSeries(leader.store, ROOT, None).run()
+    FolderBackup(leader.store, ROOT, None).run()
     return leader
 
 
@@ -49,7 +50,7 @@ def write(net: Net, world: World, key: str) -> None:
 
 def restored(world: World, time_ms: int) -> list[bytes]:
     env, to, target = world.machine, RestorePoint(time_ms), f"/restored{next(_numbers)}"
-    restore(env, choose(env, ROOT, to).path, target, to=to)
+    restore_from(env, ROOT, target, to)
     with marram.open(target, env=env, read_only=True) as db:
         return list(db)
 
@@ -66,12 +67,12 @@ def test_a_leader_that_is_cut_off_claims_no_time_after_the_cut(net: Net, when: s
     if when == "has stopped":
         net.stop("a")
         with closing(open_store("/data", old.machine, Options())) as store:
-            BackupSeries(store, ROOT, None).run()
+            FolderBackup(store, ROOT, None).run()
     else:
-        BackupSeries(old.store, ROOT, None).run()
+        FolderBackup(old.store, ROOT, None).run()
 
     assert restored(old, cut_ms - 400) == [b"first"]
-    with pytest.raises(InvalidArgument, match="no backup in /backups holds"):
+    with pytest.raises(InvalidArgument, match="no backup in /backups/archive holds"):
         restored(old, cut_ms + 1)
 
 
@@ -82,7 +83,7 @@ def test_an_idle_node_claims_a_recent_time_also_after_it_was_deposed(net: Net) -
             membership(net, "a").resign(lambda: None)
         net.advance(5000)
         assert membership(net, "a").leads != is_deposed
-        BackupSeries(old.store, ROOT, None).run()
+        FolderBackup(old.store, ROOT, None).run()
         # A follower gets its leader's time less often than a leader gets answers to heartbeats.
         lag_ms = 2000 if is_deposed else 400
         assert restored(old, old.machine.wall_ms() - lag_ms) == [b"first"]

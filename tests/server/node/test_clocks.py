@@ -10,14 +10,15 @@ import marram
 from marram.cli.sink import StoreSink
 from marram.cli.transfer import _store_rows
 from marram.foundation.options import Options
+from marram.storage.bucket.folder import FolderBackup
 from marram.storage.store.opening import open_store
-from marram.storage.tools.backup import backup, extend
+from marram.storage.tools.backup import backup
 from marram.storage.tools.restore import RestorePoint, restore
-from marram.storage.tools.series import BackupSeries, choose
 from tests.server.node.harness import Client, World
 from tests.server.node.replicas import Net, port_of, state, told
 from tests.server.node.test_health import begin
 from tests.simulated.disk import MemoryEnv
+from tests.storage.bucket.folders import extend, restore_from
 
 NOW_S = 1_800_000_000
 AHEAD_MS = 2 * 3600_000  # a hardware clock in local time
@@ -288,22 +289,20 @@ def test_a_former_primarys_folder_gives_the_newest_state_after_its_clock_went_ba
     net = Net()
     old, new = with_a_session(net)
     machine = old.machine
-    BackupSeries(old.store, "/backups", 86_400).run()
+    FolderBackup(old.store, "/backups", 86_400).run()
     net.stop("a")
     new.client()("REPLICAOF", "NO", "ONE")
     shift_clock(machine, ahead_ms)
     old = net.world("a", machine=machine)
-    series = BackupSeries(old.store, "/backups", 86_400)
+    series = FolderBackup(old.store, "/backups", 86_400)
     series.run()
     shift_clock(machine, -ahead_ms)
     old.client()("REPLICAOF", "b", port_of("b"))
-    paths = set()
     for number in range(3):
         new.client()("SET", "k", number)
         net.advance(2000)
-        paths.add(series.run().path)
-    assert paths == {choose(machine, "/backups", None).path}
-    assert restore(machine, *paths, "/restored").position.sequence == new.store.last
+        series.run()
+    assert restore_from(machine, "/backups", "/restored").position.sequence == new.store.last
 
 
 def test_the_backup_of_a_replica_that_has_caught_up_has_each_write_at_its_time() -> None:

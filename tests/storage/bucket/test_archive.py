@@ -24,6 +24,7 @@ from marram.storage.bucket import cloud, copies, uploader
 from marram.storage.bucket.archive import BLOCK, Archive, block_name, segment_name
 from marram.storage.bucket.bucket import Bucket
 from marram.storage.bucket.continuous import ContinuousBackup
+from marram.storage.bucket.folder import FolderBackup
 from marram.storage.bucket.follower import Follower
 from marram.storage.bucket.objects import DirectoryObjects, locate
 from marram.storage.bucket.restore import Purpose, restore, restore_if_empty, verify
@@ -36,12 +37,11 @@ from marram.storage.store.store import Store
 from marram.storage.tools import long_log
 from marram.storage.tools.backup import _RESERVE_BYTES, backup
 from marram.storage.tools.restore import RestorePoint
-from marram.storage.tools.restore import restore as restore_backup
-from marram.storage.tools.series import BackupSeries, choose
 from marram.storage.tools.verify import verify_directory
 from tests.depth import SEED, deep, drawn, some
 from tests.simulated.disk import MemoryEnv
 from tests.storage.bucket.endpoint import serving_bucket
+from tests.storage.bucket.folders import restore_from
 from tests.storage.bucket.unreliable import Unreliable
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "bucket-v1.tar.xz"
@@ -700,7 +700,7 @@ def test_after_any_restores_a_position_gives_its_own_history_or_a_refusal(
         env.advance(10)
         if not is_folder:
             return world.restore(to)
-        restore_backup(env, choose(env, "/backups", to).path, target := world.directory(), to=to)
+        restore_from(env, "/backups", target := world.directory(), to)
         return world.open(target)
 
     writer = world.open(engine=random.choice(ENGINES))
@@ -708,7 +708,7 @@ def test_after_any_restores_a_position_gives_its_own_history_or_a_refusal(
     for step in range(14):
         store = writer.store
         if is_folder:
-            BackupSeries(store, "/backups", None).run()
+            FolderBackup(store, "/backups", None).run()
         else:
             upload_once(store, world.archive)
         states[RestorePoint(0, store.epoch, store.last)] = dict(writer.state)
@@ -1343,7 +1343,7 @@ def test_nothing_is_uploaded_into_the_directory_of_a_store(world: World) -> None
     world.open("/data/other").store.close()
     before = world.env.list_dir("/data/other")
     world.archive = Archive(Bucket(world.env, DirectoryObjects(world.env, "/data/other")))
-    with pytest.raises(InvalidArgument, match="holds a store or a series of backups"):
+    with pytest.raises(InvalidArgument, match="holds a store or a folder of backups"):
         world.open().upload()
     assert world.env.list_dir("/data/other") == before
 

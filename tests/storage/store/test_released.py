@@ -13,9 +13,9 @@ import marram
 from marram.cli.cluster.diverged import _batches
 from marram.errors import Corruption
 from marram.foundation.env import layout
+from marram.storage.bucket.choice import choose
 from marram.storage.tools.convert import convert
 from marram.storage.tools.restore import restore
-from marram.storage.tools.series import choose
 from marram.storage.tools.verify import verify_directory
 from tests.crash.history import DIRECTORY
 from tests.depth import SEED, deep
@@ -86,10 +86,7 @@ def test_what_only_reads_a_released_store_changes_nothing(store: Released) -> No
 def test_a_released_backup_is_found_among_newer_ones(store: Released) -> None:
     env = store.put(disk(), "/backups/by hand")
 
-    found = choose(env, "/backups", None)
-
-    assert found.name == "by hand"
-    assert found.stop > found.start - 1 >= 0
+    assert choose(env, "/backups", None) == "/backups/by hand"
 
 
 def test_an_upgrade_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:

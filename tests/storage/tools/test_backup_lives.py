@@ -2,11 +2,12 @@
 
 The model is the list of the store's states, each with its time. Every restore must give exactly the
 state of the time that it says it has reached. It may fall short, or be refused, only for a reason
-that the model knows, and then it must say so. Reading a backup is no such reason.
+that the model knows. A run to a folder must never fail. If a folder has several histories, one of
+the commands that the refusal gives must restore what was asked for.
 
 In some lives the backups are made by a follower, which catches up just before each run. In others,
 a server's runs, which state the retention, alternate with those of `marram backup --add`, which
-state none.
+state none. One disk in five has no hard links.
 
 In a second kind of life, a primary and its replica share the folder or the bucket, and take each
 other's place. Its oracle is P15.
@@ -14,6 +15,7 @@ other's place. Its oracle is P15.
 
 from __future__ import annotations
 
+import errno
 import re
 from collections.abc import Callable, Iterator
 from contextlib import closing, nullcontext, suppress
@@ -28,12 +30,9 @@ from marram.cluster.replication.primary import _joined
 from marram.errors import Corruption, InvalidArgument, NotAStore, UnsupportedFormat
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.options import Options
-from marram.server.assembly import Node
-from marram.server.control.context import Context
-from marram.server.control.table import TABLE
-from marram.server.node.settings import Settings
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.bucket import Bucket
+from marram.storage.bucket.folder import FolderBackup
 from marram.storage.bucket.objects import DirectoryObjects
 from marram.storage.bucket.restore import restore as restore_archive
 from marram.storage.bucket.uploader import Replaced, Uploader, upload_once
@@ -44,11 +43,11 @@ from marram.storage.store.directory import make_directory
 from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
 from marram.storage.tools.backup import backup
-from marram.storage.tools.restore import RestorePoint, restore
-from marram.storage.tools.series import BackupSeries, choose
+from marram.storage.tools.folder import archives_in
+from marram.storage.tools.restore import Reached, RestorePoint
 from tests.depth import SEED, deep
-from tests.server.node.harness import FakeLoop
 from tests.simulated.disk import MemoryEnv
+from tests.storage.bucket.folders import periodic_backups, restore_from
 
 DAY_MS = 24 * 3600 * 1000
 KEEP_MS = 2 * DAY_MS
@@ -109,14 +108,19 @@ def archive_in(env: MemoryEnv) -> Archive:
     return Archive(Bucket(env, DirectoryObjects(env, ROOT)))
 
 
-def restored(env: MemoryEnv, is_bucket: bool, target: str, to: RestorePoint | None):
+def restored(env: MemoryEnv, is_bucket: bool, target: str, to: RestorePoint | None, source=ROOT):
     if is_bucket:
         reached = restore_archive(archive_in(env), target, to=to)
     else:
-        reached = restore(env, choose(env, ROOT, to).path, target, to=to)
+        reached = restore_from(env, source, target, to)
     with marram.open(target, env=env, read_only=True) as db:
         assert db.position.sequence == reached.position.sequence
         return dict(db), reached
+
+
+def offered_by(error: Exception) -> list[str]:
+    """Return the backups for which a refusal gives commands."""
+    return re.findall(r"marram restore (\S+) --dir", str(error))
 
 
 class Life:
@@ -133,8 +137,8 @@ class Life:
         self.follower = 0  # which one; a new one replaces it when the store's log does not continue
         self.runs: list[Run] = []
         self.copies: list[tuple[str, Timeline]] = []
-        self.is_harmed = False  # a backup was damaged, or written to
-        self.unrecorded: set[str] = set()  # the backups whose backup.end was harmed
+        self.is_harmed = False  # a backup was damaged
+        self.is_repaired = False  # a run has finished since the last harm
         self.went_back = self.was_emptied = False
         self.data, self.timeline = "/data", [(0, {})]
         self.logged_since_ms: int | None = None  # the last run, if the store's log continues it
@@ -142,9 +146,9 @@ class Life:
 
     def live(self) -> None:
         usual = [self.write] * 4 + [self.back_up, self.restore] * 3
-        rare = [self.read_backup, self.serve_backup, self.change_backup, self.kill_backup]
-        rare += [self.put_back, self.empty, self.wait_a_day, self.checkpoint, self.harm]
-        steps = [*usual, self.copy_store, *self.random.sample(rare, 4)]
+        rare = [self.kill_backup, self.put_back, self.empty]
+        rare += [self.wait_a_day, self.checkpoint, self.harm]
+        steps = [*usual, self.copy_store, *self.random.sample(rare, 3)]
         steps += [self.wait_a_day] * 2 * self.has_command
         for step in [self.write, self.back_up, *self.random.choices(steps, k=STEPS), self.restore]:
             self.env.advance(self.random.randint(2, 500))
@@ -169,7 +173,9 @@ class Life:
     def checkpoint(self) -> None:
         with marram.open(self.data, env=self.env, engine=self.engine) as db:
             db.checkpoint()
-        self.logged_since_ms, self.follower = None, self.follower + 1
+        # The store keeps the log for a folder's next run, unless its follower makes the runs.
+        if self.is_bucket or self.has_follower or self.went_back:
+            self.logged_since_ms, self.follower = None, self.follower + 1
 
     def copy_store(self) -> None:
         copy = f"/data{next(self.numbers)}"
@@ -198,6 +204,7 @@ class Life:
             since_ms = self.logged_since_ms or self.env.wall_ms()
             self._note_run(None if self.is_harmed else since_ms, is_finished=True)
             self.logged_since_ms, self.has_stated = self.env.wall_ms(), True
+            self.is_repaired = True
 
     def kill_backup(self) -> None:
         """Go on with the disk as a kill or a power cut leaves it, at a random call of a run."""
@@ -211,37 +218,6 @@ class Life:
         self._run()
         env.on_call, self.env, self.logged_since_ms = None, clones[-1], None
         self._note_run(None, is_finished=False)
-
-    def read_backup(self) -> None:
-        def read(path: str) -> None:
-            with marram.open(path, env=self.env, checkpoint_log_bytes=1, memtable_bytes=1000) as db:
-                dict(db)
-
-        self._use_backup(read)
-
-    def serve_backup(self) -> None:
-        def serve(path: str) -> None:
-            options = Options(checkpoint_log_bytes=1, memtable_bytes=1000)
-            with closing(open_store(path, self.env, options)) as store:
-                node = Node(
-                    store, Settings(), self.env, FakeLoop(self.env), TABLE.values(), Context
-                )
-                node.tick()
-                self.env.run_background()
-                node.close()
-
-        self._use_backup(serve)
-
-    def change_backup(self) -> None:
-        def change(path: str) -> None:
-            with marram.open(path, env=self.env) as db:
-                db[b"not the store's"] = b""
-                if self.random.random() < 0.3:
-                    db.checkpoint()
-                    self._void(lambda sizes: f"{path}/version" in sizes)
-            self.logged_since_ms = None
-
-        self._use_backup(change)
 
     def harm(self) -> None:
         """Delete, cut or damage one file."""
@@ -259,11 +235,7 @@ class Life:
             env.put_file(path, data[:at])
         else:
             env.mutate(path, at, bytes([data[at] ^ 0x40]))
-        if path.endswith("/backup.end"):
-            self.unrecorded.add(path.removesuffix("/backup.end"))
-        intact = at if "/logfile." in path and how != "delete" else 0
-        name = path[path.index("/tables/") :] if "/tables/" in path else path  # backups share those
-        self._void(lambda had: any(each.endswith(name) and had[each] > intact for each in had))
+        self._void(lambda had: path in had)
 
     def restore(self) -> None:
         self._check_newest()
@@ -277,35 +249,30 @@ class Life:
     # -- the checks --------------------------------------------------------------------------------
 
     def _check_newest(self) -> None:
-        try:
-            state, reached = self._restored(None)
-        except (*DAMAGE, InvalidArgument, NotAStore) as error:
-            assert self.is_harmed or self._is_ambiguous(error), error
-            return
-        if b"not the store's" in state:
-            self._check_admitted()
-            return
         last = [run for run in self.runs if run.is_finished][-1]
-        if state != last.state_at(last.time_ms) and last is self.runs[-1]:
-            assert self.is_harmed, "the newest state was not restored"
-            # Nothing in a bucket shows that its newest objects are lost, but for the time reached.
-            assert self.caplog.records or self.is_bucket, "writes are missing without a warning"
-        assert state in self._states_at(reached.time_ms)
-        assert self.is_harmed or reached.time_ms >= last.time_ms
+        # A run to a folder has read the backup back, and so has repaired any damage before it.
+        is_whole = last.since_ms is not None or (self.is_repaired and not self.is_bucket)
+        try:
+            found = self._restored(None)
+        except (*DAMAGE, InvalidArgument, NotAStore) as error:
+            assert self.is_harmed and not (is_whole and last is self.runs[-1]), error
+            return
+        assert all(state in self._states_at(reached.time_ms) for state, reached in found)
+        # Nothing in an archive shows that its newest objects are lost, but for the time reached.
+        if is_whole:
+            state, reached = max(found, key=lambda each: each[1].time_ms)
+            assert reached.time_ms >= last.time_ms, "the newest state was not restored"
+            assert last is not self.runs[-1] or state == last.state_at(last.time_ms)
 
     def _check_time(self, time_ms: int) -> None:
         try:
-            state, reached = self._restored(RestorePoint(time_ms))
+            found = self._restored(RestorePoint(time_ms))
         except (*DAMAGE, InvalidArgument, NotAStore) as error:
-            assert not self._is_promised(time_ms) or self._is_ambiguous(error), error
+            assert not self._is_promised(time_ms), error
             return
-        assert state in self._states_at(time_ms), "another state than that of the time"
-        assert reached.time_ms == time_ms
-
-    def _check_admitted(self) -> None:
-        """Only backup.end tells a program's writes from the store's. If that is lost, it warns."""
-        warning = "was opened without a record of its end, so it may have writes"
-        assert any(f"{path} {warning}" in self.caplog.text for path in self.unrecorded)
+        states = list(self._states_at(time_ms))
+        assert any(state in states for state, _ in found), "another state than that of the time"
+        assert all(reached.time_ms == time_ms for _, reached in found)
 
     def _states_at(self, time_ms: int) -> Iterator[State]:
         """The state at a time, as the next run saw it; or a later one, if that may be lost.
@@ -321,14 +288,11 @@ class Life:
 
     def _is_promised(self, time_ms: int) -> bool:
         # A damaged segment may have writes of the millisecond with which the one before it ends.
-        slack_ms = self.is_bucket and self.is_harmed
+        slack_ms = self.is_harmed
         return time_ms >= self.env.wall_ms() - KEEP_MS and any(
             run.since_ms is not None and run.since_ms <= time_ms <= run.time_ms - slack_ms
             for run in self.runs
         )
-
-    def _is_ambiguous(self, error: Exception) -> bool:
-        return self.went_back and self.was_emptied and "two stores: restore" in str(error)
 
     # -- the steps' parts --------------------------------------------------------------------------
 
@@ -338,7 +302,7 @@ class Life:
         with closing(open_store(self.data, self.env, Options())) as store:
             if not self.is_bucket:
                 with self._follower_of(store) if self.has_follower else nullcontext(store) as own:
-                    BackupSeries(own, ROOT, keep_s).run(verifies=is_command)
+                    FolderBackup(own, ROOT, keep_s).run(verifies=is_command or self.is_harmed)
                 return True
             try:
                 upload_once(store, archive_in(self.env), keep_s)
@@ -366,15 +330,22 @@ class Life:
         catch_up(follower, primary)
         return closing(follower)
 
-    def _restored(self, to: RestorePoint | None):
+    def _restored(self, to: RestorePoint | None) -> list[tuple[State, Reached]]:
+        """Return the result of a restore, or of each command that its refusal gives."""
         self.caplog.clear()
-        return restored(self.env, self.is_bucket, f"/restored{next(self.numbers)}", to)
-
-    def _use_backup(self, use: Callable[[str], None]) -> None:
-        paths = [each for each in self._sizes() if each.endswith("/version")]
-        if paths:
+        try:
+            return [restored(self.env, self.is_bucket, f"/restored{next(self.numbers)}", to)]
+        except InvalidArgument as error:
+            if not (paths := offered_by(error)):
+                raise
+        assert self.went_back or self.was_emptied or self.is_harmed, "there is only one history"
+        found = []
+        for path in paths:
             with suppress(*DAMAGE) if self.is_harmed else nullcontext():
-                use(self.random.choice([*paths, paths[-1]]).removesuffix("/version"))
+                found.append(restored(self.env, False, f"/restored{next(self.numbers)}", to, path))
+        if not found:
+            raise Corruption("all histories are damaged")
+        return found
 
     def _sizes(self) -> dict[str, int]:
         return {path: len(self.env.contents(path)) for path in files_in(self.env, ROOT)}
@@ -386,7 +357,7 @@ class Life:
 
     def _void(self, had_it: Callable[[dict[str, int]], bool]) -> None:
         """End the promises of the runs that had written what is now harmed."""
-        self.is_harmed = True
+        self.is_harmed, self.is_repaired = True, False
         for run in self.runs:
             if had_it(run.sizes):
                 run.since_ms = None
@@ -400,8 +371,13 @@ class Life:
     ),
 )
 def test_each_restore_gives_the_state_that_it_says_or_what_it_lacks(seed, caplog, monkeypatch):
-    for module in ("tools.series", "bucket.upkeep"):  # a life is shorter than the usual default
-        monkeypatch.setattr(f"marram.storage.{module}.DEFAULT_KEEP_S", 3600)
+    def refuse_link(env: MemoryEnv, source: str, target: str) -> None:
+        raise OSError(errno.EPERM, "Operation not permitted", source)
+
+    # A life is shorter than the usual retention.
+    monkeypatch.setattr("marram.storage.bucket.upkeep.DEFAULT_KEEP_S", 3600)
+    if seed % 5 == 0:
+        monkeypatch.setattr(MemoryEnv, "link", refuse_link)
     Life(seed, caplog).live()
 
 
@@ -519,10 +495,12 @@ class TwoWriters:
             with suppress(Replaced):
                 self._run(self.other)
         elif self.other.last and not self.is_bucket:
-            copies = self.env.list_dir(ROOT)
-            self._run(self.other)
-            if not self.has_failed_over and self.env.wall_ms() - self.times[0] < DAY_MS:
-                assert self.env.list_dir(ROOT) == copies, "a replica that lags has made a copy"
+            before = [(it.path, it.series) for it in periodic_backups(self.env, ROOT)]
+            with suppress(Replaced) if self.other.epoch < self.primary.epoch else nullcontext():
+                self._run(self.other)
+            after = [(it.path, it.series) for it in periodic_backups(self.env, ROOT)]
+            assert len(archives_in(self.env, ROOT)) == 1
+            assert self.has_failed_over or after == before, "a replica has taken the folder over"
 
     def upload_log(self) -> None:
         """Upload the primary's log, but not the copy that a new series needs."""
@@ -557,12 +535,7 @@ class TwoWriters:
             assert "another server took over" in self.caplog.text, "it lacks writes, and is silent"
 
     def _check_newest(self) -> None:
-        try:
-            keys = self._restored(None)
-        except InvalidArgument as error:
-            assert self.has_failed_over and "has gone on after its successor's" in str(error)
-            return
-        kept = [each for each in self.writes if each.lost_ms is None]
+        keys, kept = self._restored(None), [each for each in self.writes if each.lost_ms is None]
         if not self.caplog.records:
             assert keys <= {each.key for each in kept}, "the state of a replaced primary"
         assert {each.key for each in kept if each.is_backed_up} <= keys
@@ -582,7 +555,7 @@ class TwoWriters:
         if self.is_bucket:
             upload_once(store, archive_in(self.env))
         else:
-            BackupSeries(store, ROOT, 100 * DAY_MS // 1000).run()
+            FolderBackup(store, ROOT, 100 * DAY_MS // 1000).run()
 
     def _restored(self, to: RestorePoint | None) -> set[bytes]:
         self.caplog.clear()

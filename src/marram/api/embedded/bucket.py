@@ -22,13 +22,12 @@ from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.bucket import key_id_of
 from marram.storage.bucket.continuous import ContinuousBackup
 from marram.storage.bucket.objects import check_names_apart, locate
-from marram.storage.bucket.plan import BackupPlan
+from marram.storage.bucket.plan import HOLDER, BackupPlan
 from marram.storage.bucket.restore import Purpose, restore_if_empty
 from marram.storage.bucket.uploader import upload_once
 from marram.storage.engines.contract import Progress
 from marram.storage.store import opening
 from marram.storage.store.store import Store
-from marram.storage.tools.series import HOLDER
 
 Place = str | os.PathLike[str] | None
 Source = tuple[str, str]

@@ -23,6 +23,7 @@
     clock          how far the store's clock is ahead of the wall clock, ms; 0 if missing (clock.py)
     compression    how new checkpoints and tables are compressed (storage/store/compression.py)
     backup.end     in a backup: where the original's history ends (storage/store/backup_end.py)
+    backup.places  the folders that the store is backed up to (storage/store/backup_places.py)
     diverged-E-F-T.log  batches F to T of epoch E that the primary lacks (store/replica/diverged.py)
     owner.sock, owner.lock, owner.log  files of the process that shares the store (marram/shared)
     owner.backup   where the processes that share the store back it up (shared/backup_plans.py)
@@ -67,6 +68,8 @@ COMPRESSION = "compression"
 NEW_COMPRESSION = "newCompression"
 BACKUP_END = "backup.end"
 NEW_BACKUP_END = "newBackupEnd"
+BACKUP_PLACES = "backup.places"
+NEW_BACKUP_PLACES = "newBackupPlaces"
 TABLES = "tables"
 UPGRADE = "upgrade"
 COPYING = "copying"
@@ -111,6 +114,8 @@ _NAMES = frozenset(
         NEW_COMPRESSION,
         BACKUP_END,
         NEW_BACKUP_END,
+        BACKUP_PLACES,
+        NEW_BACKUP_PLACES,
         COPYING,
         UPGRADE,
         RESERVE,
@@ -196,8 +201,8 @@ def numbered(names: list[str]) -> dict[str, list[int]]:
 
 def unfinished(names: list[str]) -> list[str]:
     """The names in a listing that a crash left half-finished. The next open removes them."""
-    left = (NEW_VERSION, NEW_LOG, NEW_CLOCK, NEW_COMPRESSION, NEW_BACKUP_END, COPYING)
-    return [name for name in names if name in left]
+    left = (NEW_VERSION, NEW_LOG, NEW_CLOCK, NEW_COMPRESSION, NEW_BACKUP_END, NEW_BACKUP_PLACES)
+    return [name for name in names if name in (*left, COPYING)]
 
 
 def is_later(data: bytes) -> bool:

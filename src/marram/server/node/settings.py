@@ -185,7 +185,7 @@ class Settings:
     )
     backup_dir: str = option(
         "", "the directory for the backups of the BACKUP command, and without `backup_to` for "
-        "those of `backup_every`. Each backup in it opens as a store", to_field=_absolute,
+        "those of `backup_every`. A copy by BACKUP opens as a store", to_field=_absolute,
     )
     backup_to: str = option(
         "", "upload every write within `backup_every`, to s3://BUCKET/PATH, gs://BUCKET/PATH, "
@@ -207,8 +207,9 @@ class Settings:
         name="backup_every", syntax=DURATION, unit="seconds", maximum=10**9,
     )
     backup_keep_s: int = option(
-        7, "keep the backups that are needed to restore any point in time of this many days",
-        name="backup_keep_days", unit="days", minimum=1, maximum=36500,
+        0, "keep the backups that are needed to restore any point in time of this many days; 0 for "
+        "the days that were last given for that folder or URL, and at least 7",
+        name="backup_keep_days", unit="days", maximum=36500,
         to_field=lambda days: days * 24 * 3600,
     )
     # fmt: on

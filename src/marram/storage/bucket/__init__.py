@@ -17,6 +17,8 @@ docs/formats/bucket.md has the names, the bytes and the reasons.
     plan.py        a program's backup options, in a form that another process can receive
     restore.py     turns an archive into a store, takes over from its writer, and verifies it
     follower.py    reads new segments, for a replica
+    folder.py      periodic backups: adds a store's new writes to an archive in a folder
+    choice.py      which of a folder's backups a restore takes, and verifying them all
 
-Not here: backups that can be opened as stores, such as those of --backup-dir (tools/).
+Not here: single copies, which can be opened as stores (tools/).
 """

@@ -32,7 +32,7 @@ from marram.foundation.env.paths import absolute, expand_home, is_url
 from marram.storage.bucket.bucket import Body, Bucket, read_key
 from marram.storage.bucket.objects import DirectoryObjects, Objects, locate
 from marram.storage.bucket.segment import End, Segment, unpack
-from marram.storage.tools.series import is_series
+from marram.storage.tools.folder import is_folder
 
 _logger = logging.getLogger("marram.backup")
 
@@ -129,7 +129,9 @@ def open_objects(env: Env, url: str) -> Objects:
 class Archive:
     """The segments and copies in a bucket. All methods raise what Bucket.read() raises."""
 
-    def __init__(self, bucket: Bucket) -> None:
+    def __init__(self, bucket: Bucket, *, is_in_folder: bool = False) -> None:
+        """is_in_folder: it is one of a folder's archives, which may lie in a store's directory."""
+        self.is_in_folder = is_in_folder
         self.bucket = bucket
         self.url = bucket.url
 
@@ -142,14 +144,14 @@ class Archive:
     # -- what there is -----------------------------------------------------------------------------
 
     def check_place(self, advice: str) -> None:
-        """Raise InvalidArgument if the URL names a store or a folder of scheduled backups.
+        """Raise InvalidArgument if the URL names a store or a folder of backups.
 
         Such a directory would otherwise look like an empty archive.
         """
         env, url = self.bucket.env, self.url
-        if not is_url(url) and (is_series(env, url) or env.exists(f"{url}/{VERSION}")):
+        if not is_url(url) and (is_folder(env, url) or env.exists(f"{url}/{VERSION}")):
             raise InvalidArgument(
-                f"{url} holds a store or a series of backups, and not a bucket's objects: {advice}"
+                f"{url} holds a store or a folder of backups, and not a bucket's objects: {advice}"
             )
 
     def copies(self) -> list[Copy]:

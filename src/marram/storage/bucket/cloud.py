@@ -35,7 +35,7 @@ from typing import Any, ClassVar, Final, TypeVar
 from marram.errors import Forked, InvalidArgument
 from marram.foundation.env.api import Env
 from marram.storage.bucket.objects import BucketUnavailable, missing_package
-from marram.storage.tools.series import PROBE
+from marram.storage.bucket.plan import PROBE
 
 T = TypeVar("T")
 

@@ -88,7 +88,10 @@ class ContinuousBackup:
         standing: Callable[[], Standing] = lambda: Standing.LEADS,
         on_replaced: Callable[[str], None] = lambda why: None,
     ) -> None:
-        """standing() and on_replaced() may be called in a background thread."""
+        """A `keep_s` of 0 uses the archive's recorded retention.
+
+        standing() and on_replaced() may be called in a background thread.
+        """
         self.replaced = ""
         self._store = store
         self._env = store.env
@@ -98,7 +101,7 @@ class ContinuousBackup:
         self._on_replaced = on_replaced
         self._had_points_in_time = has_points_in_time(store)
         self._uploader = Uploader(store, archive, self._is_leading)
-        self._upkeep = Upkeep(archive, keep_s, self._check_going_on)
+        self._upkeep = Upkeep(archive, keep_s or None, self._check_going_on)
         self._has_stated_retention = False
         self._closing = threading.Event()
         # A close retries an unavailable bucket only if its caller has given a timeout.

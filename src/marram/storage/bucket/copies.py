@@ -162,7 +162,7 @@ def upload_files(
     prefix = f"{FILES}/{numbered(segment)}-{env.random_bytes(4).hex()}"
     with _pinned(store) as (generation, sequence, checkpoint, size_bytes, tables):
         copy = Copy(segment, sequence, store.clock.wall_ms())
-        if store.checkpointer.is_resting():
+        if store.checkpointer.is_resting() or not store.expiry.is_leading:
             copy = copy._replace(wall_ms=store.covered_ms() - store.clock.ahead_ms)
         # Create the contents now, so that they record the clock's offset at the time of the copy.
         contents = Contents.empty(store)

@@ -21,12 +21,15 @@ from urllib.parse import unquote, urlsplit
 
 from marram.errors import InvalidArgument
 from marram.foundation.env import layout
-from marram.foundation.env.api import Env
+from marram.foundation.env.api import Env, LockedDirectory
 from marram.foundation.env.installation import install_command
 from marram.foundation.env.paths import absolute, directory_path, is_url
+from marram.storage.store.disk.reserve import NO_SPACE
 from marram.storage.tools.backup import check_room, make_folder
 
 CLOUDS: Final = ("s3", "gs", "az")
+_LOCK_TRIES: Final = 3000
+_LOCK_PAUSE_S: Final = 0.005
 
 
 class BucketUnavailable(OSError):
@@ -116,7 +119,7 @@ def missing_package(what: str, error: ImportError) -> InvalidArgument:
 
 
 class DirectoryObjects:
-    """Keeps objects as files. The file system must have hard links, which make create() atomic.
+    """Keeps objects as files. A hard link makes create() atomic, or else a rename under a lock.
 
     A crash may leave a temporary file, named like its object plus a suffix. That file is listed
     like an object, so pruning deletes it together with its neighbours.
@@ -136,7 +139,7 @@ class DirectoryObjects:
         check_room(env, folder, len(data))
         try:
             layout.write_new(env, new, lambda _: data)
-            env.link(new, path)
+            self._put_in_place(new, path)
         except FileExistsError:
             return False
         finally:
@@ -177,6 +180,31 @@ class DirectoryObjects:
                 self._env.remove(f"{self.url}/{name}")
         for folder in {f"{self.url}/{name}".rpartition("/")[0] for name in names}:
             self._env.sync_dir(folder)
+
+    def _put_in_place(self, new: str, path: str) -> None:
+        """Give a file the name `path`. Raises FileExistsError if that name is taken."""
+        env = self._env
+        try:
+            env.link(new, path)
+        except OSError as error:
+            if isinstance(error, FileExistsError) or error.errno in (*NO_SPACE, errno.EIO):
+                raise
+            # File systems without hard links, such as exFAT, report that with various errors.
+            lock = self._lock()
+            try:
+                if env.exists(path):
+                    raise FileExistsError(errno.EEXIST, "the object exists", path) from None
+                env.rename(new, path)
+            finally:
+                lock.release()
+
+    def _lock(self) -> LockedDirectory:
+        """Lock the root. Another writer holds that lock only for one rename."""
+        for _ in range(_LOCK_TRIES):
+            with suppress(BlockingIOError):
+                return self._env.lock(f"{self.url}/{layout.LOCK}")
+            self._env.wait(_LOCK_PAUSE_S)
+        raise BucketUnavailable(f"another writer keeps {self.url} locked")
 
     def _check_root(self) -> None:
         if not self._env.exists(self.url):

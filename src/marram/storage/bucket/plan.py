@@ -17,6 +17,11 @@ from marram.foundation.env.api import Env
 if TYPE_CHECKING:
     from marram.storage.bucket.archive import Archive
 
+HOLDER: Final = "backup"
+"""The name under which a store keeps the log for a backup that is not running (History.hold)."""
+PROBE: Final = "probe"
+"""A directory with this file is an archive (archive.py)."""
+
 # A program sends BACKUP with these arguments to the process that uploads a shared store
 # (shared/uploads.py).
 ASK_FIGURES: Final = b".figures"

@@ -21,12 +21,12 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from typing import Final
 
-from marram.errors import Error
+from marram.errors import Corruption, Error, UnsupportedFormat
 from marram.foundation.knobs import knob
 from marram.storage.bucket.archive import (
     BLOCK,
@@ -44,12 +44,15 @@ from marram.storage.bucket.segment import End, pack
 from marram.storage.store.disk.reserve import NO_SPACE
 from marram.storage.store.store import Store
 from marram.storage.tools.restore import time_text
-from marram.storage.tools.series import DEFAULT_KEEP_S, window_start
 
 _logger = logging.getLogger("marram.backup")
 
 JOINED_BYTES: Final = knob("bucket.upkeep.joined_bytes", 8 << 20)
 """The size limit of a block. Compressing a larger block would slow the server down."""
+RENEW_MS: Final = 24 * 3600_000
+"""A store that has changed gets a new copy after this time."""
+_LONG_PAUSE_MS: Final = RENEW_MS * 3 // 2
+DEFAULT_KEEP_S: Final = 7 * 24 * 3600
 SINGLES_STAY_MS: Final = 3600_000
 _PRUNE_EVERY_MS: Final = 6 * 3600_000
 # These are the names of our objects in each folder. In a directory, a crash may leave a file with a
@@ -58,6 +61,23 @@ _OWN_NAMES: Final = {
     LOG: re.compile(r"\d{12}(-joined)?(\.[0-9a-f]{16})?", re.ASCII),
     FILES: re.compile(r"\d{12}-[0-9a-f]{8}-[\w.]+", re.ASCII),
 }
+
+
+def window_start(copied_ms: Sequence[int], keep_ms: int, now_ms: int) -> int:
+    """Return the earliest time that must stay restorable. copied_ms: the full copies' times.
+
+    A date that has jumped ahead looks like a long gap between two copies. The window is extended by
+    the longest such gap, so that one wrong date deletes no backups.
+    """
+    times = [*sorted(each for each in copied_ms if each <= now_ms), now_ms]
+    pauses = [stop - start for start, stop in pairwise(times) if stop > now_ms - keep_ms]
+    return now_ms - keep_ms - max((each for each in pauses if each > _LONG_PAUSE_MS), default=0)
+
+
+def recorded_retentions(archive: Archive) -> set[int]:
+    """Return an archive's recorded retentions. An interrupted change leaves more than one."""
+    sizes, own_bytes = archive.bucket.objects.sizes(KEEP), archive.bucket.empty_bytes
+    return {int(name) for name in sizes if name.isdecimal() and sizes[name] == own_bytes}
 
 
 class Upkeep:
@@ -120,7 +140,7 @@ class Upkeep:
 
     def record_retention(self) -> None:
         """Record `keep_s` in the archive, unless it is None or 0. Raises OSError."""
-        if self._keep_s and (recorded_s := self._recorded_s()) != {self._keep_s}:
+        if self._keep_s and (recorded_s := recorded_retentions(self._archive)) != {self._keep_s}:
             self._bucket.ensure(f"{KEEP}/{self._keep_s}", b"")
             for earlier_s in recorded_s - {self._keep_s}:
                 self._bucket.objects.delete([f"{KEEP}/{earlier_s}"])
@@ -136,42 +156,51 @@ class Upkeep:
                 with suppress(Error, OSError):
                     end = self._archive.end()
                     if end and end.store_id == store.store_id and end.epoch <= store.epoch:
-                        self._prune(end.wall_ms)
+                        self._prune(store.clock.wall_ms(), is_full=True)
                     self._pruned_ms = store.now_ms()
             raise
 
     def _join(self, numbers: list[int], listing: Listing) -> bool:
-        """Join these segments into a block. Return False if any are missing, or it is too large."""
+        """Join these segments into a block. Return False if any is lost, or it is too large."""
         if len(numbers) < BLOCK or sum(listing.singles[each] for each in numbers) > JOINED_BYTES:
             return False
         segments = self._archive.read(numbers[0], numbers[-1])
-        self._bucket.ensure(block_name(numbers[0]), b"".join(map(pack, segments)), compress=True)
+        try:
+            body = b"".join(map(pack, segments))
+        except (Corruption, UnsupportedFormat) as error:
+            _logger.warning("a damaged segment stays until it is outdated: %s", error)
+            return False
+        self._bucket.ensure(block_name(numbers[0]), body, compress=True)
         return True
 
     def _is_old(self, number: int, end: End) -> bool:
-        found = self._archive.single(number)
+        try:
+            found = self._archive.single(number)
+        except (Corruption, UnsupportedFormat):
+            # The next segment is no older than the damaged one.
+            return number < end.number and self._is_old(number + 1, end)
         return found is None or end.packed_ms - found.end.packed_ms >= SINGLES_STAY_MS
 
     def _is_pruning_due(self, time_ms: int) -> bool:
         return self._keep_s != 0 and time_ms - self._pruned_ms >= _PRUNE_EVERY_MS
-
-    def _recorded_s(self) -> set[int]:
-        """Return the recorded retentions. An interrupted change leaves more than one."""
-        sizes, own_bytes = self._bucket.objects.sizes(KEEP), self._bucket.empty_bytes
-        return {int(name) for name in sizes if name.isdecimal() and sizes[name] == own_bytes}
 
     def _own_below(self, folder: str, bound: str) -> list[str]:
         """Return the full names of our objects in a folder whose numbers are below `bound`."""
         names = filter(_OWN_NAMES[folder].fullmatch, self._bucket.objects.sizes(folder))
         return [f"{folder}/{name}" for name in names if name < bound]
 
-    def _prune(self, now_ms: int) -> None:
-        """Delete the objects that the retention no longer needs. `now_ms` is by the wall clock."""
+    def _prune(self, now_ms: int, *, is_full: bool = False) -> None:
+        """Delete the objects that the retention no longer needs. `now_ms` is by the wall clock.
+
+        is_full: there is no room. The window is then not extended for a gap between copies, because
+        no new copy can end that gap until space is freed.
+        """
         objects, copies = self._bucket.objects, self._archive.copies()
         if not copies:
             return
-        keep_s = self._keep_s or max([DEFAULT_KEEP_S, *self._recorded_s()])
-        since_ms = window_start([copy.wall_ms for copy in copies], keep_s * 1000, now_ms)
+        keep_s = self._keep_s or max([DEFAULT_KEEP_S, *recorded_retentions(self._archive)])
+        copied_ms = [] if is_full else [copy.wall_ms for copy in copies]
+        since_ms = window_start(copied_ms, keep_s * 1000, now_ms)
         # A wrong clock can leave the copies' times out of order. So stop at the first copy within
         # the window, and delete nothing after it.
         earlier = takewhile(lambda copy: not since_ms < copy.wall_ms <= now_ms, copies)
@@ -188,8 +217,12 @@ class Upkeep:
             lists = self._bucket.each(
                 lambda copy: read_contents(self._bucket, copy), copies[oldest:]
             )
-            for contents in lists:
-                self._check()
-                older -= {name for file in contents.files for name, _ in file.parts()}
+            try:
+                for contents in lists:
+                    self._check()
+                    older -= {name for file in contents.files for name, _ in file.parts()}
+            except (Corruption, UnsupportedFormat) as error:
+                _logger.warning("no files are deleted until a damaged copy is outdated: %s", error)
+                older = set()
         if unneeded or older:
             objects.delete([*unneeded, *sorted(older)])

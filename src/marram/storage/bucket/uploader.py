@@ -16,6 +16,8 @@ So a lost response needs no special care: the next attempt finds its own segment
   that is in the bucket, and so has this store after a power cut. They continue the same series.
 * A successor that begins a new series dates its first segment at its promotion. A restore then
   takes no later time from the series of the server that was replaced (rule successor-wins).
+* A store that does not lead writes in the epoch of its last committed batch. So its leader finds
+  those segments in its own history, and never concludes that it was replaced.
 * The log on disk is kept from the end of the last segment on, as for a replica (History.hold).
 * A copy counts only once it is *listed*, that is, once the list of its files is in the bucket. That
   list is written after the uploaded log has reached the copy's position. So a writer that was
@@ -46,27 +48,30 @@ from marram.storage.bucket.copies import (
     Stored,
     check_copy,
     read_contents,
+    read_part,
     upload_files,
     write_contents,
 )
 from marram.storage.bucket.objects import check_apart
+from marram.storage.bucket.plan import PROBE
 from marram.storage.bucket.segment import TOKEN_BYTES, End, Packer
-from marram.storage.bucket.upkeep import Upkeep
+from marram.storage.bucket.upkeep import RENEW_MS, Upkeep
 from marram.storage.engines.choice import LSM
 from marram.storage.engines.contract import Progress
 from marram.storage.log.reader import end_of
 from marram.storage.log.tail import Frame
 from marram.storage.store.backup_end import read_record
-from marram.storage.store.history import Mark
+from marram.storage.store.history import FIRST_EPOCH, Mark
 from marram.storage.store.store import Store
 from marram.storage.tools.order import promotions_of
-from marram.storage.tools.series import LONG_LOG, PROBE, RENEW_MS
 
 _logger = logging.getLogger("marram.backup")
 
 SEGMENT_BYTES: Final = knob("bucket.uploader.segment_bytes", 8 << 20)
 """A segment ends once it reaches this size."""
 _READ_BYTES: Final = knob("bucket.uploader.read_bytes", 256 << 10)
+LONG_LOG: Final = knob("bucket.uploader.long_log", 256 << 20)
+"""A new copy is made after this many bytes of log, so that a restore stays quick."""
 HEARTBEAT_MS: Final = 300_000
 """An idle store uploads an empty segment this often. That extends the times that can be restored,
 and lets it notice that it was replaced."""
@@ -156,9 +161,10 @@ class Uploader:
         # Check for a step of the wall clock here, because only a server has a timer for that.
         store.clock.look()
         # The time is read first, so that all writes acknowledged before it are committed.
-        time_ms, epoch = store.covered_ms(), store.epoch
+        time_ms, term = store.covered_ms(), store.epoch
         was_leading, committed, is_checked = self._is_leading(), store.committed, False
-        while was_leading and self._is_leading() and store.epoch == epoch:
+        epoch = writer_epoch(store, committed)
+        while was_leading and self._is_leading() and store.epoch == term:
             is_due = self.end is None or self._env.monotonic_ns() >= self._next_check_ns
             has_lost_race = is_checked and self._epoch != epoch
             if has_lost_race:
@@ -216,6 +222,21 @@ class Uploader:
         if not self.is_restorable:
             why = self.damage or "no copy could be added"
             raise OSError(f"{self._archive.url} cannot be restored: {why}")
+
+    def read_back(self) -> None:
+        """Read every byte that the newest state needs. After damage, upload() begins a series."""
+        bucket, copy, end = self._archive.bucket, self._copy, self.end
+        if copy is None or end is None:
+            return
+        try:
+            parts = [part for file in read_contents(bucket, copy).files for part in file.parts()]
+            sum(bucket.each(lambda part: len(read_part(bucket, part)), parts))
+            if self._has_copy():
+                sum(1 for _ in self._archive.read(copy.segment, end.number))
+        except (Corruption, UnsupportedFormat) as error:
+            # The next copy must not share the tables of a damaged one.
+            self._tables = {}
+            self._note_damage(str(error))
 
     def look(self) -> None:
         """Find the newest segment and copy. The next upload() compares them with the store."""
@@ -306,10 +327,13 @@ class Uploader:
             except Corruption as error:
                 damage = str(error)
         if damage:
-            _logger.error("the backup cannot be restored, so a new series begins: %s", damage)
-            self.damage, self.complete_ms = damage, 0
-            self._broken_series = 0 if self.end is None else self.end.series
+            self._note_damage(damage)
         self._next_check_ns = self._env.monotonic_ns() + _CHECK_EVERY_NS
+
+    def _note_damage(self, damage: str) -> None:
+        _logger.error("the backup cannot be restored, so a new series begins: %s", damage)
+        self.damage, self.complete_ms = damage, 0
+        self._broken_series = 0 if self.end is None else self.end.series
 
     def _look_past_damage(self) -> str:
         """Like look(), but keep `end` if that segment is the newest, and is damaged by now.
@@ -334,7 +358,8 @@ class Uploader:
     def _probe(self) -> None:
         """Raise InvalidArgument if the URL holds other data, or ignores conditional writes."""
         objects, url = self._archive.bucket.objects, self._archive.url
-        check_apart(url, self._store.directory, "the store's directory")
+        if not self._archive.is_in_folder:
+            check_apart(url, self._store.directory, "the store's directory")
         self._archive.check_place("name another directory")
         if objects.create(PROBE, b"1\n") and objects.create(PROBE, b"2\n"):
             raise InvalidArgument(
@@ -518,6 +543,8 @@ class Uploader:
         """Upload, list and check a copy in this thread. Call upload() first."""
         if self.end is not None:
             new = self.upload_copy(self.end, on_part)
+            # The checkpoint may have batches that still wait for replicas.
+            self._store.wait(new.copy.sequence)
             self.upload(even_if_idle=True)
             self.list_copy(new)
             self.upload()
@@ -560,6 +587,24 @@ def _cut(frame: Frame, last: int, chain: int) -> Frame:
     return frame._replace(count=count, payload=payload, chain=crc32(payload, chain))
 
 
+def writer_epoch(store: Store, committed: int) -> int:
+    """Return the epoch of a store's segments up to a position: a follower's is that batch's."""
+    if store.expiry.is_leading:
+        return store.epoch
+    return max(FIRST_EPOCH, (store.history.mark(committed) or store.history.newest()).epoch)
+
+
+def is_behind(store: Store, end: End) -> bool:
+    """Whether the store's leader or successor has put all that the store knows into an archive.
+
+    A store that can vouch for a later time than `end`, and yet lacks it, is of another history.
+    """
+    is_alone = store.expiry.is_leading and store.confirmed_ms is None
+    if end.store_id != store.store_id or (is_alone and not store.checkpointer.is_resting()):
+        return False
+    return store.covered_ms() <= end.time_ms or store.history.newest() == end.mark
+
+
 def has_points_in_time(store: Store) -> bool:
     """Whether the store is an unchanged backup, whose earlier states an upload would erase."""
     if not store.checkpointer.is_resting() or store.history.oldest >= store.last:
@@ -576,10 +621,13 @@ def upload_once(
     keep_s: int | None = 0,
     progress: Progress | None = None,
     report: Callable[[str], None] = _logger.info,
+    *,
+    verifies: bool = False,
 ) -> Position:
     """Make the archive able to restore all that the store has now; return that position.
 
     `keep_s` and `report` are passed to Upkeep. By default no backups are deleted.
+    With `verifies`, every byte of the newest backup is read, and damage is followed by a new copy.
     """
     store.check_open()
     if store.options.read_only:
@@ -598,6 +646,9 @@ def upload_once(
         store.wait(store.last)
         on_part = progress or (lambda done, total: None)
         uploader.upload(even_if_idle=True)
+        if verifies:
+            uploader.read_back()
+            uploader.upload()
         if uploader.needs_copy():
             uploader.add_copy(on_part)
         uploader.complete(on_part)

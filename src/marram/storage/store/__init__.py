@@ -10,6 +10,7 @@ What is done with an open store
 
 Opening
     opening.py          opens a directory, and passes in its engine and eviction; start reading here
+    backup_places.py    the folders that the store is backed up to, and how far each reaches
     backup_end.py       how far a backup reaches, whatever programs have appended to it
     creation.py         writes the first generation of a new store
     directory.py        creates and empties a store's directory

@@ -18,6 +18,8 @@ Old logs are dropped, the oldest first. "Kept logs" are those that recovery does
     recovery                          never
     a replica, a copy, or a feed      when the kept logs exceed both replica_log_bytes and the free
                                       disk space; a slow copy would otherwise start over for ever
+    the next run of a backup          when the kept logs exceed both replica_log_bytes and
+                                      BACKUP_LOG_BYTES, or the free disk space; it may never come
     nothing                           when the kept logs exceed replica_log_bytes, or it is older
                                       than replica_log_age_s
 
@@ -34,7 +36,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from bisect import bisect_right, insort
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakSet
 
@@ -61,6 +63,9 @@ _logger = logging.getLogger("marram.store")
 
 FIRST_EPOCH: Final = 1
 """The epoch of a store that was never promoted, restored or converted."""
+
+BACKUP_LOG_BYTES: Final = 256 << 20
+"""At most this much log is kept for a backup's next run, unless a reader holds it."""
 
 _NO_END = 2**62
 # The sparse index has at most one entry for this many bytes of log.
@@ -164,6 +169,8 @@ class History:
         self._limit_bytes = options.replica_log_bytes
         self._limit_ms = options.replica_log_age_s * 1000
         self._positions = positions
+        self.backed_up: Sequence[int] = ()
+        """The positions that the store's folders of backups have reached (backup_places.py)."""
         self._lock = BriefLock()
         # `_lock` guards all of the following fields. Only unhold() changes one without the lock.
         self._logs: list[KeptLog] = []
@@ -260,20 +267,15 @@ class History:
         chain = crc32(payload, positions.point[-1])
         return Frame(pending.first, pending.count, pending.epoch, time_ms, payload, chain)
 
-    def copy(
-        self, after: int, last: int, log: LogWriter, check_room: Callable[[int], None] | None = None
-    ) -> None:
+    def copy(self, after: int, last: int, log: LogWriter) -> None:
         """Write the batches (after, last] to another log, with their epochs and times.
 
         last: the end of a frame, as newest() returns it. Raises what tail() and LogTail.read()
         raise; a full disk is an OSError, which the caller may turn into StoreFull.
-        check_room(n): called before the log grows by up to n bytes; it may raise to forbid that.
         """
         with contextlib.closing(self.tail(after)) as tail:
             while tail.position < last:
                 for frame in tail.read(_COPIED_BYTES, last):
-                    if check_room is not None and log.missing_bytes(len(frame.payload)):
-                        check_room(max(len(frame.payload), log.max_growth))
                     log.reserve(len(frame.payload))
                     log.write(
                         frame.payload, frame.count, frame.first_sequence, frame.epoch, frame.time_ms
@@ -542,6 +544,10 @@ class History:
         kept = [log.end or 0 for log in self._logs if log.header.number < self._first_live]
         if self._readers_of_oldest():
             return sum(kept) > max(self._limit_bytes, free_bytes)
+        start, stop = (log.header.base_sequence for log in self._logs[:2])
+        is_awaited = any(start <= position < stop for position in self.backed_up)
+        if is_awaited and sum(kept) <= min(BACKUP_LOG_BYTES, free_bytes):
+            return False
         is_old = 0 < self._limit_ms <= now_ms - self._logs[0].ended_ms
         return is_old or sum(kept) > self._limit_bytes
 

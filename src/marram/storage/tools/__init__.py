@@ -2,12 +2,11 @@
 
     verify.py    reads all files of a store, and reports what is damaged
     digest.py    sums a store's data, so that two servers can be compared
-    backup.py    makes a consistent copy of an open store, and appends later writes to it
+    backup.py    makes a consistent copy of an open store
     restore.py   turns a backup into a store, optionally as of an earlier point in time
     long_log.py  flushes the log of an lsm store that is restored, which may not fit in memory
-    series.py    a directory of scheduled backups: listing, choosing and pruning them
-    order.py     the record of a folder's runs and of promotions, which orders backups
-    waiting.py   the lock of a scheduled backup, for which its writer and its readers wait
+    folder.py    what a folder of backups contains: its archives, and the backups that are stores
+    order.py     the promotions of a store, which order its backups
     convert.py   copies a store into one with the other engine
     machine.py   facts about the machine that a store depends on, for `marram doctor` and INFO
 

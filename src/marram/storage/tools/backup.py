@@ -1,57 +1,47 @@
-"""Online backup: a consistent copy of an open store, which can be extended incrementally.
+"""Online backup: a consistent copy of an open store.
 
 A backup is itself a store, with the same store id. It can be opened, verified, and copied with
 ordinary tools. backup() writes the state at one committed position. An lsm store's tables are
-copied and checked. They are hard-linked only from an earlier backup, or if the disk is too full.
-
-extend() appends the batches written since then to the backup's own log, as a replica would. An
-extended backup can therefore be restored to any position since it was started.
+copied and checked, so the backup shares no file with the store.
 
 * The target becomes a store only in the last step, so an interrupted backup is not taken for one.
-* Nothing is overwritten. extend() appends to a synced log, so an interruption at any point leaves
-  the earlier contents intact.
 * Both directories are locked meanwhile, and a backup that is only read is not changed.
 * A backup's log ends with a mark. Every write that was acknowledged before the mark's time is in
   the backup (rule backups-vouch). That end is then recorded beside the log (store/backup_end.py).
 * A backup never fills its disk, because the store may be on the same one (check_room()).
 
-Not here: the file formats, restoring (restore.py), and directories of backups (series.py).
+Not here: the file formats, restoring (restore.py), and periodic backups (bucket/folder.py).
 Threading: runs concurrently with writers; one backup at a time for each target.
 """
 
 from __future__ import annotations
 
 import contextlib
-import logging
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from errno import ENOSPC
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from marram.errors import Error, LogGone, OutcomeUnknown
+from marram.errors import OutcomeUnknown
 from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin, Progress
 from marram.storage.engines.sstable.reader import Table
-from marram.storage.log.writer import GROW_MAX, LogWriter
-from marram.storage.store.backup_end import Reach, Record, reach_of, write_record
+from marram.storage.log.writer import GROW_MAX
+from marram.storage.store.backup_end import reach_of, write_record
 from marram.storage.store.clock import write_ahead
 from marram.storage.store.compression import write_compression
 from marram.storage.store.creation import start_first_log, write_first_generation
 from marram.storage.store.directory import new_directory
-from marram.storage.store.disk.reserve import NO_SPACE
 from marram.storage.store.history import Mark
 from marram.storage.store.store import Store
 from marram.storage.tools.order import frame_after
-from marram.storage.tools.waiting import lock_backup
 
 if TYPE_CHECKING:
     from marram.storage.engines.lsm.versions.version import Version
-
-_logger = logging.getLogger("marram.backup")
 
 # A backup leaves this much disk space free, so that a store can still start two logs.
 _RESERVE_BYTES = 4 * GROW_MAX
@@ -70,13 +60,8 @@ class TableFile(NamedTuple):
     check: Callable[[File], object]
 
 
-def backup(
-    store: Store, target: str, progress: Progress | None = None, previous: str | None = None
-) -> Position:
+def backup(store: Store, target: str, progress: Progress | None = None) -> Position:
     """Copy the current state of `store` into the new or empty directory `target`.
-
-    previous: an earlier backup. Tables that it already has are linked from there, so a series
-        needs space only for new tables.
 
     Returns the position of the backup. Raises InvalidArgument if the target is not empty; Locked;
     OSError, also if the disk would be nearly full; StoreFull or StoreFailed if the flush fails;
@@ -93,104 +78,11 @@ def backup(
         # earlier points in time, and a read-only store cannot flush. So copy their rows instead.
         may_flush = not (store.checkpointer.is_resting() or store.options.read_only)
         if store.engine.name == engines.LSM and may_flush:
-            position = _write_tables(env, store, target, progress, previous)
+            position = _write_tables(env, store, target, progress)
         else:
             position = _write_rows(env, store, target, progress)
         write_record(env, target, reach_of(env, target).record)
         return position
-
-
-def extend(store: Store, target: str) -> Position | None:
-    """Append to the backup in `target` what has been written to `store` since its end.
-
-    Returns the backup's new position; None if the store is a copy that lags behind that end. Raises
-    LogGone if the store's log no longer reaches back that far, or the backup is of another history,
-    or was changed. After Locked, Corruption or OSError the backup has all that it had.
-    """
-    # Read the time before the position, so that the backup has every write that was acknowledged
-    # before that time. Wait for the commit before locking the backup's directory. Otherwise a
-    # commit that waits for missing replicas would also block a restore from that directory.
-    time_ms = store.covered_ms()
-    newest = store.history.newest()
-    store.wait(newest.sequence)
-    time_ms = _claim(store, time_ms, newest.sequence)
-    with _locked(store, target) as env:
-        reach = reach_of(env, target)
-        if _lags(store, newest, time_ms, reach):
-            return None
-        mark, header, end = _continuation(env, store, target, reach), reach.headers[-1], reach.last
-        if newest.sequence < end.sequence or store.history.mark(newest.sequence) != newest:
-            raise LogGone(f"the store or {target} has changed while the backup waited")
-        if (store.epoch, newest.sequence) == (end.epoch, end.sequence):
-            # Keep the recorded time if it is later. Another server that shares the folder may have
-            # confirmed that the backup is complete up to that time.
-            time_ms = max(time_ms, reach.record.time_ms)
-        file = env.open(layout.log_path(target, header.number), write=True)
-        try:
-            # Cut off the torn tail that a crash during an earlier extension has left.
-            if file.size() > end.offset:
-                file.truncate(end.offset)
-            log = LogWriter(file, header, end.offset, end.offset, mark.epoch, end.chain)
-            try:
-                store.history.copy(
-                    end.sequence, newest.sequence, log, partial(check_room, env, target)
-                )
-                log.sync()
-                log.mark(newest.sequence, store.epoch, time_ms)
-                log.trim()
-            except BaseException:
-                # If truncating fails, the next extension truncates the log.
-                with contextlib.suppress(OSError):
-                    file.truncate(end.offset)
-                raise
-        finally:
-            file.close()
-        # Keep the recorded offset between the store's clock and the wall clock. A new offset would
-        # shift the wall-clock times of all earlier batches.
-        ahead_ms = reach.record.ahead_ms
-        write_record(env, target, Record(newest.sequence, log.chain, time_ms, ahead_ms))
-    return store.position_at(newest.sequence)
-
-
-def _lags(store: Store, newest: Mark, time_ms: int, reach: Reach) -> bool:
-    """Whether a copy of the store lacks a backup's end only because the original was ahead of it.
-
-    A copy is a running or stopped follower, or an opened backup. If it has all writes up to a later
-    time than the backup's, the store was put back instead.
-    """
-    is_original = store.expiry.is_leading and not store.checkpointer.is_resting()
-    if is_original or reach.headers[-1].store_id != store.store_id:
-        return False
-    # An empty store has no batch, so the epoch of its newest batch says nothing.
-    if not (newest.sequence or reach.record.sequence):
-        return False
-    if reach.end.epoch != newest.epoch:
-        return reach.end.epoch > newest.epoch
-    return reach.record.sequence > newest.sequence and time_ms <= reach.record.time_ms
-
-
-def _continuation(env: Env, store: Store, target: str, reach: Reach) -> Mark:
-    """Return the store's mark at the end of a backup's log. Raises LogGone if it has no such mark.
-
-    If the store was reset to an earlier state, this also marks the backup as abandoned.
-    """
-    record, header = reach.record, reach.headers[-1]
-    mark = store.history.mark(record.sequence) if header.store_id == store.store_id else None
-    why = "it does not reach back that far"
-    if header.store_id != store.store_id:
-        why = "that is of another store"
-    elif reach.end.epoch > store.epoch:
-        why = "that is of a later epoch"
-    elif record.sequence > store.last or (mark is not None and mark.chain != record.chain):
-        write_record(env, target, record._replace(is_abandoned=True))
-        why = "the store was put back to an earlier state, and lacks writes that this backup has"
-    elif reach.damage or header.number or reach.last.sequence != record.sequence:
-        why = reach.damage or "the backup was changed, or cut short"
-    elif header.time_ms > store.now_ms() and header.epoch < store.epoch:
-        why = "that was begun by a clock that was ahead of the present primary's"
-    elif mark is not None and mark.chain == reach.last.chain:
-        return mark
-    raise LogGone(f"the store's log does not continue the backup in {target}: {why}")
 
 
 def _claim(store: Store, covered_ms: int, sequence: int) -> int:
@@ -209,15 +101,6 @@ def check_room(env: Env, directory: str, size_bytes: int) -> None:
     if free_bytes < size_bytes + _RESERVE_BYTES:
         needs = f"{size_bytes} bytes, and must leave {_RESERVE_BYTES} free"
         raise OSError(ENOSPC, f"a backup needs {needs}: only {free_bytes} are free", directory)
-
-
-@contextlib.contextmanager
-def _locked(store: Store, directory: str) -> Iterator[Env]:
-    lock = lock_backup(store.env, directory, store.check_open)
-    try:
-        yield lock.env
-    finally:
-        lock.release()
 
 
 def _await_commit(store: Store, state: Mark | Origin) -> None:
@@ -249,9 +132,7 @@ def _write_rows(env: Env, store: Store, target: str, progress: Progress | None) 
     return store.position_at(origin.sequence)
 
 
-def _write_tables(
-    env: Env, store: Store, target: str, progress: Progress | None, previous: str | None
-) -> Position:
+def _write_tables(env: Env, store: Store, target: str, progress: Progress | None) -> Position:
     """Flush an lsm store, then put its tables and its manifest into `target`."""
     from marram.storage.engines.lsm.engine import LsmEngine
     from marram.storage.engines.lsm.versions.manifest import write_manifest
@@ -262,18 +143,7 @@ def _write_tables(
     with engine.listing() as listing:
         _await_commit(store, listing.origin)
         covered_ms = _claim(store, store.covered_ms(), listing.origin.sequence)
-        try:
-            _place_tables(env, store, target, listing.version, progress, previous, links=False)
-        except OSError as error:
-            if error.errno not in NO_SPACE:
-                raise
-            layout.remove_folder(env, folder)
-            _place_tables(env, store, target, listing.version, progress, previous, links=True)
-            _logger.warning(
-                "there is no room for a copy, so %s shares its tables with the store by hard "
-                "links, and damage to one is damage to both: copy it to another disk",
-                target,
-            )
+        _copy_tables(env, store, target, listing.version, progress)
         env.sync_dir(folder)
         write_manifest(env, target, 0, listing).close()
         origin = listing.origin
@@ -285,50 +155,22 @@ def _write_tables(
     return store.position_at(origin.sequence)
 
 
-def _tables_in(env: Env, directory: str, store_id: bytes) -> frozenset[_Stamp]:
-    """Return the tables and blobs of an earlier backup; none if it cannot be read."""
-    from marram.storage.engines.lsm import verify as tree
-
-    try:
-        _, tables, blobs = tree.listed(env, directory, 0, store_id)
-    except (Error, OSError):
-        # All tables are then copied. Reporting the damage is left to verify.
-        return frozenset()
-    found = [(table.number, table.stamp) for table in tables]
-    return frozenset([*found, *((blob.number, blob.stamp) for blob in blobs)])
-
-
-def _place_tables(
-    env: Env,
-    store: Store,
-    target: str,
-    version: Version,
-    progress: Progress | None,
-    previous: str | None,
-    *,
-    links: bool,
+def _copy_tables(
+    env: Env, store: Store, target: str, version: Version, progress: Progress | None
 ) -> None:
-    """Put the tables and blobs of a version into `target`, and check each of them.
-
-    links: link the store's files where the file system allows it. Raises Corruption, OSError.
-    """
+    """Check the tables and blobs of a version, and copy them. Raises Corruption, OSError."""
     folder, files = layout.tables_path(target), list(table_files(version, store.store_id))
     make_folder(env, folder, target)
-    earlier = frozenset() if previous is None else _tables_in(env, previous, store.store_id)
     # Check the free space first, so that a copy which cannot fit does not fill the disk.
-    if not links:
-        check_room(env, target, sum(each.size_bytes for each in files if each.stamp not in earlier))
+    check_room(env, target, sum(each.size_bytes for each in files))
     done, total = 0, version.size_bytes + version.blob_bytes
-    for name, size_bytes, stamp, check in files:
+    for name, size_bytes, _, check in files:
         store.check_open()
-        source, path = f"{layout.tables_path(store.directory)}/{name}", f"{folder}/{name}"
-        kept = f"{previous}/{layout.TABLES}/{name}"
-        if not (stamp in earlier and _is_intact(env, kept, check) and _link(env, kept, path)):
-            with contextlib.closing(env.open(source)) as file:
-                check(file)
-            if not (links and _link(env, source, path)):
-                check_room(env, target, size_bytes)
-                layout.copy_file(env, source, path)
+        source = f"{layout.tables_path(store.directory)}/{name}"
+        with contextlib.closing(env.open(source)) as file:
+            check(file)
+        check_room(env, target, size_bytes)
+        layout.copy_file(env, source, f"{folder}/{name}")
         done += size_bytes
         if progress is not None:
             progress(done, total)
@@ -338,16 +180,6 @@ def _check_table(file: File, number: int, store_id: bytes) -> None:
     """Check the checksums of all blocks. Checking each row, as verify does, takes far longer."""
     for _ in Table.open(file, number, store_id).stretches():
         pass
-
-
-def _is_intact(env: Env, path: str, check: Callable[[File], object]) -> bool:
-    try:
-        with contextlib.closing(env.open(path)) as file:
-            check(file)
-    except (Error, OSError) as error:
-        _logger.warning("an earlier backup is damaged, so a table is copied again: %s", error)
-        return False
-    return True
 
 
 def table_files(version: Version, store_id: bytes) -> Iterator[TableFile]:
@@ -360,15 +192,6 @@ def table_files(version: Version, store_id: bytes) -> Iterator[TableFile]:
     for ref in version.blobs.values():
         check = partial(check_blob, ref=ref, store_id=store_id)
         yield TableFile(f"{ref.number}.blob", ref.size_bytes, (ref.number, ref.stamp), check)
-
-
-def _link(env: Env, source: str, path: str) -> bool:
-    """Try to hard-link a file. That fails across file systems, and on those without links."""
-    try:
-        env.link(source, path)
-    except OSError:
-        return False
-    return True
 
 
 def make_folder(env: Env, path: str, parent: str) -> None:

@@ -52,7 +52,6 @@ from marram.storage.store.epochs import of_restore
 from marram.storage.tools.backup import make_folder
 from marram.storage.tools.long_log import flush_long_log
 from marram.storage.tools.verify import verify_files
-from marram.storage.tools.waiting import lock_backup
 
 _logger = logging.getLogger("marram.backup")
 
@@ -163,7 +162,7 @@ def restore(
     """
     if not env.exists(f"{source}/{layout.VERSION}"):
         raise NotAStore(f"{source} holds no store")
-    lock = lock_backup(env, source)
+    lock = DirectoryLock.acquire(env, source, write=False)
     try:
         env, problems = readable(lock.env, source)[0], verify_files(lock.env, source).problems
         is_in_series = is_in_series or is_scheduled(source)

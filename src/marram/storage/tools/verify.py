@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from marram.errors import Closed, Corruption, Error, UnsupportedFormat
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
-from marram.foundation.env.lock import SyncedEnd, read_note
+from marram.foundation.env.lock import DirectoryLock, SyncedEnd, read_note
 from marram.foundation.env.wrappers import FileWrapper
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin, Progress
@@ -32,7 +32,6 @@ from marram.storage.store.compression import read_compression
 from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.recovery import check_end, check_last, check_origin
 from marram.storage.store.store import Store
-from marram.storage.tools.waiting import lock_backup
 
 if TYPE_CHECKING:
     from marram.storage.engines.lsm.versions.meta import TableMeta
@@ -94,7 +93,7 @@ def verify_store(store: Store, progress: Progress | None = None) -> Report:
 
 def verify_directory(env: Env, directory: str, progress: Progress | None = None) -> Report:
     """Check the files of a store that is not open. Raises Locked, OSError."""
-    lock = lock_backup(env, directory)
+    lock = DirectoryLock.acquire(env, directory, write=False)
     try:
         return verify_files(lock.env, directory, progress)
     finally:

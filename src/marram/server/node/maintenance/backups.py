@@ -1,7 +1,9 @@
 """Scheduled backups: when the next one is due, and how the last one went.
 
 A backup that fails or is late does not affect clients, but is one of the server's problems. After a
-failure it is tried again after RETRY_S, or when the next one is due if that is sooner.
+failure it is tried again after RETRY_S, or when the next one is due if that is sooner. The first
+run, and one a day, also reads the newest backup back. A server that cannot tell whether its data is
+the store's, such as one that a witness contradicts, makes no run.
 
 With --backup-to, a ContinuousBackup does all this instead, and is only started and watched here. If
 --restore-from is the same URL, the bucket is the store's home: the next server starts from what is
@@ -13,7 +15,7 @@ replica only a note: its primary may back up to another place. A shard's followe
 The owner of a shared directory gets a program's plan instead of these options. If it replaces an
 owner, it serves even if it cannot upload, keeps the log, and gives the reason (shared/uploads.py).
 
-Not here: making a backup (storage/tools/series.py, storage/bucket/).
+Not here: making a backup (storage/bucket/).
 Threading: tick() runs on the node's thread, the backup in a background thread. Each field that they
 share is set by a single assignment.
 """
@@ -27,14 +29,13 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from marram.errors import InvalidArgument
 from marram.foundation.env.api import Env
-from marram.foundation.env.paths import is_on_disk_of
 from marram.server.node.settings import Settings
-from marram.storage.bucket.plan import BackupPlan
+from marram.storage.bucket.plan import HOLDER, BackupPlan
 from marram.storage.store.store import Store
-from marram.storage.tools.series import HOLDER, Backup, BackupSeries
 
 if TYPE_CHECKING:
     from marram.storage.bucket.continuous import ContinuousBackup, Standing
+    from marram.storage.bucket.folder import FolderBackup
 
 _logger = logging.getLogger("marram.backup")
 
@@ -45,6 +46,7 @@ _IS_BACKUP: Final = (
 )
 # A running backup counts as late this long after the next backup was due.
 _LATE_S: Final = 600
+_VERIFY_EVERY_NS: Final = 24 * 3600 * 10**9
 
 
 class Leadership(Protocol):
@@ -100,8 +102,14 @@ class Backups:
         self._due_ns = env.monotonic_ns()
         self._began_ns = self._due_ns  # when the last backup began
         self._is_running = False
-        self._newest: Backup | None = None
-        self._was_on_other_disk = False
+        self._verify_due_ns = self._due_ns
+        self._leadership: Leadership | None = None
+        self._folder: FolderBackup | None = None
+        if self.every_s and not settings.backup_to:
+            # A server without backups never loads this module.
+            from marram.storage.bucket.folder import FolderBackup
+
+            self._folder = FolderBackup(store, settings.backup_dir, settings.backup_keep_s or None)
         self._count = 0
         self._failures = 0
         self._last_error = ""
@@ -120,6 +128,7 @@ class Backups:
 
         With `must_upload`, a wrong setting raises InvalidArgument or UnsupportedFormat.
         """
+        self._leadership = replication
         plan = self.plan = of_programs or plan_of(self._settings, self._env)
         if plan is None:
             return
@@ -164,15 +173,17 @@ class Backups:
             if self._replication is not None:
                 self._replication.note_replaced(self.continuous.replaced)
             return
-        is_due = self.every_s and self._env.monotonic_ns() >= self._due_ns
+        folder = self._folder
+        if folder is None or self._is_running or self._env.monotonic_ns() < self._due_ns:
+            return
         # Make no backup of a new replica, which has no data until its first full sync. Nor of a
         # store that is itself an unchanged backup: its old data would pass for the newest.
         store = self._store
         has_none = (store.read_only and not store.last) or store.checkpointer.is_resting()
-        if is_due and not (self._is_running or has_none) and store.failure is None:
+        if not has_none and store.failure is None and not self._is_unsure():
             self._began_ns, self._is_running = self._env.monotonic_ns(), True
             try:
-                self._env.start("marram-backup", self._run)
+                self._env.start("marram-backup", partial(self._run, folder))
             except RuntimeError as error:
                 # No more threads can be started.
                 self._due_ns = self._env.monotonic_ns() + self._failed(error) * 10**9
@@ -195,17 +206,21 @@ class Backups:
             found = self.continuous.figures()
             lack = "" if self._store.read_only else self.lack()
             return {**found, "last_error": found["last_error"] or lack}
-        newest, took_s = self._newest, (self._env.monotonic_ns() - self._began_ns) // 10**9
-        is_late = self._is_running and took_s > self.every_s + _LATE_S
-        late = f"it is late: it has been running for {took_s} s" if is_late else ""
+        newest = None if self._folder is None else self._folder.end
+        took_s, late = (self._env.monotonic_ns() - self._began_ns) // 10**9, ""
+        if self.every_s and took_s > self.every_s + _LATE_S:
+            if self._is_running:
+                late = f"it is late: it has been running for {took_s} s"
+            elif self._is_unsure():
+                late = "it is late: this server makes no backups until it serves the store again"
         suspended = _IS_BACKUP if self.every_s and self._store.checkpointer.is_resting() else ""
         return {
             "every_s": self.every_s if self.plan is None else self.plan.every_s,
             "running": self._is_running,
             "count": self._count,
             "failures": self._failures,
-            "last_ms": 0 if newest is None else newest.stop_ms,
-            "last_sequence": 0 if newest is None else newest.stop,
+            "last_ms": 0 if newest is None else newest.wall_ms,
+            "last_sequence": 0 if newest is None else newest.mark.sequence,
             "last_error": self._last_error or late or suspended,
         }
 
@@ -224,6 +239,12 @@ class Backups:
             return True
         found = self.continuous.figures()
         return found["last_ms"] > 0 and found["last_sequence"] >= position
+
+    def _is_unsure(self) -> bool:
+        """Whether this server's data may be rolled back, or may not be the store's at all."""
+        from marram.storage.bucket.continuous import Standing
+
+        return self._leadership is not None and self._standing(self._leadership) is Standing.UNSURE
 
     def _standing(self, replication: Leadership) -> Standing:
         from marram.storage.bucket.continuous import Standing
@@ -246,32 +267,19 @@ class Backups:
         _logger.error("a backup failed, retrying in %d s: %s", pause_s, self._last_error)
         return pause_s
 
-    def _check_disk(self) -> None:
-        """Raise OSError if the backup folder has moved onto the store's own disk.
-
-        That happens when its disk is unmounted, because the folder would then be created again.
-        """
-        folder = self._settings.backup_dir
-        if not is_on_disk_of(folder, self._store.directory):
-            self._was_on_other_disk = True
-        elif self._was_on_other_disk:
-            raise OSError(f"{folder} is now on the store's own disk: mount its disk again")
-        elif not self._count:
-            _logger.warning(
-                "%s is on the store's own disk, so both would be lost together: mount another "
-                "disk there, or name another --backup-dir",
-                folder,
-            )
-
-    def _run(self) -> None:
-        pause_s = self.every_s
+    def _run(self, folder: FolderBackup) -> None:
+        pause_s, root = self.every_s, self._settings.backup_dir
         try:
-            self._check_disk()
-            settings = self._settings
-            series = BackupSeries(self._store, settings.backup_dir, settings.backup_keep_s)
-            # After a restart, report the backup on disk while the first run lasts, or if it fails.
-            self._newest = self._newest or series.newest()
-            self._newest = series.run(verifies=not self._count)
+            verifies = self._began_ns >= self._verify_due_ns
+            folder.run(verifies=verifies)
+            if verifies:
+                self._verify_due_ns = self._began_ns + _VERIFY_EVERY_NS
+            if not (self._count or folder.is_on_other_disk):
+                _logger.warning(
+                    "%s is on the store's own disk, so both would be lost together: mount another "
+                    "disk there, or name another --backup-dir",
+                    root,
+                )
             self._count += 1
             self._last_error = ""
         except Exception as error:
