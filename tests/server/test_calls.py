@@ -32,7 +32,7 @@ def calls_of(server: Server) -> Calls:
 
 def opens(calls: Calls, user: User) -> bool:
     try:
-        with calls.open(None, *ENDS, read_ack_headers({}, writes=False), user):
+        with calls.open(None, *ENDS, read_ack_headers({}, writes=False), user, {}):
             return True
     except Refused as error:
         assert error.status == 401

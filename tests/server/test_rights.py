@@ -49,6 +49,7 @@ COMMANDS = {
     "compact|range": ADMIN,
     "compact|resume": ADMIN,
     "compact|status": ADMIN,
+    "forwarded": ANYONE,  # the command that it runs is checked by itself
     "getahead": "read",
     "incrat": "write",
     "position": ANYONE,

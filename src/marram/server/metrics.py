@@ -41,6 +41,7 @@ from marram.storage.tools.machine import files
 from marram.version import __version__
 
 if TYPE_CHECKING:
+    from marram.server.listeners.forward import Forwarder
     from marram.server.shard.member_replication import MemberReplication
 
 # The last bucket ends at 2^24 us, which is 17 s.
@@ -65,6 +66,8 @@ class Metrics:
         self._env = env
         self.grpc_requests: Mapping[str, int] = {}
         """gRPC requests so far, by method. The server sets this if gRPC is on."""
+        self.forwarder: Forwarder | None = None
+        """The server sets this at a node of a cluster."""
         self._started_ns = env.monotonic_ns()
         self._started_s = env.wall_ms() / 1000
         self._registry = CollectorRegistry(auto_describe=False)
@@ -335,6 +338,17 @@ class Metrics:
         )
         yield _counter("received_bytes", "Bytes of requests.", traffic.received_bytes)
         yield _counter("sent_bytes", "Bytes of replies.", traffic.sent_bytes)
+        forwarder = self.forwarder
+        yield _counter(
+            "forwarded_requests",
+            "HTTP and gRPC requests that this node has run at the leaders.",
+            0 if forwarder is None else forwarder.requests,
+        )
+        yield _gauge(
+            "forwarded_connections",
+            "Connections to the leaders for those requests.",
+            0 if forwarder is None else forwarder.count_connections(),
+        )
 
     def _about_process(self) -> Iterator[Metric]:
         # These have the standard names of Prometheus's clients, so that any dashboard finds them.

@@ -27,17 +27,17 @@ from marram.foundation.env.control_group import ControlGroups
 from marram.foundation.env.current import system
 from marram.foundation.env.heap import tune_heap
 from marram.foundation.env.installation import pip_command
-from marram.foundation.env.layout import TABLES
+from marram.foundation.env.layout import MEMBER, TABLES
 from marram.foundation.env.limits import max_descriptors
 from marram.foundation.native.freeing import BACKLOG
 from marram.foundation.options import AUTO
 from marram.server import banner, logs, systemd
 from marram.server.app import Server, StartFailed
-from marram.server.config import ServerConfig
+from marram.server.config import OFF, ServerConfig
 from marram.server.logs import event
 from marram.server.node.settings import UNAUTHENTICATED_MAX
 from marram.server.reload import Reloader, warn_of_padded_passwords
-from marram.server.sockets.budget import BUDGET
+from marram.server.sockets.budget import BUDGET, forwarded_max
 from marram.storage.engines.choice import LSM
 
 _logger = logging.getLogger("marram.server")
@@ -219,7 +219,8 @@ def _raise_file_limit(config: ServerConfig) -> ServerConfig:
 
     tables = config.max_open_tables if _may_have_tables(config) else 0
     spare = _SPARE_FILES + config.max_replicas + UNAUTHENTICATED_MAX
-    wanted = config.maxclients + config.http_max_connections + spare + tables
+    forwarded = _forwarded_max(config)
+    wanted = config.maxclients + config.http_max_connections + forwarded + spare + tables
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return config
@@ -233,7 +234,10 @@ def _raise_file_limit(config: ServerConfig) -> ServerConfig:
     tables = min(tables, room // 4)
     room -= tables
     http = max(1, min(config.http_max_connections, room // 4))
-    lowered = replace(config, maxclients=max(1, room - http), http_max_connections=http)
+    room -= http
+    # The limit on forwarded connections follows maxclients, of which it is a quarter.
+    maxclients = min(config.maxclients, room * 4 // 5) if forwarded else room
+    lowered = replace(config, maxclients=max(1, maxclients), http_max_connections=http)
     if tables:
         lowered = replace(lowered, max_open_tables=tables)
     event(
@@ -249,9 +253,16 @@ def _raise_file_limit(config: ServerConfig) -> ServerConfig:
 
 
 def _descriptors_for_store(config: ServerConfig) -> int:
-    """Return how many open files no connection may take (rule one-descriptor-budget)."""
+    """Return how many open files no client may take (rule one-descriptor-budget)."""
     tables = config.max_open_tables if _may_have_tables(config) else 0
-    return min(_SPARE_FILES, max_descriptors() // 4) + tables
+    return min(_SPARE_FILES, max_descriptors() // 4) + tables + _forwarded_max(config)
+
+
+def _forwarded_max(config: ServerConfig) -> int:
+    """Return how many connections the server may open to forward requests; 0 outside a cluster."""
+    is_node = config.cluster or os.path.exists(os.path.join(config.dir, MEMBER))
+    has_requests = config.http_port != OFF or config.grpc_port != OFF
+    return forwarded_max(config.maxclients) if is_node and has_requests else 0
 
 
 def _may_have_tables(config: ServerConfig) -> bool:

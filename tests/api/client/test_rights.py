@@ -121,8 +121,20 @@ def test_a_user_needs_only_the_keys_of_its_own_locks(
             db.lock("theirs").acquire()
 
 
+def test_a_user_needs_no_rules_for_shards(tmp_path: Path) -> None:
+    with two_groups(tmp_path) as (first, second):
+        url_of_user(second, ["+@all", "-cluster"])
+        with marram.connect(url_of_user(first, ["+@all", "-cluster"])) as db:
+            db.put_many({b"{a}": b"1", b"{b}": b"2"})
+            assert list(db.scan()) == [(b"{a}", b"1"), (b"{b}", b"2")]
+
+
 @pytest.mark.parametrize("lacking", ["-cluster", "-cluster|slots", "-cluster|myid"])
-def test_a_call_that_lacks_the_rules_for_shards_names_them(tmp_path: Path, lacking: str) -> None:
+def test_a_call_that_lacks_the_rules_for_shards_names_them(
+    tmp_path: Path, lacking: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A server of 0.10.0 still requires these rules.
+    monkeypatch.setattr("marram.server.node.pipeline._ROUTING", ())
     with two_groups(tmp_path) as (first, second):
         url_of_user(second, ["+@all", lacking])
         with marram.connect(url_of_user(first, ["+@all", lacking])) as db:

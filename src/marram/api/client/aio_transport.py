@@ -27,7 +27,7 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -69,6 +69,9 @@ _SPARE = 16  # the most idle streams that are kept for snapshots
 # Idle streams beyond _SPARE are closed at this interval.
 _TRIM_S = 1.0
 
+Connect = Callable[..., Coroutine[None, None, Stream]]
+"""A function with the arguments of Stream.connect()."""
+
 
 class SharedConnection:
     """The connection to one shard and keyspace. It is reopened after it has broken.
@@ -78,6 +81,7 @@ class SharedConnection:
 
     __slots__ = (
         "__weakref__",
+        "_connect_stream",
         "_connecting",
         "_connects",
         "_for_lock",
@@ -104,9 +108,17 @@ class SharedConnection:
     )
 
     def __init__(
-        self, loop: OwnLoop, shards: Shards, route: Route, keyspace: int, timeout_s: float | None
+        self,
+        loop: OwnLoop,
+        shards: Shards,
+        route: Route,
+        keyspace: int,
+        timeout_s: float | None,
+        connect: Connect | None = None,
     ) -> None:
+        """connect: replaces Stream.connect(), as for a server that limits its connections."""
         self._loop = loop
+        self._connect_stream = connect
         self.shards: Shards = shards
         self.route: Route = route
         self.keyspace: int = keyspace
@@ -179,11 +191,24 @@ class SharedConnection:
         # If the program has cancelled all tasks, connect again: their clean-up still makes calls.
         return await self.stream() if connecting.cancelled() else connecting.result()
 
+    def close_idle(self) -> None:
+        """Close the streams that no call or snapshot is using, except those of watches."""
+        for stream in (self._stream, *self._more, *self._parking, *self._retired):
+            if stream is not None and stream.is_idle:
+                stream.close()
+        if self._reading is not None:
+            self._reading.close_idle()
+
     def _for_reads(self) -> SharedConnection:
         """Return the second connection, which carries only reads (rule reads-pass-held-writes)."""
         if self._reading is None:
             self._reading = SharedConnection(
-                self._loop, self.shards, self.route, self.keyspace, self.timeout_s
+                self._loop,
+                self.shards,
+                self.route,
+                self.keyspace,
+                self.timeout_s,
+                self._connect_stream,
             )
             self._reading._on_loss = self._on_loss
         # shut() may have run on another thread before _reading was assigned.
@@ -441,11 +466,11 @@ class SharedConnection:
                     task.result().shut()
             self._connects -= {task}
 
+        connect = self._connect_stream or Stream.connect
         if any_node is None:
-            connect = Stream.connect(self.target, self.timeout_s, route=self.route)
+            task = asyncio.create_task(connect(self.target, self.timeout_s, route=self.route))
         else:
-            connect = Stream.connect(any_node, part_of(self.timeout_s), leads=False)
-        task = asyncio.create_task(connect)
+            task = asyncio.create_task(connect(any_node, part_of(self.timeout_s), leads=False))
         task.add_done_callback(register)
         self._connects |= {task}
         return task

@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import socket
 import ssl
+from collections.abc import Callable
 from dataclasses import dataclass
 from errno import EMFILE, ENFILE
 from functools import lru_cache
@@ -71,6 +72,13 @@ class Tls:
         return reason(error)
 
 
+@dataclass(frozen=True, slots=True)
+class GivenTls(Tls):
+    """TLS with a server's own context, which that server reloads. context: returns the current."""
+
+    context: Callable[[], ssl.SSLContext] = ssl.create_default_context
+
+
 def lasting_path(path: str) -> str:
     """Return a path that later connections find even if the working directory has changed."""
     path = expand_home(path)
@@ -92,6 +100,8 @@ def context_of(tls: Tls) -> ssl.SSLContext:
 
     Raises InvalidArgument if a file is unusable, and OSError if no descriptor is left to read it.
     """
+    if isinstance(tls, GivenTls):
+        return tls.context()
     return _context(tls, *map(_digest, (tls.ca, tls.cert, tls.key)))
 
 

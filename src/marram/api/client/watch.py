@@ -9,7 +9,9 @@ Threading: a source by one task or thread at a time; close() from any thread.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import NamedTuple
 
 from marram.api.client.feeds import ByShard, Feeds, Question
 from marram.api.client.leader import Route
@@ -21,6 +23,17 @@ from marram.api.handles.watch import Closable, OnQuiet, ignore_quiet
 from marram.api.recipes.passing import is_away
 from marram.errors import Error, LogGone
 from marram.foundation.coding.event import Event
+
+
+class ReplyLimit(NamedTuple):
+    """Limits the memory of a watch, for a server that forwards many of them.
+
+    short_bytes: a longer reply is requested only after make_room(True); 0 for no limit.
+    make_room: is awaited before each request, with whether its reply may be long.
+    """
+
+    short_bytes: int
+    make_room: Callable[[bool], Awaitable[None]]
 
 
 class AsyncRemoteSource(Closable):
@@ -36,9 +49,11 @@ class AsyncRemoteSource(Closable):
         copies: bool,
         follows: bool = True,
         copies_all: bool = False,
+        limit: ReplyLimit | None = None,
     ) -> None:
         self._router = router
         self._home = home
+        self._limit = limit
         self._is_now = after is None and not copies
         self._is_unchecked = after is not None or not copies
         self._new_feeds = partial(
@@ -51,6 +66,7 @@ class AsyncRemoteSource(Closable):
             timeout_s=home.timeout_s,
             follows=follows,
             copies_all=copies_all,
+            short_bytes=0 if limit is None else limit.short_bytes,
         )
         self._feeds = self._new_feeds()
         self._timeouts = Timeouts(home.timeout_s)
@@ -117,6 +133,8 @@ class AsyncRemoteSource(Closable):
         """
         if self._was_interrupted:
             self._restart_requests()
+        if self._limit is not None:
+            await self._limit.make_room(self._feeds.expects_long)
         refresh_if_due(self._router.shards)
         self._was_interrupted = True
         for question in self._feeds.questions(wait_ms):

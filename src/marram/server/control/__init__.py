@@ -19,6 +19,7 @@ on data are in commands/, and need no server.
     steps.py           STEP
     read_ahead.py      GETAHEAD
     changes.py         CHANGES
+    forwarded.py       FORWARDED
     server.py          INFO, CONFIG, SAVE, COMPACT, BACKUP, SHUTDOWN
     info.py            the fields of INFO
     diagnostics.py     SLOWLOG, LATENCY, MEMORY, MONITOR, DEBUG

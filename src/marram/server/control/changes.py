@@ -22,6 +22,9 @@ position that names this shard, and gets LOGGONE for one that names only others.
 With KEYSPACES, a copy has the keys of all keyspaces, from one snapshot. An event "select" precedes
 those of each keyspace. The user must have the right to SELECT them.
 
+With MARK and BYTES, events that are longer than that together are held back. The reply then has the
+request's own cursor, and the fourth item. The client makes room, and asks again without BYTES.
+
 Not here: reading the log, and waiting for changes (server/node/features/feeds.py).
 Threading: control handlers, which run on the node's thread.
 """
@@ -66,6 +69,7 @@ class _Options(NamedTuple):
     mark: str | None
     marks: bool
     copies_all: bool
+    most_bytes: int
 
 
 def _options(args: Args) -> _Options:
@@ -74,6 +78,7 @@ def _options(args: Args) -> _Options:
     slots: Slots | None = None
     wait_ms: int | None = None
     mark: str | None = None
+    most_bytes = 0
     at = 2
     while at < len(args):
         option = args[at].upper()
@@ -92,6 +97,8 @@ def _options(args: Args) -> _Options:
             count = integer(value)
             if not 0 < count <= MAX_COUNT:
                 raise CommandError(f"ERR COUNT must be between 1 and {MAX_COUNT}")
+        elif option == b"BYTES":
+            most_bytes = integer(value)
         elif option == b"BLOCK":
             wait_ms = timeout_of(value)
         elif option == b"MARK":
@@ -102,12 +109,15 @@ def _options(args: Args) -> _Options:
             raise CommandError(SYNTAX)
         at += 2
     may_copy, moves, marks, copies_all = (flag in flags for flag in _FLAGS)
-    return _Options(prefix, slots, count, wait_ms, may_copy, moves, mark, marks, copies_all)
+    return _Options(
+        prefix, slots, count, wait_ms, may_copy, moves, mark, marks, copies_all, most_bytes
+    )
 
 
 def _changes(context: Context, args: Args) -> Answer:
     """CHANGES after [option ...]: see this module's header."""
-    prefix, slots, count, wait_ms, may_copy, moves, mark, marks, copies_all = _options(args)
+    options = _options(args)
+    prefix, slots, count, wait_ms, may_copy, moves, mark, marks, copies_all, most_bytes = options
     if copies_all:
         _check_may_select(context)
     after, store = args[1], context.node.store
@@ -135,7 +145,7 @@ def _changes(context: Context, args: Args) -> Answer:
     scope = Scope(context.session.keyspace, prefix, flags, moves, marks, copies_all)
     is_import = context.session.user is context.node.users.member
     request = ChangesRequest(
-        scope, after, position, may_copy, count, wait_ms, mark is not None, is_import
+        scope, after, position, may_copy, count, wait_ms, mark is not None, is_import, most_bytes
     )
     return context.node.feeds.read(context.session, request)
 
@@ -169,7 +179,7 @@ ROWS: Final[tuple[Command, ...]] = (
         -2,
         "readonly noscript blocking no_multi",
         "position [PREFIX prefix] [SLOTS slots] [COUNT count] [BLOCK milliseconds] [SNAPSHOT] "
-        "[MOVES] [MARK mark] [MARKED] [KEYSPACES]",
+        "[MOVES] [MARK mark] [MARKED] [KEYSPACES] [BYTES bytes:integer]",
         "Gives the changes after a position, in order, each change once.",
         since="0.3.0",
         complexity="O(N) for N changes since",

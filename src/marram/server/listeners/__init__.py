@@ -18,9 +18,10 @@ HTTP and gRPC have independent requests:
 
     extras.py          whether their packages can be imported
     calls.py           runs a request's commands in a session of its own, and waits for the commit
+    forward.py         runs them at the leaders of a cluster, if this node cannot
     refused.py         the exception that refuses a request
     ack_headers.py     the headers that ask for replica acks or for fresh reads
-    operations.py      the checks, puts and deletes of a batch
+    operations.py      the checks, puts and deletes of a batch; the spans of a scan
     feed.py            the change feed, for streaming responses
     http/              the HTTP API and the web console
     recent.py          samples of the last half hour, for the web console

@@ -4,17 +4,21 @@ Unlike a RESP client, a request has no session that lasts. It gets one for its o
 
     user = calls.log_in(authorization_header, ends)
     await calls.wait_for_position(ack_headers)
-    with calls.open(client, peer_address, local_address, ack_headers, user) as call:
+    with calls.open(client, peer_address, local_address, ack_headers, user, headers) as call:
         (reply,) = await call.execute([b"GET", key])
     await calls.wait_committed(call, reply)
 
 A reply may show uncommitted data, so none may reach the client before wait_committed() returns.
 
+At a node of a cluster, execute(..., key=key) forwards the commands to that key's leader if this
+node would redirect them. Scans and feeds ask forwarding() for the leaders of all shards.
+
 Rule wait-from-the-start: a request's replies wait at the committer before the request gives way to
 the loop. A missed ack level or a rollback is reported only to the replies that wait at that time,
 and afterwards their position counts as committed.
 
-Not here: parsing headers (ack_headers.py), and the form of a response (http/, grpc/).
+Not here: parsing headers (ack_headers.py), reaching the leaders (forward.py), and the form of a
+response (http/, grpc/).
 Threading: the event loop's thread. A request is a coroutine.
 """
 
@@ -24,18 +28,19 @@ import asyncio
 import base64
 import binascii
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 from marram.errors import OutcomeUnknown
+from marram.foundation.coding.slots import slot_of
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.assembly import Node
 from marram.server.commit import Committer
-from marram.server.listeners.ack_headers import PRIMARY, AckHeaders
-from marram.server.listeners.refused import Refused
+from marram.server.listeners.ack_headers import PRIMARY, AckHeaders, HeaderValues
+from marram.server.listeners.refused import STATUS, Refused, refused_by
 from marram.server.node.access.rights import User, digests_matching
 from marram.server.node.deferred import Deferred
 from marram.server.node.features.logins import CATCHING_UP, TOO_MANY, WRONG, Login
@@ -43,7 +48,13 @@ from marram.server.node.features.users import may_be_namesake, no_permission
 from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.session import AckRequest, Session
 from marram.server.node.units.transactions import exec_abort
-from marram.server.shard.routing import SLOT_IN_TRANSIT, redirect, refusal_of_slot
+from marram.server.shard.routing import redirect
+
+if TYPE_CHECKING:
+    from marram.server.listeners.forward import Forwarder, Forwarding
+    from marram.server.shard.shard import Shard
+
+T = TypeVar("T")
 
 Ends = Callable[[], tuple[str, str]]
 """Returns the client's address and the local one, as "host:port"."""
@@ -52,32 +63,12 @@ _NO_LOGIN_NEEDED: Final = (
     " This server needs no login: if this one is a proxy's, let the proxy remove Authorization."
 )
 
-# HTTP's status and our error code, by an error reply's first word. Any other word is a bad request.
-_STATUS: Final = {
-    "NOAUTH": (401, "unauthorized"),
-    "WRONGPASS": (401, "unauthorized"),
-    "NOPERM": (403, "forbidden"),
-    "WRONGTYPE": (409, "wrong_type"),
-    "READONLY": (503, "read_only"),  # 421 if the primary's address is known
-    "NOREPLICAS": (503, "no_replicas"),
-    "MASTERDOWN": (503, "not_ready"),
-    "MOVED": (421, "not_leader"),
-    "CLUSTERDOWN": (503, "no_leader"),
-    "TRYAGAIN": (503, "no_leader"),
-    "UNBLOCKED": (503, "ended"),
-    "NOPOSITION": (409, "position_lost"),
-    "LOGGONE": (410, "log_gone"),
-    "OUTCOMEUNKNOWN": (500, "outcome_unknown"),
-    "MISCONF": (503, "store_failed"),
-    "OOM": (503, "store_full"),
-    "LOADING": (503, "loading"),
-    "BUSY": (503, "busy"),
-    "LOCKED": (503, "busy"),
-    "CORRUPTION": (500, "corruption"),
-    "IOERR": (500, "io_error"),
-}
 # In a pipeline of constant-time commands, the clock is read only once in so many commands.
 _UNTIMED_COMMANDS: Final = 16
+# The errors with which a node refuses a command that another node would run.
+_REDIRECTIONS: Final = ("MOVED ", "TRYAGAIN ")
+# A forwarded write checks this often that its client is still connected.
+_LOOK_S: Final = 0.25
 
 
 class Call:
@@ -87,6 +78,12 @@ class Call:
     A feed that begins after it misses no later change.
     """
 
+    # HOT: only a forwarded request assigns these.
+    _forwarding: Forwarding | None = None
+    _forwarded_at = ""  # the position that a leader has reported
+    _limit: asyncio.Timeout | None = None  # cancels the running work of at_leaders()
+    _next_look: asyncio.TimerHandle | None = None
+
     def __init__(
         self,
         node: Node,
@@ -94,8 +91,13 @@ class Call:
         session: Session,
         client: object,
         acks: AckRequest | None,
+        forwarder: Forwarder | None,
+        headers: HeaderValues,
     ) -> None:
-        """client: identifies the request's connection. acks: applies to each of its writes."""
+        """client: identifies the request's connection. acks: applies to each of its writes.
+
+        forwarder: None outside a cluster. headers: they have the password, for forwarding.
+        """
         self.position: int = 0
         # This is True once a command was deferred, so that other clients could run in between.
         self.has_waited: bool = False
@@ -111,6 +113,8 @@ class Call:
         self._session = session
         self._client = client
         self._acks = acks
+        self._forwarder = forwarder
+        self._headers = headers
         self._is_ended = False
         self._awaited: asyncio.Future[Reply] | None = None  # the reply of a deferred command
 
@@ -119,6 +123,13 @@ class Call:
 
     def __exit__(self, *about: object) -> None:
         self._node.close_session(self._session)
+        if self._forwarding is not None:
+            self._forwarding.close()
+
+    def position_text(self) -> str:
+        """Return `position` as a reply names it; before any command, the newest committed one."""
+        sequence = self.position or self._committer.positions.committed
+        return self._forwarded_at or self._node.replication.position_text(sequence)
 
     def is_blocked(self) -> bool:
         """Whether a deferred command has yet to get its reply."""
@@ -129,6 +140,8 @@ class Call:
         self._is_ended = True
         if self._awaited is not None and not self._awaited.done():
             self._awaited.set_exception(_ended())
+        if self._limit is not None and not self._limit.expired():
+            self._limit.reschedule(0)
 
     def check_client(self, is_connected: Callable[[], bool]) -> bool:
         """Return whether the client is still connected, and end the request if it is not.
@@ -141,7 +154,11 @@ class Call:
         return not self._is_ended
 
     async def execute(
-        self, *commands: list[bytes], at_once: bool = False, may_yield: bool = False
+        self,
+        *commands: list[bytes],
+        at_once: bool = False,
+        may_yield: bool = False,
+        key: bytes = b"",
     ) -> list[Any]:
         """Run commands and return their replies, which may show uncommitted data.
 
@@ -149,7 +166,10 @@ class Call:
         has its reply. Raises Refused after end().
         at_once: do long work now, as inside EXEC, and not in the background.
         may_yield: other clients also run between them when a turn is over (rule turns-end-in-time).
+        key: one of their keys, if they may be forwarded; see forward().
         """
+        if key and (redirection := self.redirection(commands[0], key)):
+            return await self.forward(commands, key, redirection)
         node, session = self._node, self._session
         self._committer.note_client(self._client)
         node.begin_turn()
@@ -187,7 +207,93 @@ class Call:
             replies.append(reply)
         self._committer.wake_after_requests()
         self._begin_wait()
+        # The node may have held the commands back, until another node has become their leader.
+        if key and type(reply) is ErrorReply and self.is_redirection(reply):
+            return await self.forward(commands, key, reply)
         return replies
+
+    # -- forwarding --------------------------------------------------------------------------------
+
+    def redirection(self, args: list[bytes], key: bytes = b"") -> ErrorReply | None:
+        """Return the error with which this node would send a command to another one, or None.
+
+        Nothing runs, so no error is counted. key: one of the command's keys, if it has any.
+        """
+        node = self._node
+        # HOT: a leader that serves the key asks nothing else.
+        if not node.needs_checks and (node.served is None or node.served[slot_of(key)]):
+            return None
+        row = node.find(args)
+        if self._forwarder is None or row is None or self._session.user.denies(row.command, args):
+            return None
+        text = node.role.redirect(self._session, row, args)
+        return ErrorReply(text) if text.startswith(_REDIRECTIONS) else None
+
+    def is_redirection(self, reply: Reply) -> bool:
+        """Whether a node of a cluster has refused a command that a leader would run."""
+        is_moved = isinstance(reply, ErrorReply) and reply.text.startswith(_REDIRECTIONS)
+        return is_moved and self._forwarder is not None
+
+    async def forward(
+        self, commands: Sequence[list[bytes]], key: bytes, redirection: Reply, most_bytes: int = 0
+    ) -> list[Any]:
+        """Run one write, or several commands that change nothing, at the leader of `key`.
+
+        Returns their replies, which are committed. Sets has_waited if other writes may have come
+        between them. Raises Refused.
+        redirection: this node's refusal. It is the reply if the leader is of release 0.10.0.
+        most_bytes: a longer value is replaced by its length; 0 for no limit.
+        """
+        row = self._node.find(commands[0])
+        writes = row is not None and row.writes
+        work = self.forwarding().run(commands, key, self._acks, most_bytes, writes=writes)
+        found = await self.at_leaders(work, writes=writes)
+        if found is None:
+            return [redirection] * len(commands)
+        positions = {each[1] for each in found if isinstance(each, list)}
+        self.has_waited = len(positions) > 1
+        self._forwarded_at = positions.pop().decode() if positions else ""
+        return [each[0] if isinstance(each, list) else each for each in found]
+
+    def forwarding(self) -> Forwarding:
+        """Return the request's connections to the leaders, for at_leaders(). Raises Refused."""
+        # No reply that this node has made so far reaches the client.
+        self.commits.clear()
+        if self._forwarding is None:
+            assert self._forwarder is not None
+            user, header = self._session.user, self._headers.get("authorization", [""])[0]
+            # A user without a password accepts any, and each would get connections of its own.
+            given = _credentials_in(header) if user.needs_password else None
+            self._forwarding = self._forwarder.open((user.name, given[1] if given else b""))
+        return self._forwarding
+
+    async def at_leaders(self, work: Coroutine[None, None, T], *, writes: bool = False) -> T:
+        """Await a coroutine of forwarding(), and cancel it at end(). Raises Refused."""
+        if self._is_ended:
+            work.close()
+            raise _ended()
+        try:
+            async with asyncio.timeout(None) as self._limit:
+                if writes:
+                    self._look_later()
+                return await work
+        except TimeoutError:
+            raise (_half_done() if writes else _ended()) from None
+        finally:
+            self._limit = None
+            if self._next_look is not None:
+                self._next_look.cancel()
+
+    def _look_later(self) -> None:
+        """End the request once its client has left, so that its write does not run much later."""
+
+        def look() -> None:
+            if self._session.is_connected():
+                self._look_later()
+
+        self._next_look = asyncio.get_running_loop().call_later(_LOOK_S, look)
+
+    # -- private -----------------------------------------------------------------------------------
 
     def _is_turn_over(self, commands_done: int) -> bool:
         row = self._session.last_row
@@ -211,6 +317,7 @@ class Call:
     def _note_position(self, position: int) -> None:
         """Update `position` as soon as a reply is made, before other clients' writes commit."""
         self.position = max(self.position, position or self._committer.positions.committed)
+        self._forwarded_at = ""
 
     def _note_deferred(self, later: Deferred, reply: Reply) -> None:
         self._note_position(later.reply_position)
@@ -230,9 +337,13 @@ class Calls:
     """What all requests of one listener share.
 
     protocol: "http" or "grpc"; selects the other server's address when a client is redirected.
+    forwarder: None outside a cluster.
     """
 
-    def __init__(self, protocol: str, node: Node, committer: Committer) -> None:
+    def __init__(
+        self, protocol: str, node: Node, committer: Committer, forwarder: Forwarder | None = None
+    ) -> None:
+        self._forwarder = forwarder
         self._protocol = protocol
         self._node = node
         self._committer = committer
@@ -250,12 +361,14 @@ class Calls:
         local_address: str,
         ack_headers: AckHeaders,
         user: User,
+        headers: HeaderValues,
         is_connected: Callable[[], bool] | None = None,
     ) -> Call:
         """Open a session, for a `with` block, once a request has passed its listener's checks.
 
         peer_address, local_address: the two ends of the connection, "host:port".
         user: from log_in(). It is looked up again, because the request may have waited since.
+        headers: the request's, or its metadata.
         is_connected: returns whether the client is still connected; None if that can't be known.
         Raises Refused if the user was removed or disabled, or has lost the request's password.
         """
@@ -264,7 +377,9 @@ class Calls:
         if current is None or not current.is_on or _has_lost_login(current, user):
             raise _unauthorized("the user was removed, changed or turned off")
         session = node.open_session(peer_address, local_address, _no_push, lambda: None)
-        call = Call(node, self._committer, session, client, ack_headers.acks)
+        call = Call(
+            node, self._committer, session, client, ack_headers.acks, self._forwarder, headers
+        )
         session.close = call.end
         session.is_connected = partial(call.check_client, is_connected or session.is_connected)
         node.logins.accept(session, current)
@@ -382,14 +497,20 @@ class Calls:
         self.raise_for(reply)
 
     async def wait_for_position(
-        self, ack_headers: AckHeaders, is_wanted: Callable[[], bool] | None = None
-    ) -> None:
+        self,
+        ack_headers: AckHeaders,
+        is_wanted: Callable[[], bool] | None = None,
+        *,
+        forwards: bool = False,
+    ) -> AckHeaders:
         """Wait until the store has reached X-Marram-Min-Position, if given. Raises Refused.
 
         is_wanted: is asked after a wait, so that a write does not run once its client has left.
+        forwards: the request can go to a leader. It does if this node cannot wait for the position.
+        Returns the headers with which the request goes on.
         """
         if (position := ack_headers.position) is None:
-            return
+            return ack_headers
         replication, store = self._node.replication, self._node.store
         # A position of an earlier epoch is looked up in the background, but is not waited for. So a
         # client that has closed only its sending side must still get its write.
@@ -408,6 +529,8 @@ class Calls:
                     later.on_cancel(False)
             if is_wanted is not None and not is_wanted():
                 raise _ended()
+        if forwards and isinstance(reply, ErrorReply) and reply.code in ("MOVED", "CLUSTERDOWN"):
+            return ack_headers._replace(is_local=False)
         self.raise_for(reply)
         if not reply:
             wanted = ",".join(map(str, places))
@@ -415,10 +538,7 @@ class Calls:
                 f"this server is at {store.position}, and did not reach {wanted} in {timeout_ms} ms"
             )
             raise Refused(504, "behind", message)
-
-    def position_text(self, sequence: int) -> str:
-        """Return the position of one of this store's batches, as a reply names it."""
-        return self._node.replication.position_text(sequence)
+        return ack_headers
 
     @property
     def gives_marks(self) -> bool:
@@ -445,22 +565,19 @@ class Calls:
         finally:
             waiting.remove(token)
 
-    def route_range(self, slot: int | None) -> list[str] | None:
-        """Find which shards have a range's keys. slot: their slot, if they all share a {tag}.
+    def has_range(self, slot: int | None) -> bool:
+        """Whether this shard has all keys of a range. slot: their slot, if they share a {tag}.
 
-        Returns None if all are here; else the address of each other shard's leader, or "" for an
-        unknown one. Raises Refused if another shard has all of them.
         Call this before and after reading the range: slots may move while a command waits.
         """
+        served = self._node.served
+        return served is None or (slot is not None and served[slot] > 0)
+
+    @property
+    def shard(self) -> Shard | None:
+        """This node's shard; None outside a cluster."""
         member = self._node.member
-        if member is None or (shard := member.membership.shard).served is None:
-            return None
-        if slot is None:
-            shares = filter(None, map(shard.slots_of, shard.slot_map.present))
-            return [shard.address_of(slots.runs[0][0], self._protocol) for slots in shares]
-        if slot not in shard.own:
-            self.raise_for(ErrorReply(refusal_of_slot(member.membership, slot) or SLOT_IN_TRANSIT))
-        return None
+        return None if member is None else member.membership.shard
 
     def raise_for(self, reply: Reply) -> None:
         """Raise Refused if `reply` is an error."""
@@ -470,22 +587,18 @@ class Calls:
     def refusal_of(self, reply: ErrorReply) -> Refused:
         """Translate a command's error for HTTP and gRPC."""
         cause = ErrorReply(reply.text.removeprefix(exec_abort("")))
-        reply = cause if cause.code in _STATUS else reply
-        word = "OOM" if reply.is_full else reply.code
-        status, code = _STATUS.get(word, (400, "bad_request"))
+        reply = cause if cause.code in STATUS else reply
+        refused, primary = refused_by(reply), self._leader_for(reply)
+        status, message = refused.status, refused.message
         fields: dict[str, Any] = {}
         headers: dict[str, str] = {}
-        primary = self._leader_for(reply)
-        # Drop a known Redis error code from the message, because `code` replaces it.
-        known = reply.code == "ERR" or reply.code in _STATUS
-        message = reply.text.partition(" ")[2] if known else reply.text
         if reply.code in ("READONLY", "MOVED") and primary:
             status, fields, headers = 421, {"primary": primary}, {PRIMARY: primary}
             message = message.replace(self._node.replication.primary.get("resp", primary), primary)
         if reply.code == "MOVED":
             other = primary or f"no {self._protocol} address is known of the server that"
             message = f"this server does not answer for the key; {other} does"
-        return Refused(status, code, message, fields=fields, headers=headers)
+        return Refused(status, refused.code, message, fields=fields, headers=headers)
 
     def is_read_only(self, args: list[bytes]) -> bool:
         """Whether a command is known and changes nothing."""
@@ -541,7 +654,7 @@ def _credentials_in(header: str) -> tuple[bytes, bytes] | None:
 
 
 def _half_done() -> Refused:
-    return Refused(500, "outcome_unknown", "the request was ended after some of its commands")
+    return Refused(500, "outcome_unknown", "the request was ended, and some of it may have run")
 
 
 def _ended() -> Refused:

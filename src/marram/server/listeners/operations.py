@@ -1,4 +1,4 @@
-"""The operations of a batch from HTTP or gRPC, and the COMMITIF command that they become.
+"""The batches and scans of HTTP and gRPC, and the commands that they become.
 
 Threading: frozen values, pure functions.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 OPS_MAX: Final = 100_000
 """The most checks and changes in one batch."""
@@ -39,6 +39,35 @@ class Check:
 
 
 Operation = Put | Delete | Check
+
+
+class Span(NamedTuple):
+    """The next `limit` keys of [start, stop); with `reverse`, the last ones."""
+
+    start: bytes
+    stop: bytes | None
+    limit: int
+    reverse: bool
+
+    @property
+    def words(self) -> list[bytes]:
+        """The arguments of SCANRANGE and SNAPSHOT SCAN."""
+        words = [self.start, self.stop or b"", b"LIMIT", b"%d" % self.limit]
+        return [*words, b"REV"] if self.reverse else words
+
+    def cursor_after(self, key: bytes) -> bytes:
+        """Return the `start` of the span that follows a key; with `reverse`, its `stop`."""
+        return key if self.reverse else key + b"\0"
+
+
+class Rows(NamedTuple):
+    """Rows in order, each of which begins with a key and its value.
+
+    last: the key after which the range goes on; None if it has no more keys.
+    """
+
+    rows: list[tuple[Any, ...]]
+    last: bytes | None
 
 
 def commitif(ops: Sequence[Operation]) -> list[bytes]:

@@ -51,6 +51,7 @@ from marram.server.node.features.logins import Logins
 from marram.server.node.features.observers import Observers
 from marram.server.node.features.snapshots import Snapshots
 from marram.server.node.features.users import no_permission
+from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.maintenance.upkeep import Upkeep
 from marram.server.node.pubsub import Channels
 from marram.server.node.rows import Row, unknown_command, unknown_subcommand, wrong_arity
@@ -77,6 +78,15 @@ _REFUSED_MULTI_S: Final = 2.0
 """How long a connection may stay in a MULTI that was refused, before it is closed."""
 _REDIRECTS: Final = ("MOVED ", "CROSSSLOT ", "CLUSTERDOWN ", "TRYAGAIN ")
 """The codes of the errors that a cluster client acts on. EXEC passes them on unchanged."""
+_ROUTING: Final = (
+    "cluster|myid",
+    "cluster|slots",
+    "cluster|share",
+    "cluster|feed",
+    "position",
+    "snapshot|close",
+)
+"""These commands show ids, addresses, slots and positions, but no keys, and change no data."""
 _SUBSCRIBED: Final = (
     "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
     "allowed in this context"
@@ -239,6 +249,9 @@ class Pipeline(Runner):
             reply: Answer = self._unknown(session, args)
         elif (refusal := self._check(session, row, args)) is not None:
             reply = self._reject(session, row, refusal)
+        elif row.control and row.name == "forwarded":
+            # Only the command inside it is held, counted and shown, and may block the session.
+            reply = row.run(self._context, args)
         elif self._is_held(session, row, args):
             reply = self.clients.hold(session, row, args)
         elif session.queue is not None and not row.run_in_multi:
@@ -308,7 +321,7 @@ class Pipeline(Runner):
             return _NOT_IN_MULTI
         if not session.user.is_free:
             denied = session.user.denies(row.command, args)
-            if denied is not None:
+            if denied is not None and not _is_for_routing(session, row):
                 session.last_row = row
                 self.users.note(session, denied, session.user.name)
                 return no_permission(denied)
@@ -454,6 +467,11 @@ class Pipeline(Runner):
             or self.notices.classes
             or self.monitors.sessions
         )
+
+
+def _is_for_routing(session: Session, row: Row) -> bool:
+    """Whether marram's own client needs a command for any user, as when a node forwards."""
+    return row.name in _ROUTING and session.lib_name == OWN_CLIENT
 
 
 def _runs_during_script(row: Row, args: list[bytes]) -> bool:

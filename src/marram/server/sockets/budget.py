@@ -31,6 +31,7 @@ _logger = logging.getLogger("marram.server")
 AT_MAXCLIENTS: Final = "the server is at its --maxclients; close connections, or raise it"
 
 _LAST_DESCRIPTORS: Final = 32
+_FORWARDED_LEAST: Final = 16
 # A count of 10,000 sockets takes a millisecond, so a storm of refused clients shares one.
 _RECOUNT_S: Final = 0.05
 _NO_DESCRIPTORS: Final = (
@@ -86,6 +87,14 @@ class DescriptorBudget:
 
 BUDGET: Final = DescriptorBudget()
 """There is one budget, because the limit of open files is the process's."""
+
+
+def forwarded_max(maxclients: int) -> int:
+    """Return how many connections a cluster's node may open to forward requests to the leaders.
+
+    It is a part of maxclients, so that the followers together leave a leader room for its clients.
+    """
+    return max(_FORWARDED_LEAST, maxclients // 4)
 
 
 def log_refusal(transport: SocketInfo, reason: str) -> None:

@@ -4,10 +4,11 @@
   have `x-marram-error`, the same code as in HTTP, and `x-marram-primary` if the client should ask
   another server.
 * A request's metadata are HTTP's headers (ack_headers.py), and `authorization`.
-* Scan reads from a consistent snapshot, and only as fast as the client receives. Its initial
-  metadata say if other shards may have keys of the range.
+* In a cluster, each call covers all shards: what this node cannot serve, it forwards (calls.py).
+* Scan reads from a consistent snapshot of each shard, and only as fast as the client receives.
 * Get, Scan and Watch take room for what they have read before they wait for its commit, so the
-  replies that a leader holds for a heartbeat count too (room.py).
+  replies that a leader holds for a heartbeat count too (room.py). A forwarded call takes room
+  before it asks for a long reply, because that reply arrives whether there is room or not.
 * Watch sends its initial metadata, with the position, once the feed has begun. Every write from
   then on will be delivered.
 
@@ -23,6 +24,7 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
+from marram.commands.call import MAX_ANSWER_BYTES
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import check_key, check_value
 from marram.foundation.coding.event import Event
@@ -39,8 +41,8 @@ from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.feed import items_for, read_changes, size_of
 from marram.server.listeners.grpc.rpc import Access, Method, Rpc
 from marram.server.listeners.grpc.wire import has_more_fields
+from marram.server.listeners.operations import Span
 from marram.server.listeners.refused import Refused, bad_request
-from marram.storage.store.store import Store
 
 SERVICE: Final[str] = messages.DESCRIPTOR.services_by_name["KV"].full_name
 # A scan reads this many entries at once.
@@ -57,13 +59,12 @@ _FIELDS_MAX: Final = operations.OPS_MAX + 100
 class KeyValues:
     """The service KV. Each method is the handler of the proto's method of that name."""
 
-    def __init__(self, calls: Calls, store: Store, config: ServerConfig) -> None:
+    def __init__(self, calls: Calls, config: ServerConfig) -> None:
         handlers = self.Get, self.Put, self.Delete, self.Scan, self.Batch, self.Watch
         self.methods = [
             Method(f"{SERVICE}/{each.__name__}", each, Access.LOGIN) for each in handlers
         ]
         self._calls = calls
-        self._store = store
         self._max_key_bytes = config.max_key_bytes
         self._max_value_bytes = config.max_value_bytes
 
@@ -72,18 +73,21 @@ class KeyValues:
         request = await rpc.receive(messages.GetRequest.FromString)
         with await self._open(rpc, at_least=request.at_least) as call:
             key = self._key(request.key)
-            room = rpc.connection.replies
-            while True:
+            room, get, ttl = rpc.connection.replies, [b"GET", key], [b"PEXPIRETIME", key]
+            redirection = call.redirection(get, key)
+            while redirection is None:
                 if room.deferred_reads:
                     # Deferred reads all get their values at once, as at the end of a pause.
                     await room.wait(rpc.number)
                 room.deferred_reads += 1
                 try:
-                    value, deadline_ms = await call.execute([b"GET", key], [b"PEXPIRETIME", key])
+                    value, deadline_ms = await call.execute(get, ttl)
                 finally:
                     room.deferred_reads -= 1
                 size_bytes = len(value) if type(value) is bytes else 0
-                if call.has_waited:
+                if type(value) is ErrorReply and call.is_redirection(value):
+                    redirection = value
+                elif call.has_waited:
                     # A write may have come between GET and PEXPIRETIME, so read both again.
                     call.has_waited = False
                 elif room.take(rpc.number, size_bytes):
@@ -91,6 +95,8 @@ class KeyValues:
                 else:
                     del value
                     await room.wait(rpc.number, size_bytes)
+            else:
+                value, deadline_ms = await _get_at_leader(rpc, call, key, redirection)
             await self._calls.wait_committed(call, value)
             # The user's ACL may allow GET but deny PEXPIRETIME.
             self._calls.raise_for(deadline_ms)
@@ -98,7 +104,7 @@ class KeyValues:
             found=value is not None,
             value=value or b"",
             deadline_ms=max(0, deadline_ms),
-            position=self._position(call.position),
+            position=call.position_text(),
         )
         rpc.send(reply)
 
@@ -108,35 +114,29 @@ class KeyValues:
         with await self._open(rpc, writes=True) as call:
             put = self._put(request)
             ttl = [] if put.ttl_ms is None else [b"PX", b"%d" % put.ttl_ms]
-            (reply,) = await call.execute([b"SET", put.key, put.value, *ttl])
+            (reply,) = await call.execute([b"SET", put.key, put.value, *ttl], key=put.key)
             await self._calls.wait_committed(call, reply)
-        rpc.send(messages.WriteReply(position=self._position(call.position)))
+        rpc.send(messages.WriteReply(position=call.position_text()))
 
     async def Delete(self, rpc: Rpc) -> None:
         """Delete a key, if it exists."""
         request = await rpc.receive(messages.DeleteRequest.FromString)
         with await self._open(rpc, writes=True) as call:
-            (count,) = await call.execute([b"DEL", self._key(request.key)])
+            key = self._key(request.key)
+            (count,) = await call.execute([b"DEL", key], key=key)
             await self._calls.wait_committed(call, count)
-        rpc.send(messages.WriteReply(position=self._position(call.position), existed=bool(count)))
+        rpc.send(messages.WriteReply(position=call.position_text(), existed=bool(count)))
 
     async def Scan(self, rpc: Rpc) -> None:
         """Stream the keys and values of a range, from a consistent snapshot."""
         request = await rpc.receive(messages.ScanRequest.FromString)
         start, stop = prefix_range(request.prefix, request.start or None, request.stop or None)
         with await self._open(rpc) as call:
-            slot = slot_of_range(request.prefix, start, stop)
-            others = self._calls.route_range(slot)
-            (opened,) = await call.execute([b"SNAPSHOT", b"OPEN"])
-            others = self._calls.route_range(slot) or others
-            await self._calls.wait_committed(call, opened)
-            if others is not None:
-                rpc.send_metadata({"x-marram-other-shards": ",".join(others)})
+            snapshot = await self._open_snapshot(call, slot_of_range(request.prefix, start, stop))
             left, count = request.limit or sys.maxsize, _CHUNK
             while left and (stop is None or start < stop):
-                args = [b"SNAPSHOT", b"SCAN", b"%d" % opened[0], start, stop or b""]
-                args += [b"LIMIT", b"%d" % min(left, count), b"DEADLINES"]
-                cursor, rows = await self._read_entries(rpc, call, args, reverse=request.reverse)
+                span = Span(start, stop, min(left, count), request.reverse)
+                cursor, rows = await self._read_entries(rpc, call, snapshot, span)
                 # Wait for a turn again, because one heartbeat may have ended the waits of many
                 # scans at once.
                 await self._calls.wait_for_turn()
@@ -163,17 +163,14 @@ class KeyValues:
             ops = list(self._operations(request))
             reply: Reply = 1
             if ops:
-                (reply,) = await call.execute(operations.commitif(ops))
+                (reply,) = await call.execute(operations.commitif(ops), key=ops[0].key)
                 await self._calls.wait_committed(call, reply)
-        position = self._position(call.position if ops else self._store.committed)
-        rpc.send(messages.BatchReply(committed=bool(reply), position=position))
+        rpc.send(messages.BatchReply(committed=bool(reply), position=call.position_text()))
 
     async def Watch(self, rpc: Rpc) -> None:
         """Stream changes as they are committed."""
         request = await rpc.receive(messages.WatchRequest.FromString)
         with await self._open(rpc) as call:
-            if request.after:
-                read_position(request.after, "after")
             feed = read_changes(
                 self._calls,
                 call,
@@ -233,21 +230,38 @@ class KeyValues:
     async def _open(self, rpc: Rpc, *, writes: bool = False, at_least: str = "") -> Call:
         """Open the request's session, once this server has the positions that it asks for."""
         ack_headers = read_ack_headers(rpc.metadata, writes=writes)
+        if ack_headers.position is not None:
+            ack_headers = await self._calls.wait_for_position(ack_headers, forwards=True)
         if at_least:
-            position = read_position(at_least, "at_least")
-            await self._calls.wait_for_position(ack_headers._replace(position=position))
-        await self._calls.wait_for_position(ack_headers)
+            ack_headers = ack_headers._replace(position=read_position(at_least, "at_least"))
+            ack_headers = await self._calls.wait_for_position(ack_headers, forwards=True)
         assert rpc.user is not None
         peer, local = rpc.connection.ends
-        return self._calls.open(peer, peer, local, ack_headers, rpc.user)
+        return self._calls.open(peer, peer, local, ack_headers, rpc.user, rpc.metadata)
+
+    async def _open_snapshot(self, call: Call, slot: int | None) -> bytes | None:
+        """Return the id of a new snapshot; None if the range's snapshots are at the leaders."""
+        calls, command = self._calls, [b"SNAPSHOT", b"OPEN"]
+        if calls.has_range(slot) and call.redirection(command) is None:
+            (opened,) = await call.execute(command)
+            if calls.has_range(slot) and not call.is_redirection(opened):
+                await calls.wait_committed(call, opened)
+                return b"%d" % opened[0]
+        await call.at_leaders(call.forwarding().open_snapshots(slot))
+        return None
 
     async def _read_entries(
-        self, rpc: Rpc, call: Call, args: list[bytes], *, reverse: bool
+        self, rpc: Rpc, call: Call, snapshot: bytes | None, span: Span
     ) -> tuple[bytes | None, list[Any]]:
         """Run SNAPSHOT SCAN, and return as much of its committed reply as there is room for."""
         while True:
             await self._calls.wait_for_turn()
-            (reply,) = await call.execute([*args, b"REV"] if reverse else args)
+            if snapshot is None:
+                await rpc.wait_for_room(MAX_ANSWER_BYTES)
+                reply = await call.at_leaders(call.forwarding().read_snapshots(span))
+            else:
+                args = [b"SNAPSHOT", b"SCAN", snapshot, *span.words, b"DEADLINES"]
+                (reply,) = await call.execute(args)
             if isinstance(reply, ErrorReply):
                 if reply.text == NO_SNAPSHOT:
                     raise Refused(503, "ended", "the scan took longer than a snapshot is kept")
@@ -256,20 +270,30 @@ class KeyValues:
             size_bytes, spare_bytes = _size_of(rows), rpc.spare_bytes
             while size_bytes > spare_bytes and len(rows) > 3:
                 del rows[3 * items_for(spare_bytes, len(rows) // 3, size_bytes) :]
-                cursor, size_bytes = rows[-3] if reverse else rows[-3] + b"\0", _size_of(rows)
+                cursor, size_bytes = span.cursor_after(rows[-3]), _size_of(rows)
             if rpc.keep(size_bytes):
                 await self._calls.wait_committed(call, reply)
                 return cursor, rows
             rows.clear()
             await rpc.wait_for_room(size_bytes)
 
-    def _position(self, sequence: int) -> str:
-        return self._calls.position_text(sequence)
-
 
 def stopping() -> Refused:
     """Return the error with which a stop ends a stream."""
     return Refused(503, "stopping", "the server is stopping")
+
+
+async def _get_at_leader(rpc: Rpc, call: Call, key: bytes, redirection: Reply) -> list[Any]:
+    """Return the replies to GET and PEXPIRETIME. A long value is fetched once there is room."""
+    commands, most_bytes = ([b"GET", key], [b"PEXPIRETIME", key]), rpc.short_bytes
+    while True:
+        replies = await call.forward(commands, key, redirection, most_bytes)
+        if type(replies[0]) is int:
+            await rpc.wait_for_room(replies[0])
+            most_bytes = 0
+        elif not call.has_waited:
+            rpc.keep(len(replies[0]) if type(replies[0]) is bytes else 0)
+            return replies
 
 
 def _parse_batch(data: bytes) -> messages.BatchRequest:

@@ -16,7 +16,7 @@ import asyncio
 import socket
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from marram.server.listeners.calls import Calls
 from marram.server.listeners.connection import ConnectionRegistry
@@ -27,6 +27,9 @@ from marram.server.listeners.grpc.standard import HEALTH, Health, Reflection
 from marram.server.sockets.tls_transport import TlsTransport
 from marram.server.sockets.transport import SocketInfo
 from marram.server.tls import Tls
+
+if TYPE_CHECKING:
+    from marram.server.listeners.forward import Forwarder
 
 _STOP_POLL_S: Final = 0.01
 
@@ -40,7 +43,11 @@ class GrpcListener:
     _server: asyncio.Server  # set by start()
 
     def __init__(
-        self, clients: ConnectionRegistry, ready: Callable[[], str | None], tls: Tls | None
+        self,
+        clients: ConnectionRegistry,
+        ready: Callable[[], str | None],
+        tls: Tls | None,
+        forwarder: Forwarder | None,
     ) -> None:
         node, committer, config = clients.node, clients.committer, clients.config
         self._clients = clients
@@ -48,10 +55,10 @@ class GrpcListener:
         self._config = config
         self._ready = ready
         self._tls = tls
-        self._calls = Calls("grpc", node, committer)
+        self._calls = Calls("grpc", node, committer, forwarder)
         self._health = Health([SERVICE])
         methods = [
-            *KeyValues(self._calls, node.store, config).methods,
+            *KeyValues(self._calls, config).methods,
             *self._health.methods,
             *Reflection([SERVICE, HEALTH]).methods,
         ]

@@ -149,6 +149,11 @@ class Rpc(Stream):
             raise Failure(Status.INTERNAL, f"the message is malformed: {error}") from None
 
     @property
+    def short_bytes(self) -> int:
+        """See feed.ReplyRoom."""
+        return self.connection.replies.short_bytes
+
+    @property
     def spare_bytes(self) -> int:
         """See feed.ReplyRoom."""
         return self.connection.replies.spare_bytes

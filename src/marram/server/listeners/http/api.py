@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from starlette import requests
 from starlette.types import Receive, Scope
@@ -33,6 +33,9 @@ from marram.server.listeners.recent import Recent
 from marram.server.listeners.refused import Refused, bad_request
 from marram.server.node.access.rights import User
 from marram.storage.store.store import Store
+
+if TYPE_CHECKING:
+    from marram.server.listeners.forward import Forwarder
 
 T = TypeVar("T")
 
@@ -104,11 +107,12 @@ class Api:
         figures: Callable[[], dict[str, Any]],
         ready: Callable[[bool, bool], str | None],
         recent: Recent,
+        forwarder: Forwarder | None,
     ) -> None:
         self.store = store
         self.member = node.member
         self.replication = node.replication
-        self.calls: Calls = Calls("http", node, committer)
+        self.calls: Calls = Calls("http", node, committer, forwarder)
         self.limits: Limits = Limits(config.max_key_bytes, config.max_value_bytes)
         self.figures = figures
         self.ready = ready
@@ -121,22 +125,27 @@ class Api:
         """Open a session in which the request runs its commands. Raises Refused."""
         scope = request.scope
         return self.calls.open(
-            scope["client"], *request.ends(), request.ack_headers, request.caller, scope[CONNECTED]
+            scope["client"],
+            *request.ends(),
+            request.ack_headers,
+            request.caller,
+            request.header_values,
+            scope[CONNECTED],
         )
 
-    async def run(self, request: Request, *args: bytes) -> tuple[Any, int]:
+    async def run(self, request: Request, *args: bytes, key: bytes = b"") -> tuple[Any, Call]:
         """Run one command, and wait until what it wrote or read is committed.
 
-        Returns its reply, and the position that it waited for. Raises Refused.
+        key: its key, if it may be forwarded. Returns its reply, and its Call. Raises Refused.
         """
         with self.open(request) as call:
-            (reply,) = await call.execute(list(args))
+            (reply,) = await call.execute(list(args), key=key)
         await self.calls.wait_committed(call, reply)
-        return reply, call.position
+        return reply, call
 
-    def position_header(self, position: int) -> dict[str, str]:
+    def position_header(self, call: Call) -> dict[str, str]:
         """Return the response header that says where a write is in the commit order."""
-        return {POSITION_HEADER: self.calls.position_text(position)}
+        return {POSITION_HEADER: call.position_text()}
 
     async def read_body(self, request: Request, reader: Callable[[Document], Sliced[T]]) -> T:
         """Parse the request's JSON body with `reader`, from bodies.py. Raises Refused."""

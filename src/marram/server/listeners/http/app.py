@@ -160,5 +160,7 @@ async def _handle(api: Api, access: Access, route: Route, request: Request) -> R
     request.ack_headers = read_ack_headers(request.header_values, writes=route.writes)
     if request.ack_headers.position is not None and not route.relays:
         is_wanted = request.scope[CONNECTED] if route.writes else None
-        await api.calls.wait_for_position(request.ack_headers, is_wanted)
+        request.ack_headers = await api.calls.wait_for_position(
+            request.ack_headers, is_wanted, forwards=route.forwards
+        )
     return await route.handler(api, request)

@@ -113,7 +113,7 @@ async def _post_command(api: Api, request: Request) -> Response:
     await calls.wait_committed(call, replies[0] if body.is_one else None)
     name, reply = ("reply", replies[0]) if body.is_one else ("replies", replies)
     members = {name: await in_turns(json_of(reply, calls.refusal_of))}
-    return JsonResponse(members, headers=api.position_header(call.position or api.store.committed))
+    return JsonResponse(members, headers=api.position_header(call))
 
 
 async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Reply]:

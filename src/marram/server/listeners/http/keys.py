@@ -1,6 +1,7 @@
 """The routes that read and write keys: /v1/kv and /v1/batch.
 
-Each one becomes a command that the node runs: GET, SET, DEL, SCANRANGE or COMMITIF.
+Each one becomes a command that the node runs: GET, SET, DEL, SCANRANGE or COMMITIF. In a cluster, a
+node forwards the commands that it cannot run, so each route covers all shards.
 
 Not here: parsing the path and the query (query.py), or the bodies (bodies.py).
 Threading: the event loop's thread.
@@ -12,6 +13,8 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
+from marram.foundation.protocol.replies import ErrorReply
+from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.bodies import (
     ENCODINGS,
@@ -44,7 +47,7 @@ from marram.server.listeners.http.route import (
     closed_object,
     query_parameter,
 )
-from marram.server.listeners.operations import OPS_MAX, Check, commitif
+from marram.server.listeners.operations import OPS_MAX, Check, Rows, Span, commitif
 from marram.server.listeners.refused import Refused
 
 routes: Final = Routes()
@@ -72,6 +75,7 @@ _ITEM: Final = NamedSchema("Item", closed_object(_KEY | _VALUE, "value", "encodi
     "GET",
     "/v1/kv/{key:path}",
     name="get",
+    forwards=True,
     summary="Returns the value of a key.",
     parameters=[KEY_PARAMETER, ENCODING_PARAMETER],
     responses={200: ("The value.", _ITEM), 404: ("The key does not exist.", ERROR)},
@@ -79,7 +83,7 @@ _ITEM: Final = NamedSchema("Item", closed_object(_KEY | _VALUE, "value", "encodi
 async def _get_key(api: Api, request: Request) -> Response:
     key = read_key(request, api.limits)
     encoding = read_encoding(request)
-    value, _ = await api.run(request, b"GET", key)
+    value, _ = await api.run(request, b"GET", key, key=key)
     if value is None:
         raise Refused(404, "not_found", "the key is not in the store")
     return JsonResponse(await in_turns(_item(key, value, encoding)))
@@ -94,6 +98,7 @@ def _item(key: bytes, value: bytes, encoding: str) -> Sliced[dict[str, Any]]:
     "PUT",
     "/v1/kv/{key:path}",
     name="put",
+    forwards=True,
     summary="Stores a value.",
     writes=True,
     parameters=[KEY_PARAMETER, *PRECONDITIONS],
@@ -107,16 +112,17 @@ async def _put_key(api: Api, request: Request) -> Response:
     only_if = [b"XX" if exists else b"NX" for exists in request.preconditions()]
     if len(only_if) > 1:
         raise _precondition_failed()
-    reply, position = await api.run(request, b"SET", key, put.value, *ttl, *only_if)
+    reply, call = await api.run(request, b"SET", key, put.value, *ttl, *only_if, key=key)
     if reply is None:
         raise _precondition_failed()
-    return JsonResponse(_OK, headers=api.position_header(position))
+    return JsonResponse(_OK, headers=api.position_header(call))
 
 
 @routes.add(
     "DELETE",
     "/v1/kv/{key:path}",
     name="delete",
+    forwards=True,
     summary="Deletes a key, if it exists.",
     writes=True,
     parameters=[KEY_PARAMETER, *PRECONDITIONS],
@@ -128,11 +134,10 @@ async def _delete_key(api: Api, request: Request) -> Response:
     must_exist = request.preconditions()
     # With If-None-Match, only check for the key: a missing key needs no deletion, and an existing
     # key fails the precondition.
-    found, position = await api.run(request, b"DEL" if all(must_exist) else b"EXISTS", key)
+    found, call = await api.run(request, b"DEL" if all(must_exist) else b"EXISTS", key, key=key)
     if any(each != bool(found) for each in must_exist):
         raise _precondition_failed()
-    # DEL of a missing key writes nothing: name the newest committed position.
-    return JsonResponse(_OK, headers=api.position_header(position or api.store.committed))
+    return JsonResponse(_OK, headers=api.position_header(call))
 
 
 def _precondition_failed() -> Refused:
@@ -146,11 +151,6 @@ _PAGE: Final = closed_object(
     {
         "items": {"type": "array", "items": _ITEM, "maxItems": MAX_LIMIT},
         "cursor": {"type": ["string", "null"], "description": "null on the last page."},
-        "other_shards": {
-            "type": "array",
-            "items": {"type": "string"},
-            "description": "Present if the pages cover one shard only: where to ask the others.",
-        },
     },
     "items",
     "cursor",
@@ -161,6 +161,7 @@ _PAGE: Final = closed_object(
     "GET",
     "/v1/kv",
     name="scan",
+    forwards=True,
     summary="Returns the keys and values of a range, page by page.",
     parameters=[
         query_parameter("prefix", "Only keys that begin with this."),
@@ -187,26 +188,35 @@ async def _get_range(api: Api, request: Request) -> Response:
     page = read_range(request)
     if page.empty:
         return JsonResponse({"items": [], "cursor": None})
-    cursor = None
     with api.open(request) as call:
-        others = api.calls.route_range(page.slot)
-        (flat,) = await call.execute(_scanrange(page, page.limit))
-        if isinstance(flat, list) and flat:
-            # A short page need not be the last one, so look for one more key right away.
-            rest = page.after(flat[-2])
-            more = [] if rest.empty else await call.execute(_scanrange(rest, 1))
-            cursor = rest.cursor() if more and more[0] else None
-        others = api.calls.route_range(page.slot) or others
-    await api.calls.wait_committed(call, flat)
-    rows = zip(flat[::2], flat[1::2], strict=True)
+        if (found := await _read_here(api.calls, call, page)) is None:
+            span = _span(page, page.limit)
+            found = await call.at_leaders(call.forwarding().read_page(page.slot, span))
+    await api.calls.wait_committed(call, None)
+    rows, last = found
     items = await in_turns(as_array(_item(key, value, page.encoding) for key, value in rows))
-    elsewhere = {} if others is None else {"other_shards": others}
-    return JsonResponse({"items": items, "cursor": cursor, **elsewhere})
+    return JsonResponse({"items": items, "cursor": last and page.after(last).cursor()})
 
 
-def _scanrange(page: Range, limit: int) -> list[bytes]:
-    args = [b"SCANRANGE", page.start, page.stop or b"", b"LIMIT", b"%d" % limit]
-    return [*args, b"REV"] if page.reverse else args
+async def _read_here(calls: Calls, call: Call, page: Range) -> Rows | None:
+    """Return a page, which may be uncommitted; None if only the leaders can serve its range."""
+    command = [b"SCANRANGE", *_span(page, page.limit).words]
+    if not calls.has_range(page.slot) or call.redirection(command):
+        return None
+    (flat,) = await call.execute(command)
+    more = None
+    # A short page need not be the last one, so look for one more key right away.
+    if isinstance(flat, list) and flat and not (rest := page.after(flat[-2])).empty:
+        (more,) = await call.execute([b"SCANRANGE", *_span(rest, 1).words])
+    if call.is_redirection(flat) or not calls.has_range(page.slot):
+        return None
+    if isinstance(flat, ErrorReply):
+        await calls.wait_committed(call, flat)
+    return Rows(list(zip(flat[::2], flat[1::2], strict=True)), flat[-2] if more else None)
+
+
+def _span(page: Range, count: int) -> Span:
+    return Span(page.start, page.stop, count, page.reverse)
 
 
 # -- a batch ---------------------------------------------------------------------------------------
@@ -226,6 +236,7 @@ _OPS: Final = {"type": "array", "maxItems": OPS_MAX, "items": _OPERATION}
     "POST",
     "/v1/batch",
     name="batch",
+    forwards=True,
     summary="Checks and changes several keys atomically.",
     writes=True,
     body=Body(NamedSchema("Batch", closed_object({"ops": _OPS}, "ops"))),
@@ -233,24 +244,23 @@ _OPS: Final = {"type": "array", "maxItems": OPS_MAX, "items": _OPERATION}
 )
 async def _post_batch(api: Api, request: Request) -> Response:
     ops = await api.read_body(request, lambda body: read_batch(body, api.limits))
-    if not ops:
-        return JsonResponse(_OK, headers=api.position_header(api.store.committed))
     failed: int | None = None
     with api.open(request) as call:
-        commit = commitif(ops)
-        (reply,) = await call.execute(commit)
+        if not ops:
+            return JsonResponse(_OK, headers=api.position_header(call))
+        commit, key = commitif(ops), ops[0].key
+        (reply,) = await call.execute(commit, key=key)
         checks = [(at, op) for at, op in enumerate(ops) if isinstance(op, Check)]
         while reply == 0 and failed is None:
             # Run the checks one by one, to say which one failed. If they had to wait, other
             # clients ran in between, and all checks may pass by now: then retry the batch.
-            verdicts = await call.execute(*[commitif([op]) for _, op in checks])
+            verdicts = await call.execute(*[commitif([op]) for _, op in checks], key=key)
             if 0 in verdicts:
                 failed = checks[verdicts.index(0)][0]
             else:
-                (reply,) = await call.execute(commit)
+                (reply,) = await call.execute(commit, key=key)
     await api.calls.wait_committed(call, reply)
     if failed is not None:
         message = f"ops[{failed}] does not hold; nothing was changed"
         raise Refused(409, "check_failed", message, fields={"op": failed})
-    position = call.position or api.store.committed
-    return JsonResponse(_OK, headers=api.position_header(position))
+    return JsonResponse(_OK, headers=api.position_header(call))

@@ -71,6 +71,7 @@ class Route:
     body: Body | None
     writes: bool
     relays: bool
+    forwards: bool
     is_public: bool
     permission: bytes
     lists_ack_headers: bool
@@ -99,6 +100,7 @@ class Routes:
         body: Body | None = None,
         writes: bool = False,
         relays: bool = False,
+        forwards: bool = False,
         is_public: bool = False,
         permission: bytes = b"",
         lists_ack_headers: bool = True,
@@ -111,7 +113,8 @@ class Routes:
         responses: 401 and the general error response are added to these.
         writes: it may change data. Cross-site requests are refused, X-Marram-Acks is accepted,
             and the document lists X-Marram-Position for status 200.
-        relays: the request is forwarded to another server, which waits for X-Marram-Min-Position.
+        relays: the request is passed to another server, which waits for X-Marram-Min-Position.
+        forwards: a node of a cluster runs its commands at their leaders (listeners/forward.py).
         is_public: it needs no login, as for health checks.
         permission: for a route that runs no command, a command that reveals the same data. The
             user's ACL must allow that command.
@@ -131,6 +134,7 @@ class Routes:
                 body,
                 writes,
                 relays,
+                forwards,
                 is_public,
                 permission,
                 lists_ack_headers and not is_public,

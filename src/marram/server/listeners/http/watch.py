@@ -26,7 +26,6 @@ from starlette.responses import Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
 from marram.foundation.coding.event import Event
-from marram.server.listeners.ack_headers import read_position
 from marram.server.listeners.feed import Changes, read_changes
 from marram.server.listeners.http.api import Api, Request
 from marram.server.listeners.http.bodies import key_members, value_members
@@ -51,6 +50,7 @@ _NO_POSITION: Final = "0-1"
     "GET",
     "/v1/watch",
     name="watch",
+    forwards=True,
     summary="Streams changes as they are committed, as server-sent events.",
     parameters=[
         query_parameter("prefix", "Only keys that begin with this."),
@@ -73,8 +73,6 @@ _NO_POSITION: Final = "0-1"
 async def _get_watch(api: Api, request: Request) -> Response:
     query = read_watch_query(request)
     after = request.header("last-event-id") or query.after
-    if after:
-        read_position(after, "after")
     stream = _stream(api, request, query, after)
     # Fetch the first piece before sending headers, so that an error can still set the status code.
     first = await anext(stream)

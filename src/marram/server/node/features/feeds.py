@@ -60,6 +60,9 @@ retain the log for ever.
 _RESUME_MS: Final = 3_600_000
 """For so long after a feed has ended, the store still logs every expiry, in case it resumes."""
 
+EVENT_BYTES: Final = 100
+"""An event takes about this much memory besides its key and value."""
+
 _HOLDER: Final = "following feeds"
 _COPY: Final = b"copy-"  # the prefix of an initial copy's cursor
 
@@ -78,6 +81,7 @@ class ChangesRequest(NamedTuple):
     wait_ms: how long to wait for the first event; 0 for no limit, None for not at all.
     wants_mark: the reply must include the history mark of its cursor.
     is_import: another shard asks, which imports slots. Only such a reader may slow writers down.
+    most_bytes: if positive, longer events are held back; needs `wants_mark` and a position.
     """
 
     scope: Scope
@@ -88,6 +92,7 @@ class ChangesRequest(NamedTuple):
     wait_ms: int | None
     wants_mark: bool
     is_import: bool
+    most_bytes: int = 0
 
 
 class _Reader:
@@ -478,6 +483,13 @@ class Feeds:
             self._node.settle(deferred, ErrorReply(self._node.refusal(outcome)))
             return
         request = reader.request
+        if request.most_bytes > 0 and request.wants_mark and request.position is not None:
+            size_bytes = sum(EVENT_BYTES + len(it.key) + len(it.value or b"") for it in outcome)
+            if size_bytes > request.most_bytes:
+                # The next request starts a new feed, which reads these events again.
+                reader.cursor = None
+                self._node.settle(deferred, [request.after, [], b"", self._node.store.committed])
+                return
         if request.scope.marks and not request.wants_mark and not cursor.startswith(_COPY):
             cursor = read_feed_position(cursor.decode(), mark).text.encode()
         reader.cursor = cursor
