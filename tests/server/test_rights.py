@@ -37,6 +37,7 @@ COMMANDS = {
     "cluster|give": ADMIN,
     "cluster|handover": ADMIN,
     "cluster|hear": ADMIN,
+    "cluster|define": ADMIN,
     "cluster|remove": ADMIN,
     "cluster|replace": ADMIN,
     "cluster|share": ANYONE,  # like CLUSTER SLOTS

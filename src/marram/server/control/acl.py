@@ -17,6 +17,8 @@ from marram.foundation.protocol.replies import OK, Reply
 from marram.server.control.context import Context
 from marram.server.node.access.categories import CATEGORIES, categories
 from marram.server.node.access.rights import Denied, Selector
+from marram.server.node.deferred import Answer
+from marram.server.node.features.definitions import Versioning
 from marram.server.node.features.users import ROW, Users
 
 _PASSWORD_BITS: Final = 256
@@ -36,18 +38,23 @@ def _raw(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def _setuser(context: Context, args: Args) -> Reply:
+def _setuser(context: Context, args: Args) -> Answer:
     """ACL SETUSER name [rule ...]."""
     name = _text(args[2])
     if not name or any(letter.isspace() or letter == "\0" for letter in name):
         raise CommandError("ERR Usernames can't contain spaces or null characters")
-    context.node.users.change(name, [_text(rule) for rule in args[3:]])
-    return OK
+
+    def change(versioning: Versioning) -> Reply:
+        context.node.users.change(name, [_text(rule) for rule in args[3:]], versioning)
+        return OK
+
+    return context.define(b"users", change)
 
 
-def _deluser(context: Context, args: Args) -> Reply:
+def _deluser(context: Context, args: Args) -> Answer:
     """ACL DELUSER name [name ...]: the number of users removed."""
-    return context.node.users.remove([_text(name) for name in args[2:]])
+    names = [_text(name) for name in args[2:]]
+    return context.define(b"users", partial(context.node.users.remove, names))
 
 
 def _shown_users(context: Context) -> Users:

@@ -334,6 +334,10 @@ def _hear(context: Context, args: Args) -> Reply:
     return _cluster(context).as_leader().hear(_group_in(args[2]), args[3])
 
 
+def _define(context: Context, args: Args) -> Reply:
+    return _cluster(context).as_leader().define(_group_in(args[2]), args[3], args[4])
+
+
 def _handover(context: Context, args: Args) -> Answer:
     if len(args) > 3:
         raise CommandError("ERR wrong number of arguments for 'cluster|handover' command")
@@ -681,6 +685,15 @@ ROWS: Final[tuple[Command, ...]] = (
                 "admin stale",
                 "group-id slot-map",
                 "Internal: passes on another shard's slot map.",
+                support=Support.OWN,
+            ),
+            _row(
+                "cluster|define",
+                _define,
+                5,
+                "admin stale skip_monitor skip_slowlog",
+                "group-id kind message",
+                "Internal: passes on another shard's users or functions.",
                 support=Support.OWN,
             ),
             *(

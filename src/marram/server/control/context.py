@@ -9,14 +9,17 @@ Threading: the node's thread.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from marram.commands.context import Awaited
 from marram.commands.readable import Readable
 from marram.commands.scan import ScanCursors
 from marram.commands.spec import CommandError
 from marram.foundation.coding.batch import DATABASES, Change
-from marram.foundation.protocol.replies import Push
+from marram.foundation.protocol.replies import Push, Reply
 from marram.server.assembly import Node
 from marram.server.node.deferred import Answer
+from marram.server.node.features.definitions import Versioning
 from marram.server.node.session import Session
 from marram.storage.store.keyspace_reader import KeyspaceReader
 
@@ -123,6 +126,15 @@ class Context:
         Raises the store's errors, which become the command's error reply.
         """
         return self.node.append(self.session, changes)
+
+    def define(self, kind: bytes, make: Callable[[Versioning], Reply]) -> Answer:
+        """Have make() change b"users" or b"functions". The reply waits until all shards have that.
+
+        Raises CommandError, and what make() raises.
+        """
+        member = self.node.member
+        leader = None if member is None else member.membership.shard_leader
+        return make(Versioning()) if leader is None else leader.exchanges[kind].change(make)
 
     def wait_for(self, awaited: Awaited, timeout: bytes) -> Answer:
         """Return the attempt's reply, or a Deferred if the command blocks (blocked.py)."""

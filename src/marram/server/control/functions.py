@@ -6,6 +6,7 @@ Threading: control handlers, which run on the node's thread.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -16,6 +17,8 @@ from marram.commands.subcommands import container, unfitting
 from marram.foundation.protocol.replies import OK, Reply, SetReply, Simple
 from marram.server.control.context import Context
 from marram.server.control.scripting import script_row
+from marram.server.node.deferred import Answer
+from marram.server.node.features.definitions import Versioning
 from marram.server.node.units.scripts import count_keys
 
 _ENGINE: Final = b"LUA"
@@ -29,13 +32,18 @@ def _fcall(context: Context, args: Args, *, reads_only: bool = False) -> Reply:
     return context.node.libraries.call(function, args, count, reads_only=reads_only)
 
 
-def _load(context: Context, args: Args) -> Reply:
+def _change(context: Context, make: Callable[[Versioning], bytes | None]) -> Answer:
+    """Change the libraries of all shards. The reply is what make() returns, or else OK."""
+    return context.define(b"functions", lambda versioning: make(versioning) or OK)
+
+
+def _load(context: Context, args: Args) -> Answer:
     """FUNCTION LOAD [REPLACE] code."""
     for given in args[2:-1]:
         if given.upper() != b"REPLACE":
             shown = given.decode("utf-8", "surrogateescape")
             raise CommandError(f"ERR Unknown option given: {shown}")
-    return context.node.libraries.load(args[-1], replaces=len(args) > 3)
+    return _change(context, partial(context.node.libraries.load, args[-1], replaces=len(args) > 3))
 
 
 def _list(context: Context, args: Args) -> Reply:
@@ -74,25 +82,23 @@ def _list(context: Context, args: Args) -> Reply:
     return found
 
 
-def _delete(context: Context, args: Args) -> Reply:
-    context.node.libraries.remove(args[2])
-    return OK
+def _delete(context: Context, args: Args) -> Answer:
+    return _change(context, partial(context.node.libraries.remove, args[2]))
 
 
-def _flush(context: Context, args: Args) -> Reply:
+def _flush(context: Context, args: Args) -> Answer:
     if len(args) > 3:
         raise unfitting(args)
     if len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC"):
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
-    context.node.libraries.flush()
-    return OK
+    return _change(context, context.node.libraries.flush)
 
 
 def _dump(context: Context, args: Args) -> Reply:
     return context.node.libraries.dump()
 
 
-def _restore(context: Context, args: Args) -> Reply:
+def _restore(context: Context, args: Args) -> Answer:
     """FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]."""
     if len(args) > 4:
         raise unfitting(args)
@@ -101,8 +107,7 @@ def _restore(context: Context, args: Args) -> Reply:
         raise CommandError(
             "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE."
         )
-    context.node.libraries.restore(args[2], policy)
-    return OK
+    return _change(context, partial(context.node.libraries.restore, args[2], policy))
 
 
 def _kill(context: Context, args: Args) -> Reply:

@@ -32,6 +32,8 @@ Several shards (docs/internals/sharding.md):
     shard.py                Shard: its first rows, and describing it
     shard_leader.py         a leader's gossip, and giving slots away
     shard_connections.py    requests between shards
+    exchange.py             keeping users and functions equal at all shards
+    versions.py             which of two changes of a user or a library wins
     slot_migration.py       importing slots, and deleting the keys left behind
     vetting.py              whether a shard that starts, returns or was recovered has a place
     catch_up.py             which slots a recovered shard, or the heir of a lost one, has

@@ -67,15 +67,18 @@ class CatchUp:
         connections: ShardConnections,
         importer: SlotImporter,
         gossip: Callable[[bytes, Callable[[bytes], None]], None],
+        is_ready: Callable[[], bool],
     ) -> None:
         """gossip(shard_id, then): exchanges slot maps with a shard.
 
         It calls then() with that shard's encoded map, or with b"" on failure.
+        is_ready: whether this shard has what else it needs before it serves.
         """
         self._shard = shard
         self._connections = connections
         self._importer = importer
         self._gossip = gossip
+        self._is_ready = is_ready
         # Slots that other shards' maps assign to this shard, but that this shard has not claimed.
         self._noticed = NO_SLOTS
         self._answers: dict[bytes, _Answer] = {}
@@ -110,7 +113,7 @@ class CatchUp:
             for shard_id in sorted(set(awaited) - self._asked):
                 self._asked.add(shard_id)
                 self._gossip(shard_id, partial(self._got_map, shard_id))
-        elif shard.slot_map.present or not shard.joins_others:
+        elif (shard.slot_map.present or not shard.joins_others) and self._is_ready():
             answers = {each: self._answers[each] for each in shard.slot_map.present}
             self._answers = {}
             self._settle(answers)

@@ -18,7 +18,7 @@ recovered shard whose place another one has taken already.
 
 Not here: the rows that hold the map (own_slots.py); importing slots, and deleting the keys left
 behind (slot_migration.py); whether a shard may return (vetting.py), and with which slots
-(catch_up.py).
+(catch_up.py); passing users and functions on (exchange.py).
 Threading: the thread that owns the node.
 """
 
@@ -34,16 +34,18 @@ from marram.cluster.sharding import slot_map
 from marram.cluster.sharding.slot_map import REMOVED_SHARD, ShardInfo, SlotMap
 from marram.commands.spec import CommandError
 from marram.errors import Error
-from marram.foundation.coding.batch import OWN_KEYSPACE, put
+from marram.foundation.coding.batch import OWN_KEYSPACE, delete, put
 from marram.foundation.coding.event import GIVEN_KEY
 from marram.foundation.coding.slots import NO_SLOTS, Slots
 from marram.foundation.protocol.replies import OK, Reply
 from marram.server.shard.catch_up import CatchUp
+from marram.server.shard.exchange import Exchange
 from marram.server.shard.leadership import Leadership
 from marram.server.shard.member import MemberState
+from marram.server.shard.own_slots import NEW_KEY
 from marram.server.shard.shard import Shard
 from marram.server.shard.slot_migration import OrphanSweeper, SlotImporter
-from marram.server.shard.vetting import GOSSIP_NS, Vetting, remarks_in
+from marram.server.shard.vetting import ASK_NS, GOSSIP_NS, Vetting, remarks_in
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -62,8 +64,16 @@ class ShardLeader:
         self.importer: SlotImporter = SlotImporter(
             shard, shard.connections, self.advance, self.gossip_to_all
         )
-        self.catch_up: CatchUp = CatchUp(shard, shard.connections, self.importer, self._gossip)
-        self.vetting: Vetting = Vetting(state, shard, shard.exemption)
+        self.catch_up: CatchUp = CatchUp(
+            shard, shard.connections, self.importer, self._gossip, self._has_definitions
+        )
+        self.vetting: Vetting = Vetting(state, shard, shard.exemption, self._has_definitions)
+        node = state.replication.node
+        self.exchanges: dict[bytes, Exchange] = {
+            kind: Exchange(state, shard, kind, definitions, self._on_definitions)
+            for kind, definitions in ((b"users", node.users), (b"functions", node.libraries))
+        }
+        self._began_ns = shard.now_ns()
         self.is_unwanted: bool = False
         """Whether this new shard was refused, because the cluster has `--cluster-mode disabled`."""
         self._state = state
@@ -81,10 +91,14 @@ class ShardLeader:
     def tick(self, now_ns: int) -> None:
         """Keep up the migrations and the gossip. Called every 100 ms."""
         self.ask_unanswered()
+        for exchange in self.exchanges.values():
+            exchange.tick()
         self.advance()
         if now_ns - self._gossiped_ns > GOSSIP_NS and not self._shard.moves.ended_by:
             for shard_id in self._due_for_gossip(now_ns):
                 self._gossip(shard_id)
+                for exchange in self.exchanges.values():
+                    exchange.sync(shard_id)
             self._gossiped_ns = now_ns
             self.importer.probe_source()
 
@@ -93,13 +107,43 @@ class ShardLeader:
         try:
             self.vetting.advance()
             self.catch_up.advance()
-            if not self._shard.is_idle and self._leadership.transfer is None:
+            if not (self._shard.is_idle or self._inherits) and self._leadership.transfer is None:
+                if self._shard.is_new:
+                    self._state.append([delete(OWN_KEYSPACE, NEW_KEY)], is_row=False)
                 self.importer.advance()
                 self._sweeper.advance()
         except (Error, OSError) as error:
             # The disk may be full, for example. The next tick tries again.
             self._shard.store.damage.note(error)
             self._shard.trouble = str(error)
+
+    # -- users and functions -----------------------------------------------------------------------
+
+    @property
+    def awaits_definitions(self) -> bool:
+        """Whether this leader has only just begun, and lacks some shard's users or functions."""
+        is_early = self._shard.now_ns() - self._began_ns < ASK_NS
+        return is_early and not self._has_definitions()
+
+    @property
+    def _inherits(self) -> bool:
+        return any(exchange.inherits for exchange in self.exchanges.values())
+
+    def _has_definitions(self) -> bool:
+        present, exchanges = self._shard.slot_map.present, self.exchanges.values()
+        has_all = all(each.has_answered(shard_id) for each in exchanges for shard_id in present)
+        return has_all and not self._inherits
+
+    def _on_definitions(self) -> None:
+        if self._state.is_seeking:
+            self.advance()
+
+    def define(self, shard_id: bytes, kind: bytes, message: bytes) -> Reply:
+        """CLUSTER DEFINE: sync users or functions with another shard. Raises CommandError."""
+        self._check_member()
+        if kind not in self.exchanges:
+            raise CommandError("ERR the kind must be `users` or `functions`")
+        return self.exchanges[kind].answer(shard_id, message)
 
     # -- gossip ------------------------------------------------------------------------------------
 

@@ -14,9 +14,9 @@ which it has agreed. Its own map is then put to the vote again. All recovered sh
 addresses, so a voter passes on the addresses of the shards that it has agreed to.
 
 Rule ask-before-serving: a new leader holds commands back until all other shards have answered its
-gossip, or for ASK_NS. So a shard that was replaced while it was down learns that first, unless it
-can reach no shard that knows. An ordinary failover is exempt: it is too short for the others to
-find the shard silent, and the leader before has asked.
+gossip and sent their users and functions, or for ASK_NS. So a shard that was replaced while it was
+down learns that first, unless it can reach no shard that knows. An ordinary failover is exempt: it
+is too short for the others to find the shard silent, and the leader before has asked.
 
 Rule recovered-writes-stay: a restored cluster may not know a shard that joined after its backups,
 whose claims are newer. A shard that may have accepted writes merges no map in which such a
@@ -31,6 +31,7 @@ from __future__ import annotations
 
 import json
 import logging
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -110,12 +111,20 @@ def _election_ns(state: MemberState) -> int:
 class Vetting:
     """Applies this module's rules for one leadership. Silence is timed from its start."""
 
-    def __init__(self, state: MemberState, shard: OwnSlots, exemption: Exemption) -> None:
+    def __init__(
+        self,
+        state: MemberState,
+        shard: OwnSlots,
+        exemption: Exemption,
+        has_definitions: Callable[[], bool],
+    ) -> None:
+        """has_definitions: whether this leader has taken all shards' users and functions."""
         self.refused_by: bytes = b""
         """The shard that has objected that this shard is a stranger to it; b"" if none has."""
         self._state = state
         self._shard = shard
         self._exemption = exemption
+        self._has_definitions = has_definitions
         self._leads_since_ns = shard.now_ns()
         self._has_asked = self._leads_since_ns < exemption.until_ns
         self._heard_ns: dict[bytes, int] = {}  # when each shard's gossip last arrived
@@ -174,7 +183,7 @@ class Vetting:
         if self._has_asked or shard.is_idle or shard.slot_map.is_blank:
             return False
         if present := shard.slot_map.present:
-            return not all(map(self.has_answered, present))
+            return not (all(map(self.has_answered, present)) and self._has_definitions())
         # Even with no other shard in the map, the contact's shard may have replaced this shard.
         return shard.joins_others
 

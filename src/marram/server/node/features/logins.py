@@ -92,6 +92,8 @@ class Logins:
 
     def find(self, login: Login) -> User | None:
         """Return the user with these credentials; or None, and then the caller must refuse()."""
+        if self._users.may_be_deleted(login.name):
+            return None
         user = self._user_of(login)
         if user is None or not user.accepts(login.password):
             self.guesses.failed(login.attempt)

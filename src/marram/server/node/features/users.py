@@ -11,7 +11,7 @@ last line is never blank, so every release reads it, as replicas must during an 
 
 Rule users-follow-their-row: the step that changes the row also changes the users in memory, before
 any client is served again. That step is a command here, or it calls row_changed(): a batch from the
-upstream, a rollback or a full copy.
+upstream, a rollback, a full copy, or the users of another shard (shard/exchange.py).
 
 The user "default" always exists. If it needs no password, new sessions are logged in as it.
 
@@ -45,6 +45,7 @@ from marram.server.node.access.rights import (
     digest_of,
     read_user,
 )
+from marram.server.node.features.definitions import Versioning
 from marram.server.node.session import Session, own_session
 from marram.server.node.state import Append, NodeState
 from marram.storage.store.room.freeing import FREES_ROOM
@@ -92,8 +93,23 @@ class _Line(NamedTuple):
     text: bytes
 
 
+class _Edit(NamedTuple):
+    """A change of the stored row.
+
+    replaced: the users whose lines are no longer where they were.
+    lines: the lines that are written, by user. They begin at the offset `at`.
+    blank_bytes: how many bytes of the row are then blank.
+    """
+
+    changes: list[Change]
+    replaced: list[str]
+    lines: dict[str, bytes]
+    at: int
+    blank_bytes: int
+
+
 class Users:
-    """All users.
+    """All users. To the other shards they are Definitions (definitions.py).
 
     log: the entries of ACL LOG, newest first.
     denials: how many there were of each kind: auth, command, key and channel.
@@ -132,6 +148,12 @@ class Users:
         """The user for requests from other shards. No real user can have this name."""
         self.local: User = User(DEFAULT).set(EVERYTHING, self._find)
         """The user for the processes that share the directory. They could open its files anyway."""
+        self.are_awaited: Callable[[], bool] = lambda: False
+        """Whether this shard still waits for the other shards' users."""
+        self.are_restored: Callable[[], bool] = lambda: False
+        """Whether this shard has gone back in time, so that it may have users that were deleted."""
+        self.are_current: bool = True
+        """See Definitions."""
         self.load()
         if self.own_digest:
             self._restore_own_password()
@@ -168,8 +190,13 @@ class Users:
 
     def may_be_outdated(self, name: bytes) -> bool:
         """Whether this node may be missing a change of this user, because it is catching up."""
-        is_copied = not self._path and name != DEFAULT.encode()
-        return is_copied and (self._node.clients.is_loading or self._node.role.is_catching_up)
+        node, is_copied = self._node, not self._path and name != DEFAULT.encode()
+        is_behind = node.clients.is_loading or node.role.is_catching_up or self.are_awaited()
+        return is_copied and is_behind
+
+    def may_be_deleted(self, name: bytes) -> bool:
+        """Whether this user must not log in yet, because the cluster may have deleted it."""
+        return self.are_restored() and self.are_awaited() and self.may_be_outdated(name)
 
     def load(self) -> None:
         """Reload from the file or the store. Raises InvalidArgument, and changes nothing."""
@@ -208,7 +235,7 @@ class Users:
         default = decide(self.default.set(["nopass"], self._find), self.own_digest)
         self._adopt({**self._by_name, DEFAULT: default})
 
-    def change(self, name: str, rules: Sequence[str]) -> None:
+    def change(self, name: str, rules: Sequence[str], versioning: Versioning) -> None:
         """Create or change a user; durable before the reply. Raises CommandError: no change."""
         user = self._by_name.get(name) or User(name)
         try:
@@ -217,7 +244,7 @@ class Users:
             raise CommandError(f"ERR {error}") from None
         self._check_round_trip(user)
         self._check_links(user)
-        self._store({name: user})
+        self._store({name: user}, versioning)
 
     def _check_links(self, user: User) -> None:
         """Raise CommandError if this change to "default" would lock out replicas or other nodes."""
@@ -240,18 +267,19 @@ class Users:
             "ERR Error in ACL SETUSER: a rule must not have stray blanks or brackets"
         )
 
-    def remove(self, names: Sequence[str]) -> int:
+    def remove(self, names: Sequence[str], versioning: Versioning) -> int:
         """Remove users and close their sessions; return how many existed. Raises CommandError."""
         if DEFAULT in names:
             raise CommandError("ERR The 'default' user cannot be removed")
-        gone = {name: None for name in names if name in self._by_name}
-        if gone:
-            self._store(gone)
+        count = len(self._by_name.keys() & names)
+        if count:
+            self._store(dict.fromkeys(names), versioning)
         elif not self._path:
-            # Write an empty batch, so that the reply waits for a commit. The users may be absent
-            # only on this node: an earlier removal may not be committed, or the node may be behind.
-            self._append(self._node.session, [])
-        return len(gone)
+            # Write a batch all the same, so that the reply waits for a commit. The users may be
+            # absent only here: an earlier removal may not be committed, or this node may be behind.
+            texts = dict.fromkeys(map(_raw, names), b"")
+            self._append(self._node.session, versioning.rows_for(texts))
+        return count
 
     def row_changed(self) -> None:
         """Reload the users, because replication may have changed the row. No command is running."""
@@ -259,9 +287,11 @@ class Users:
         # Replace the session of the last command, which would otherwise count as running. If its
         # user were removed, that session would then still get the reply that it is waiting for.
         node.session = own_session("", node.session.reader, self.member)
+        self.are_current = False
         try:
             if not self._path and self._row() != self._seen:
                 self.load()
+            self.are_current = True
         except (Corruption, OSError) as error:
             node.store.damage.note(error)
             _logger.error("the stored users cannot be read, so the former ones apply: %s", error)
@@ -298,6 +328,42 @@ class Users:
         """Keep at most `limit` entries of ACL LOG from now on."""
         self.log = deque(islice(self.log, limit), limit)
 
+    # -- as Definitions ----------------------------------------------------------------------------
+
+    @property
+    def are_stored(self) -> bool:
+        """See Definitions."""
+        return not self._path
+
+    def texts(self) -> dict[bytes, bytes]:
+        """See Definitions."""
+        return {_raw(name): self.text_of(_raw(name)) for name in self._by_name}
+
+    def text_of(self, name: bytes) -> bytes:
+        """See Definitions."""
+        user = self._by_name.get(_text(name))
+        return b"" if user is None else self._stored_line(user)
+
+    def is_rewritten(self, name: bytes) -> bool:
+        """See Definitions. The line of "default" depends on the server's password."""
+        return name == DEFAULT.encode()
+
+    def changes_for(self, texts: Mapping[bytes, bytes]) -> list[Change]:
+        """See Definitions. Raises InvalidArgument for a line that this release cannot read."""
+        for text in filter(None, texts.values()):
+            self._read(text)
+        return self._edit({_text(name): text for name, text in texts.items()}).changes
+
+    def command_for(self, name: bytes) -> list[bytes]:
+        """See Definitions."""
+        if not (text := self.text_of(name)):
+            return [b"ACL", b"DELUSER", name]
+        if self.is_rewritten(name):
+            text = _line_of(decide(self._read(text), self.own_digest))
+        # The rule `reset` would add the flag sanitize-payload.
+        resets = [b"resetpass", b"resetkeys", b"resetchannels", b"clearselectors", b"-@all"]
+        return [b"ACL", b"SETUSER", name, *resets, *text.split()[2:]]
+
     # -- private -----------------------------------------------------------------------------------
 
     def _restore_own_password(self) -> None:
@@ -328,16 +394,18 @@ class Users:
                 if not _may_hear(session):
                     self._disconnect(session)
 
-    def _store(self, changed: Mapping[str, User | None]) -> None:
+    def _store(self, changed: Mapping[str, User | None], versioning: Versioning) -> None:
         """Write these users to the store, unless there is a users file, and use them.
 
         changed: None for a user that is removed.
         """
         if not self._path:
-            # Rewrite "default" with every change: the server's password may be new, and appending
-            # this line keeps the row from ending in blanks.
-            default = changed.get(DEFAULT) or self.default
-            self._write({**changed, DEFAULT: for_storing(default, self.own_digest, in_row=True)})
+            texts = {
+                name: b"" if user is None else self._stored_line(user)
+                for name, user in changed.items()
+            }
+            versions = versioning.rows_for({_raw(name): text for name, text in texts.items()})
+            self._write(self._edit(texts), versions)
         elif self._node.role.has_peers:
             _logger.warning(
                 "a change of users reaches no other server, because this one has --users-file. "
@@ -345,15 +413,22 @@ class Users:
             )
         for name, user in changed.items():
             if user is None:
-                del self._by_name[name]
+                self._by_name.pop(name, None)
             else:
                 self._by_name[name] = user
         self._adopt(self._by_name)
 
-    def _write(self, changed: Mapping[str, User | None]) -> None:
-        """Replace these users' lines in the row. Raises the store's errors, and changes nothing."""
+    def _stored_line(self, user: User) -> bytes:
+        is_default = user.name == DEFAULT
+        return _line_of(for_storing(user, self.own_digest, in_row=True) if is_default else user)
+
+    def _edit(self, texts: Mapping[str, bytes]) -> _Edit:
+        """Return the edit that replaces these users' lines in the row; b"" removes a line."""
+        # Rewrite "default" with every change: the server's password may be new, and appending this
+        # line keeps the row from ending in blanks.
+        changed = {**texts, DEFAULT: texts.get(DEFAULT) or self._stored_line(self.default)}
         old = [self._lines[name] for name in changed if name in self._lines]
-        new = {name: _line_of(user) for name, user in changed.items() if user is not None}
+        new = {name: text for name, text in changed.items() if text}
         blank_bytes = self._blank_bytes + sum(len(line.text) for line in old)
         at = len(self._seen)
         # Deleting a user has to work on a full store, although it writes to the log. The marker
@@ -366,11 +441,15 @@ class Users:
             new = {n: line.text for n, line in self._lines.items() if n not in changed} | new
             changes.append(put(OWN_KEYSPACE, ROW, b"".join(new.values())))
             at = blank_bytes = 0
-        self._append(self._node.session, changes)
-        self._seen, self._blank_bytes = self._row(), blank_bytes
-        for name in changed:
+        return _Edit(changes, list(changed), new, at, blank_bytes)
+
+    def _write(self, edit: _Edit, versions: list[Change]) -> None:
+        """Write an edit of the row. Raises the store's errors, and changes nothing."""
+        self._append(self._node.session, [*edit.changes, *versions])
+        self._seen, self._blank_bytes, at = self._row(), edit.blank_bytes, edit.at
+        for name in edit.replaced:
             self._lines.pop(name, None)
-        for name, text in new.items():
+        for name, text in edit.lines.items():
             self._lines[name] = _Line(at, text)
             at += len(text)
 
@@ -500,6 +579,14 @@ def _may_hear(session: Session) -> bool:
 def _line_of(user: User) -> bytes:
     """Serialize a user, for the users file or the store's row."""
     return f"{user}\n".encode("utf-8", "surrogateescape")
+
+
+def _raw(name: str) -> bytes:
+    return name.encode("utf-8", "surrogateescape")
+
+
+def _text(name: bytes) -> str:
+    return name.decode("utf-8", "surrogateescape")
 
 
 def _too_long(size: int) -> str:

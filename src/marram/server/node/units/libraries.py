@@ -9,18 +9,21 @@ be committed, as for any other read. So a server always runs exactly the librari
 A library is loaded completely, or not at all (CommandError). Its Lua variables keep their values
 until the library is replaced, the interpreter has to be discarded, or the server stops.
 
+To the other shards, libraries are Definitions (features/definitions.py). Two shards may each have
+accepted a library with the same function. Then all run that of the library whose name sorts last.
+
 Not here: what a function may do while it runs (scripts.py).
 Threading: the node's thread.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from math import inf
 from typing import Final, NamedTuple
 
 from marram.commands.spec import Args, CommandError
-from marram.foundation.coding.batch import OWN_KEYSPACE, delete, put
+from marram.foundation.coding.batch import OWN_KEYSPACE, Change, delete, put
 from marram.foundation.coding.entry import string_of
 from marram.foundation.protocol.replies import ErrorReply, Reply, wire_to_text
 from marram.foundation.protocol.resp import split_inline
@@ -32,6 +35,7 @@ from marram.server.lua.runtime import (
     Lua,
     ScriptError,
 )
+from marram.server.node.features.definitions import Versioning
 from marram.server.node.runner import Runner
 from marram.server.node.settings import COMPATIBLE_VERSION
 from marram.server.node.units.scripts import Running, Scripts
@@ -62,6 +66,7 @@ class Libraries:
         self._seen = b""  # the stored row that the next two fields were built from
         self._by_name: dict[bytes, Library] = {}
         self._functions: dict[bytes, Function] = {}  # by their names in lower case
+        self._texts: tuple[bytes, dict[bytes, bytes]] = (b"", {})  # a row, and its texts()
         self._lua: Lua | None = None
         self._load_ends_ns = 0.0  # the deadline of the load in progress; 0 if there is none
 
@@ -79,29 +84,30 @@ class Libraries:
 
     # -- changing ----------------------------------------------------------------------------------
 
-    def load(self, text: bytes, *, replaces: bool) -> bytes:
+    def load(self, text: bytes, versioning: Versioning, *, replaces: bool) -> bytes:
         """Add or replace a library; return its name. Raises CommandError, and changes nothing."""
         existing = self._refresh()
         name, code = _read_head(text)
-        if name in existing and not replaces:
+        if name in existing and not (replaces or versioning.is_repeat(name, text)):
             raise CommandError(f"ERR Library '{wire_to_text(name)}' already exists")
         library = self._compiled(name, text, code, is_new=True)
-        self._store(_merged(existing.values(), [library]))
+        self._store(_merged(existing.values(), [library]), {name: text}, versioning)
         return name
 
-    def remove(self, name: bytes) -> None:
+    def remove(self, name: bytes, versioning: Versioning) -> None:
         """Remove a library. Raises CommandError: there is none."""
         existing = self._refresh()
-        if name not in existing:
+        if name not in existing and not versioning.is_repeat(name, b""):
             raise CommandError("ERR Library not found")
-        self._store([library for library in existing.values() if library.name != name])
+        others = [library for library in existing.values() if library.name != name]
+        self._store(others, {name: b""}, versioning)
 
-    def flush(self) -> None:
+    def flush(self, versioning: Versioning) -> None:
         """Remove all libraries."""
         if self._row():
-            self._store([])
+            self._store([], dict.fromkeys(self.texts(), b""), versioning)
 
-    def restore(self, payload: bytes, policy: bytes) -> None:
+    def restore(self, payload: bytes, policy: bytes, versioning: Versioning) -> None:
         """Add the libraries of a dump(). Raises CommandError, and changes nothing.
 
         policy: FLUSH removes all existing libraries, REPLACE those with the same names, and APPEND
@@ -121,9 +127,54 @@ class Libraries:
                 raise CommandError(f"ERR Library '{wire_to_text(name)}' already exists")
             new = _merged(new, [self._compiled(name, text, code, is_new=True)])
         for library in new:
-            if library.name in existing and policy != b"REPLACE":
+            replaces = policy == b"REPLACE" or versioning.is_repeat(library.name, library.text)
+            if library.name in existing and not replaces:
                 raise CommandError(f"ERR Library {wire_to_text(library.name)} already exists")
-        self._store(_merged(existing.values(), new))
+        changed = dict.fromkeys(self.texts() if policy == b"FLUSH" else (), b"")
+        changed |= {library.name: library.text for library in new}
+        self._store(_merged(existing.values(), new), changed, versioning)
+
+    # -- as Definitions ----------------------------------------------------------------------------
+
+    @property
+    def are_stored(self) -> bool:
+        """See Definitions."""
+        return True
+
+    @property
+    def are_current(self) -> bool:
+        """See Definitions."""
+        return True
+
+    def texts(self) -> dict[bytes, bytes]:
+        """See Definitions. Nothing is compiled."""
+        stored = self._node.store.engine.spaces[OWN_KEYSPACE].get(_ROW)
+        row = b"" if stored is None else string_of(stored)
+        if row != self._texts[0]:
+            found = libraries_of(row) if row else []
+            self._texts = row, {_read_head(text)[0]: text for text in found}
+        return self._texts[1]
+
+    def text_of(self, name: bytes) -> bytes:
+        """See Definitions."""
+        return self.texts().get(name, b"")
+
+    def is_rewritten(self, name: bytes) -> bool:
+        """See Definitions."""
+        return False
+
+    def changes_for(self, texts: Mapping[bytes, bytes]) -> list[Change]:
+        """See Definitions."""
+        kept = [text for name, text in self.texts().items() if name not in texts]
+        return [_change_to(_row_of([*kept, *filter(None, texts.values())]))]
+
+    def row_changed(self) -> None:
+        """See Definitions. There is nothing to do, because every command reads the row."""
+
+    def command_for(self, name: bytes) -> list[bytes]:
+        """See Definitions."""
+        text = self.text_of(name)
+        return [b"FUNCTION", b"LOAD", b"REPLACE", text] if text else [b"FUNCTION", b"DELETE", name]
 
     # -- running -----------------------------------------------------------------------------------
 
@@ -192,18 +243,19 @@ class Libraries:
         self._seen = row
         return self._by_name
 
-    def _store(self, libraries: list[Library]) -> None:
-        """Write these libraries to the store, and use them."""
-        row = libraries_payload([library.text for library in libraries]) if libraries else b""
-        change = put(OWN_KEYSPACE, _ROW, row) if row else delete(OWN_KEYSPACE, _ROW)
-        self._node.append(self._node.session, [change])
+    def _store(
+        self, libraries: list[Library], changed: Mapping[bytes, bytes], versioning: Versioning
+    ) -> None:
+        """Write these libraries to the store, and use them. changed: the new texts, by name."""
+        row = _row_of([library.text for library in libraries])
+        self._node.append(self._node.session, [_change_to(row), *versioning.rows_for(changed)])
         self._adopt(libraries, row)
 
     def _adopt(self, libraries: Iterable[Library], row: bytes) -> None:
         self._by_name = {library.name: library for library in libraries}
         self._functions = {
             function.name.lower(): function
-            for library in self._by_name.values()
+            for _, library in sorted(self._by_name.items())
             for function in library.functions
         }
         self._seen = row
@@ -247,6 +299,14 @@ class _Host(Host):
 
     def allows(self, words: list[bytes]) -> bool | ErrorReply:
         return self._scripts.allows(words)
+
+
+def _row_of(texts: list[bytes]) -> bytes:
+    return libraries_payload(texts) if texts else b""
+
+
+def _change_to(row: bytes) -> Change:
+    return put(OWN_KEYSPACE, _ROW, row) if row else delete(OWN_KEYSPACE, _ROW)
 
 
 def _merged(existing: Iterable[Library], new: list[Library]) -> list[Library]:
