@@ -19,7 +19,9 @@ from marram.cli.cluster.lost_shards import check_drained
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import OK
+from marram.server.node.features.definitions import Versioning
 from marram.server.shard import slot_migration
+from marram.server.shard.exchange import Exchange
 from marram.storage.tools.backup import backup
 from tests.api.client.spread import (
     address_of,
@@ -623,8 +625,10 @@ def test_keys_do_not_move_away_from_their_users_and_functions(
     first, second = shards
     user = "ACL", "SETUSER", "ada", "on", ">secret", "~*", "+@all", "-acl"
     library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)"
-    ask(first, *user)
-    ask(first, "FUNCTION", "LOAD", library)
+    # The shards of the last release can differ, because their changes have no versions.
+    with patch.object(Exchange, "change", lambda _, make: make(Versioning())):
+        ask(first, *user)
+        ask(first, "FUNCTION", "LOAD", library)
     at = "--connect", address_of(first)
     assert "the shards differ in library lib, user ada" in cli("cluster", "status", *at).text
     drain = "cluster", "rebalance", *at, "--weight", f"{id_of(first)}=0", "--yes"

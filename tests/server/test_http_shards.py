@@ -21,7 +21,9 @@ from marram.foundation.protocol.replies import OK
 from marram.server.config import OFF
 from marram.server.listeners.http.shards import _relay
 from marram.server.listeners.refused import Refused
+from marram.server.node.features.definitions import Versioning
 from marram.server.shard.descriptions import GroupMember, ShardMembers
+from marram.server.shard.exchange import Exchange
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S, Client, Running, serving
 from tests.server.test_tls import Office
@@ -66,11 +68,15 @@ def test_a_single_server_has_no_shards_and_relays_nothing(tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-def test_a_shard_runs_relayed_commands_with_its_own_permissions(tmp_path: Path) -> None:
+def test_a_shard_runs_relayed_commands_with_its_own_permissions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with two_shards(tmp_path) as (first, second), first.connect() as one, second.connect() as other:
         at, there = first.server.addresses["http"], second.server.addresses["http"]
         assert one.ask(*b"ACL SETUSER eve on >secret ~* +@all".split()) == OK
-        assert other.ask(*b"ACL SETUSER eve on >secret ~* +@read".split()) == OK
+        # From here on the shards differ, as they do while a change is on its way.
+        monkeypatch.setattr(Exchange, "sync", lambda *_: None)
+        second.call(lambda it: it.node.users.change("eve", ["-@all", "+@read"], Versioning()))
         key = set_a_key(other)
         own, far = send(first, "/v1/shards")[1]["shards"]
         assert (own["is_own"], own["http"]) == (True, [at])
@@ -85,7 +91,7 @@ def test_a_shard_runs_relayed_commands_with_its_own_permissions(tmp_path: Path) 
         stats = f"/v1/nodes/{json.loads(other.ask(b'CLUSTER', b'STATUS'))['node']}/stats"
         assert send(first, stats)[1]["server"]["announced"]["http"] == there
         assert send(first, stats, headers=EVE)[0] == 403
-        other.ask(b"ACL", b"SETUSER", b"eve", b"off")
+        second.call(lambda it: it.node.users.change("eve", ["off"], Versioning()))
         status, refused = send(first, path, get, EVE)
         assert status == 403
         assert far["id"][:8] in refused["error"]["message"]

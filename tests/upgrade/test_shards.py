@@ -135,6 +135,37 @@ def test_a_new_shard_takes_over_from_a_lost_one_beside_an_old_one(site: Site) ->
     assert site.read("a") == [None, b"old"]
 
 
+def test_users_and_functions_reach_an_old_shard_and_its_upgrade_changes_none(site: Site) -> None:
+    def users(name: str) -> list[bytes]:
+        return site.ask(name, b"ACL", b"LIST")
+
+    def restart(name: str, release: Release) -> None:
+        assert site.servers[name].stop()[0] == 0
+        site.start(name, release, "a" * (name == "b"))
+        until(lambda: site.ask(name, b"DBSIZE"), f"{name} to serve")
+
+    site.begin(released(), released())
+    for name, user in ("a", b"ada"), ("b", b"ada"), ("a", b"eve"), ("b", b"bob"):
+        site.ask(name, b"ACL", b"SETUSER", user, b"on", b">secret", b"~*", b"+@all", b"(+get ~k)")
+    restart("a", NEW)
+    site.ask("a", b"ACL", b"SETUSER", b"ada", b"resetpass", b">new", b"-flushall")
+    library = b"#!lua name=lib\nredis.register_function('f', function() return 1 end)"
+    site.ask("a", b"FUNCTION", b"LOAD", library)
+    assert (users("b")[0], site.ask("b", b"FCALL", b"f", b"0")) == (users("a")[0], 1)
+    site.ask("a", b"FUNCTION", b"FLUSH")
+    assert site.ask("b", b"FUNCTION", b"LIST") == []
+    before = users("a"), users("b")
+    restart("b", NEW)
+    site.ask("b", b"ACL", b"DELUSER", b"nobody")
+    assert (users("a"), users("b")) == before
+    # The last release opens the new rows, and what it deletes stays deleted.
+    restart("b", released())
+    site.ask("b", b"ACL", b"DELUSER", b"ada")
+    restart("b", NEW)
+    site.ask("b", b"ACL", b"DELUSER", b"bob", b"eve")
+    assert [site.ask(name, b"ACL", b"USERS") for name in "ab"] == [[b"default"]] * 2
+
+
 def test_a_handle_and_a_position_outlive_a_rolling_restart(site: Site) -> None:
     site.begin(released(), released())
     with marram.connect(site.target("a").url) as db:

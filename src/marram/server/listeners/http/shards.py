@@ -200,7 +200,7 @@ async def _relay(
             writer.transport.abort()
         # Don't pass a 401 on: the client would conclude that its login to this server has failed.
         if response.status_code == 401:
-            message = f"{name} does not accept this login; each shard has its own users"
+            message = f"{name} does not accept this login; see `marram cluster status`"
             raise Refused(403, "forbidden", message)
         return response
     raise Refused(503, "not_ready", f"{name} cannot be reached: {why}")

@@ -4,6 +4,7 @@ logins.py         AUTH
 guesses.py        the limit on failed logins
 access_notes.py   the notes about passwords
 users.py          the ACL users, and ACL LOG
+definitions.py    users and libraries, as a cluster sees them
 watches.py        WATCH
 blocked.py        BLPOP and the other blocking commands
 notifications.py  keyspace notifications
