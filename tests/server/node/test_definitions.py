@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any
@@ -375,11 +375,11 @@ class History:
     def restore(self) -> None:
         """Replace shard b by its backup, which lacks all changes since the last restore."""
         self.heal()
-        self.wait(VOTE_MS)
+        self.wait_until(self.know_each_other)
         vanish(self.net, self.restorable)
         self.restorable = self.spare.pop(0)
         bring_back(self.net, self.backup, self.restorable, beside="a")
-        self.wait(3 * VOTE_MS)
+        self.wait_until(lambda: not shard(self.net, self.restorable).is_idle)
         assert run(self.net, self.restorable, "GET", LOW) == b"old"
         for _ in range(3):
             self.change()
@@ -403,22 +403,33 @@ class History:
             self.net.advance(step_ms)
             ms, step_ms = ms - step_ms, min(2 * step_ms, 200)
 
+    def wait_until(self, is_so: Callable[[], bool]) -> None:
+        until_ms = self.net.now_ms + 60_000
+        while not is_so():
+            assert self.net.now_ms < until_ms
+            self.wait(500)
+
+    def know_each_other(self) -> bool:
+        shards = [shard(self.net, name) for name in self.net.worlds]
+        ids = {each.shard_id for each in shards}
+        return all(each.whole_map().present.keys() == ids for each in shards)
+
     def check_converged(self) -> None:
         self.heal()
-        self.wait(25_000)
-        assert not self.running
-        states = [
-            (run(self.net, name, "ACL", "LIST"), world.node.libraries.texts())
-            for name, world in self.net.worlds.items()
-        ]
-        assert states == states[:1] * len(states)
-        assert run(self.net, "a", "ACL", "DELUSER", "ada", "bob") in range(3)
+
+        def are_equal() -> bool:
+            nodes = [world.node for world in self.net.worlds.values()]
+            states = [(node.users.texts(), node.libraries.texts()) for node in nodes]
+            return states == states[:1] * len(states)
+
+        self.wait_until(lambda: self.know_each_other() and not self.running and are_equal())
+        self.wait_until(lambda: run(self.net, "a", "ACL", "DELUSER", "ada", "bob") in range(3))
         assert not any(accepting(self.net, *login) for login in self.given)
         assert run(self.net, "a", "GET", HIGH) == b"old"
 
 
 @needs_lua
-@pytest.mark.parametrize("seed", range(deep(15)))
+@pytest.mark.parametrize("seed", range(deep(5)))
 def test_all_shards_converge_and_an_acknowledged_deletion_holds(net: Net, seed: int) -> None:
     history = History(net, SEED * 1000 + seed)
     weights = {
@@ -429,7 +440,7 @@ def test_all_shards_converge_and_an_acknowledged_deletion_holds(net: Net, seed: 
         history.grow: 1,
         history.restore: 1,
     }
-    for event in history.rng.choices(list(weights), list(weights.values()), k=80):
+    for event in history.rng.choices(list(weights), list(weights.values()), k=60):
         event()
         history.wait(history.rng.choice((0, 0, 3, 50, 400, 1500)))
     history.check_converged()

@@ -4,7 +4,8 @@ Rule definitions-at-all-shards: a change of a user or a library is acknowledged 
 shard has committed it. After ASK_NS without that, its client gets OUTCOMEUNKNOWN, and the change
 goes on spreading. So does a client whose change has lost against a simultaneous one.
 
-A leader *syncs* with another shard after each change, when it begins to lead, and with its gossip.
+A leader *syncs* with each other shard when it begins to lead, and after each change that it has
+made or taken. It repeats a failed sync with its gossip; while nothing changes, nothing is sent.
 Its first request (CLUSTER DEFINE) has its new definitions, and a summary of all its versions. If
 the summaries then differ, the reply lists all versions. The next request brings the definitions
 that are newer here, and asks for those that are newer there. Only committed state is sent.
@@ -126,7 +127,7 @@ def decode(data: bytes) -> Message:
 
 @dataclass(slots=True)
 class _Partner:
-    """What a leader knows of another shard. Changes are counted from the leadership's start."""
+    """What a leader knows of another shard. Changes are counted as in Exchange._changes."""
 
     unsent: dict[bytes, int] = field(default_factory=dict)
     """The names that were changed here and that it may lack, each with the count of its change."""
@@ -174,7 +175,8 @@ class Exchange(Versioning):
         self._versions = Versions(shard.store, kind, definitions)
         self._partners: defaultdict[bytes, _Partner] = defaultdict(_Partner)
         self._waiting: list[_Waiting] = []
-        self._changes = 0
+        # This counts the changes that were made or taken. The state at the start is the first one.
+        self._changes = 1
         self._changing: dict[bytes, Version] = {}  # the versions of the running command
         self._written_at = 0  # the position of this leader's last change or merge
         self._answered_ns = 0  # when the first shard answered
@@ -210,9 +212,9 @@ class Exchange(Versioning):
         reply = make(self)
         self._versions.written(self._changing)
         self._written_at = shard.store.last
+        self._changes += 1
         if not shard.slot_map.present:
             return reply
-        self._changes += 1
         for shard_id in shard.slot_map.present:
             self._partners[shard_id].unsent |= dict.fromkeys(self._changing, self._changes)
         digests = {name: version.digest for name, version in self._changing.items()}
@@ -258,12 +260,12 @@ class Exchange(Versioning):
     # -- asking another shard ----------------------------------------------------------------------
 
     def sync(self, shard_id: bytes) -> None:
-        """Begin to sync with a shard, unless that is running or cannot be done now."""
+        """Begin to sync with a shard, unless that is running, needless or impossible."""
         shard = self._shard
         if shard_id not in shard.slot_map.present or not self._definitions.are_stored:
             return
         partner = self._partners[shard_id]
-        if partner.is_syncing or shard.moves.ended_by:
+        if partner.is_syncing or partner.has_up_to == self._changes or shard.moves.ended_by:
             return
         partner.is_syncing = True
         self._request(shard_id, self._changes, partner.unsent, ())
@@ -461,6 +463,6 @@ class Exchange(Versioning):
             return
         changes = [*self._definitions.changes_for(texts), *self._versions.rows_for(versions)]
         self._state.append(changes, is_row=False)
-        self._written_at = self._shard.store.last
+        self._written_at, self._changes = self._shard.store.last, self._changes + 1
         self._definitions.row_changed()
         self._versions.written(versions)
