@@ -18,6 +18,7 @@ from marram.foundation.coding.batch import OWN_KEYSPACE, Batch, put
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, SLOTS, Slots, slot_of
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, ErrorReply
+from marram.server.shard.broadcast import UNSENT_MAX
 from marram.server.shard.shard_leader import ShardLeader
 from marram.server.shard.slot_migration import SlotImporter
 from marram.storage.store.store import ARRIVES_KEY
@@ -994,3 +995,50 @@ def test_a_range_deletion_at_a_shard_without_slots_has_no_event(net: Net) -> Non
     net.settle()
     watcher.read()
     assert [event.kind for event in watcher.events] == ["put"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("trouble", ["cut off", "in flight", "not relayed", "sender restarted"])
+def test_a_notification_of_another_shard_is_lost_only_with_the_subscribers_connection(
+    net: Net, trouble: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def break_connections() -> None:
+        net.worlds["a"].node.replication.membership.mesh.close_all("it broke")
+
+    writer = begin(net, "ab")["a"]
+    for name in "cd":
+        net.world(name, cluster="b")
+    writer("CONFIG", "SET", "notify-keyspace-events", "E$")
+    net.advance(3000)
+    subscribers = {name: net.worlds[name].client() for name in "bcd"}
+    for client in subscribers.values():
+        client("SUBSCRIBE", "__keyevent@0__:set")
+    (other := net.worlds["c"].client())("SUBSCRIBE", "news")
+    writer("SET", "first", "v")
+    net.advance(2000)
+    assert [(len(each.messages), each.closed) for each in subscribers.values()] == [(2, False)] * 3
+    if trouble == "cut off":
+        for name in "bcd":
+            net.cut(net.worlds["a"], net.worlds[name])
+        break_connections()
+    elif trouble == "not relayed":
+        for name in "bcd":
+            for peer in net.worlds[name].node.replication.membership.mesh.reached():
+                monkeypatch.setattr(peer, "unsent_bytes", lambda: UNSENT_MAX)
+    net.delay_ms = lambda: 50 * (trouble in ("in flight", "sender restarted"))
+    writer("SET", "second", "v")
+    net.advance(10)
+    net.delay_ms = lambda: 0
+    if trouble in ("in flight", "sender restarted"):
+        for wire in net.wires:
+            wire.inbox.clear()
+        break_connections()
+    if trouble == "sender restarted":
+        net.crash("a", 1.0, 1).client()("CONFIG", "SET", "notify-keyspace-events", "E$")
+    monkeypatch.undo()
+    net.heal()
+    net.advance(3000)
+    missed = [each for each in subscribers.values() if len(each.messages) < 3]
+    assert missed
+    assert all(each.closed for each in missed)
+    assert not other.closed

@@ -211,6 +211,7 @@ _LAYOUTS: Final = (
         nodes=LONG_BYTES,
         address=TEXT,
     ),
+    _Layout(80, member_messages.Missed, is_for_all=FLAG),
 )
 _BY_CLASS: Final = {layout.make: layout for layout in _LAYOUTS}
 _BY_KIND: Final = {layout.kind: layout for layout in _LAYOUTS}
