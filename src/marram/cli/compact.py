@@ -67,7 +67,7 @@ def compact(
 
     All data is flushed and merged down as far as possible. The memory engine has no tables, and
     makes a checkpoint instead. With --connect the server compacts while it keeps serving. In a
-    cluster every node does, one at a time.
+    cluster every node does, one at a time, and the command fails if it has missed one.
     """
     from marram.api.client import calls
     from marram.api.embedded.db import DB
@@ -100,7 +100,7 @@ def _compact_nodes(shards: list[Shard], keyspace: int, call: Call[None], as_json
     from marram.api.client import calls
     from marram.cli.cluster.each_shard import run_at
 
-    results, failures = [], []
+    results, failures = [], [each for shard in shards for each in shard.unreached]
     for shard in shards:
         nodes = []
         for name, node in shard.nodes.items():
@@ -116,7 +116,7 @@ def _compact_nodes(shards: list[Shard], keyspace: int, call: Call[None], as_json
             nodes.append({"node": name, **_compacted(before, after)})
             if not as_json:
                 click.echo(f"OK ({_summary(before, after)}) for {name}")
-        results += [first | {"nodes": nodes, "warnings": shard.unreached} for first in nodes[:1]]
+        results += [first | {"nodes": nodes, "warnings": []} for first in nodes[:1]]
     if failures:
         raise Error("; ".join(failures))
     if as_json:

@@ -130,7 +130,7 @@ def verify(location: Location, as_json: bool, key_file: str, pause_ms: int) -> i
     checks each of them. Given a URL as --dir, it checks every object, and restores the newest state
     into a temporary directory (TMPDIR) to check that too. Of backups it prints how far they reach.
     In a cluster every node checks its store, one at a time, and the data of a shard's nodes is
-    compared if they are at one position. A node that cannot be reached is only a warning.
+    compared if they are at one position. A node that cannot be reached is a failure.
     """
     from marram.cli.cluster.each_node import shards_at
 
@@ -166,6 +166,7 @@ def _verify_shard(shard: Shard, pause_ms: int, *, is_quiet: bool) -> dict[str, o
 
     reports = {name: verify_node(node) for name, node in shard.nodes.items()}
     problems = [f"{name}: {each}" for name, report in reports.items() for each in report.problems]
+    problems += shard.unreached
     alike, left_out = compare_data(shard.nodes, pause_ms) if len(reports) > 1 else ([], {})
     groups = [", ".join(names) for names in alike]
     if len(groups) > 1:
@@ -174,6 +175,8 @@ def _verify_shard(shard: Shard, pause_ms: int, *, is_quiet: bool) -> dict[str, o
         for name, report in reports.items():
             click.echo(f"shard {shard.id}, {name}:")
             _print_report(report, None)
+        for sentence in shard.unreached:
+            click.echo(f"Error: {sentence}", err=True)
         _echo_lines(f"equal data: {', '.join(names)}" for names in alike if len(names) > 1)
         _echo_lines(f"not compared: {name}: {why}" for name, why in left_out.items())
         if any("is at position" in why for why in left_out.values()):
@@ -185,7 +188,7 @@ def _verify_shard(shard: Shard, pause_ms: int, *, is_quiet: bool) -> dict[str, o
     return _report_fields(next(iter(reports.values()))) | {
         "ok": not problems,
         "problems": problems,
-        "warnings": shard.unreached,
+        "warnings": [],
         "shard": shard.id,
         "nodes": [{"node": name, **_report_fields(each)} for name, each in reports.items()],
         "not_compared": left_out,

@@ -188,14 +188,14 @@ def test_verify_finds_a_damaged_follower_from_any_node(shard: Shard) -> None:
 
 
 @pytest.mark.parametrize("command", ["verify", "compact"])
-def test_a_node_that_is_down_is_named_and_the_others_are_visited(
+def test_a_node_that_is_down_fails_the_command_and_the_others_are_visited(
     shard: Shard, command: str
 ) -> None:
     shard.hosts["c"].kill()
     done = marram(shard.hosts["b"], command)
-    assert (done.code, done.out.count("OK (")) == (0, 2)
+    assert (done.code, done.out.count("OK (")) == (1, 2)
     assert "c:7379 could not be reached" in done.err
-    assert len(marram(shard.hosts["b"], command, "--json").json["warnings"]) == 1
+    assert marram(shard.hosts["b"], command, "--json").code == done.code
 
 
 def test_compact_goes_on_after_a_node_that_fails(shard: Shard) -> None:
