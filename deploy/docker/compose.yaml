@@ -21,9 +21,6 @@ x-node: &node
     - MARRAM_ALLOWED_HOSTS=proxy
     # These nodes found the cluster together. One that has lost its volume joins the others again.
     - MARRAM_CLUSTER=node1,node2,node3
-    # Recommended for a new cluster. Clients for Redis Cluster cannot connect then. Before you change
-    # the mode of an existing cluster, read docs/cluster-clients.md.
-    # - MARRAM_CLUSTER_MODE=disabled
   cap_drop: [ALL]
   read_only: true
   security_opt: ["no-new-privileges:true"]

@@ -72,9 +72,6 @@ spec:
           env:
             - {name: MARRAM_PASSWORD_FILE, value: /run/marram/password}  # it changes without a restart
             - {name: MARRAM_DIR, value: /data/store}
-            # Recommended for a new cluster. Clients for Redis Cluster cannot connect then. Before you
-            # change the mode of an existing cluster, read docs/cluster-clients.md.
-            # - {name: MARRAM_CLUSTER_MODE, value: disabled}
             - name: POD
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}

@@ -644,7 +644,8 @@ def answering(*answers: bytes) -> Iterator[str]:
 
 
 INFO = b"$38\r\n# Keyspace\r\ndb0:keys=1,expires=0,avg\r\n\r\n"
-START = (b"+OK\r\n", INFO, b"+OK\r\n", b":1\r\n")
+NAMED = b"+OK\r\n-ERR unknown subcommand 'SETINFO'\r\n"
+START = (NAMED, INFO, b"+OK\r\n", b":1\r\n")
 
 
 @pytest.mark.parametrize(
@@ -654,12 +655,12 @@ START = (b"+OK\r\n", INFO, b"+OK\r\n", b":1\r\n")
         ((b"SSH-2.0-OpenSSH\r\n",), "is not a Redis"),
         ((b"\x15\x03\x03\x00\x02\x02\x50\r\n",), "write rediss://"),
         ((b"",), "the server closed it; if it needs TLS, write rediss://"),
-        ((b"+OK\r\n", b"-LOADING Redis is loading\r\n"), "refused INFO: LOADING Redis is loading"),
-        ((b"+OK\r\n", b"-ERR \x1b[2J\r\n"), "refused INFO: ERR ?[2J"),
-        ((b"+OK\r\n", b":5\r\n"), "answered INFO in a way that Redis does not"),
-        ((b"+OK\r\n", b"+OK\r\n+OK\r\n"), "sent more replies than it got commands"),
-        ((b"+OK\r\n", b"+O"), "broke: the server closed it; nothing was copied"),
-        ((b"+OK\r\n", b"what?\r\n"), "sent damaged bytes"),
+        ((NAMED, b"-LOADING Redis is loading\r\n"), "refused INFO: LOADING Redis is loading"),
+        ((NAMED, b"-ERR \x1b[2J\r\n"), "refused INFO: ERR ?[2J"),
+        ((NAMED, b":5\r\n"), "answered INFO in a way that Redis does not"),
+        ((NAMED, b"+OK\r\n+OK\r\n"), "sent more replies than it got commands"),
+        ((NAMED, b"+O"), "broke: the server closed it; nothing was copied"),
+        ((NAMED, b"what?\r\n"), "sent damaged bytes"),
         ((*START, b"*1\r\n$1\r\n0\r\n"), "answered SCAN in a way that Redis does not"),
         ((*START, b"-MOVED 1 10.0.0.1:6379\r\n"), "refused SCAN: MOVED 1 10.0.0.1:6379"),
         ((*START, b"*2\r\n$1\r\n0\r\n*1\r\n:1\r\n"), "answered SCAN in a way that Redis does not"),

@@ -57,6 +57,9 @@ class Group(Nodes):
         """Start a member, or start it again."""
         joins = "new" if name == NAMES[0] else self.contact(NAMES[0], self._announced or HOST)
         options = ("--cluster", joins, "--announce", self._announced, *self._arguments)
+        # Client follows MOVED. A cluster that an earlier release has founded needs no option.
+        if name == NAMES[0] and not self.program:
+            options += ("--cluster-mode", "compatible")
         self.serve(name, *options, **self.program)
 
     def ask(self, name: str, *words: bytes) -> Any:

@@ -84,7 +84,8 @@ class Shards(Nodes):
         """Start a server, or start it again."""
         first = name[0] + "0"
         joins = [self.contact("a0" if name == first else first)]
-        joins = ["new"] if name == "a0" else joins + ["--shard", "new"] * (name == first)
+        joins = joins + ["--shard", "new"] * (name == first)
+        joins = ["new", "--cluster-mode", "compatible"] if name == "a0" else joins
         folder = f"{name}-{self.resp_ports[name]}"  # a group that is added again begins empty
         self.serve(name, "--cluster", *joins, *self._options[name[0]], folder=folder)
 

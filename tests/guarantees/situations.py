@@ -176,7 +176,7 @@ def _checkpoint(running: Running) -> None:
 def _found(trial: Trial, name: str = "a", **options: Any) -> Running:
     # A founder would first listen for a second, in case its disk was wiped.
     with patch("marram.server.replication.expected._HOLD_MAX_S", 0.001):
-        return trial.serve(name, **{"cluster": "new"} | options)
+        return trial.serve(name, **{"cluster": "new", "cluster_mode": "compatible"} | options)
 
 
 def _shard(trial: Trial) -> list[Running]:

@@ -211,7 +211,9 @@ class Shard:
         self, net: Network, *options: str, size: int = 3, joins: Shard | None = None, **how: Any
     ) -> None:
         founding = (joins.nodes[0].frames, "--shard", "new") if joins else ("new",)
-        first = Server(net, "--cluster", *founding, *options, **how).start()
+        # The tests tell a refusal from a lost connection, so they need MOVED and CLUSTERDOWN.
+        mode = () if "--cluster-mode" in options else ("--cluster-mode", "compatible")
+        first = Server(net, *mode, "--cluster", *founding, *options, **how).start()
         others = [Server(net, "--cluster", first.frames, *options, **how) for _ in range(size - 1)]
         self.nodes: list[Server] = [first, *(node.start() for node in others)]
         self.hosts = hosts_of(self.nodes)

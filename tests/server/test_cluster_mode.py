@@ -1,4 +1,4 @@
-"""What clients see of a cluster with `--cluster-mode disabled` (rule close-instead-of-redirect)."""
+"""What clients see of a cluster in the mode `disabled` (rule close-instead-of-redirect)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.system import needs_lua
 
 pytestmark = pytest.mark.slow
 
-DISABLED = {"cluster_mode": "disabled", "frame_port": 0}
+NODE = {"frame_port": 0}
 
 
 @pytest.fixture(scope="module")
@@ -33,8 +33,8 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Running, Ru
     """A leader and its follower. The follower has no vote, so their roles never change."""
     folder = tmp_path_factory.mktemp("pair")
     with (
-        serving(folder / "a", cluster="new", http_port=0, **DISABLED) as leader,
-        follower_of(leader, folder / "b", **DISABLED) as follower,
+        serving(folder / "a", cluster="new", http_port=0, **NODE) as leader,
+        follower_of(leader, folder / "b", **NODE) as follower,
     ):
         yield leader, follower
 
@@ -114,7 +114,7 @@ def test_a_node_without_a_leader_closes_and_logs_why_once(
     with socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
         contact = f"127.0.0.1:{refusing.getsockname()[1]}"
-        with serving(tmp_path, cluster=contact, **DISABLED) as node, node.connect() as handle:
+        with serving(tmp_path, cluster=contact, **NODE) as node, node.connect() as handle:
             for command in "GET k", "AUTH app secret", "HELLO 3 AUTH app secret":
                 assert until_closed(node, f"PING; {command}; PING") == PONG.wire, command
             handle.send(handshake(Target(*node.address(), user="app", password="secret"))[0])
@@ -125,9 +125,9 @@ def test_a_node_without_a_leader_closes_and_logs_why_once(
 
 def test_a_handover_ends_held_and_blocked_commands_without_an_error(tmp_path: Path) -> None:
     with ExitStack() as stack:
-        old = stack.enter_context(serving(tmp_path / "a", cluster="new", **DISABLED))
+        old = stack.enter_context(serving(tmp_path / "a", cluster="new", **NODE))
         for name in "bc":
-            stack.enter_context(follower_of(old, tmp_path / name, **DISABLED))
+            stack.enter_context(follower_of(old, tmp_path / name, **NODE))
         operator, blocked, held, queued = (stack.enter_context(old.connect()) for _ in range(4))
         until(lambda: b'"healthy": true' in operator.ask(b"CLUSTER", b"STATUS"), "three voters")
         assert (queued.ask(b"MULTI"), queued.ask(b"FLUSHALL")) == (OK, QUEUED)
@@ -146,7 +146,7 @@ def test_a_handover_ends_held_and_blocked_commands_without_an_error(tmp_path: Pa
 
 def test_a_client_that_gives_a_held_command_up_gets_no_error(tmp_path: Path) -> None:
     """At Sentinel's event, ioredis closes its sending side, and resends what has no reply."""
-    with serving(tmp_path, cluster="new", **DISABLED) as node, node.connect() as client:
+    with serving(tmp_path, cluster="new", **NODE) as node, node.connect() as client:
         assert client.ask(b"CLIENT", b"PAUSE", b"60000", b"WRITE") == OK
         client.send(wires("SET k v"))
         client.socket.shutdown(socket.SHUT_WR)
@@ -155,7 +155,7 @@ def test_a_client_that_gives_a_held_command_up_gets_no_error(tmp_path: Path) -> 
 
 @needs_lua
 def test_a_script_that_a_stop_aborts_gets_no_error(tmp_path: Path) -> None:
-    with serving(tmp_path, cluster="new", **DISABLED) as node, node.connect() as client:
+    with serving(tmp_path, cluster="new", **NODE) as node, node.connect() as client:
         scripts = node.server.node.scripts
         client.command(b"EVAL", b"while true do end", b"0")
         until(lambda: scripts.running, "the script to run")
@@ -166,10 +166,10 @@ def test_a_script_that_a_stop_aborts_gets_no_error(tmp_path: Path) -> None:
 def test_the_close_waits_for_the_commit_of_an_earlier_write(tmp_path: Path) -> None:
     disks = {name: GatedEnv() for name in "bc"}
     with ExitStack() as stack:
-        options = DISABLED | {"cluster": "new", "ack_timeout_s": 60}
+        options = NODE | {"cluster": "new", "ack_timeout_s": 60}
         node = stack.enter_context(serving(tmp_path / "a", **options))
         for name, disk in disks.items():
-            stack.enter_context(follower_of(node, tmp_path / name, env=disk, **DISABLED))
+            stack.enter_context(follower_of(node, tmp_path / name, env=disk, **NODE))
         client = stack.enter_context(node.connect())
         until(lambda: b'"healthy": true' in client.ask(b"CLUSTER", b"STATUS"), "three voters")
         for disk in disks.values():
@@ -191,7 +191,7 @@ def test_the_close_waits_for_the_commit_of_an_earlier_write(tmp_path: Path) -> N
 
 def test_a_failed_store_reports_the_write_in_doubt_and_closes_at_the_next(tmp_path: Path) -> None:
     env = FaultyEnv(posix_env())
-    with serving(tmp_path, env, cluster="new", **DISABLED) as node, node.connect() as client:
+    with serving(tmp_path, env, cluster="new", **NODE) as node, node.connect() as client:
         assert client.ask(b"SET", b"k", b"1") == OK
         env.add(Fault("sync_data", "*logfile*", times=None))
         assert client.ask(b"SET", b"k", b"2").code == "OUTCOMEUNKNOWN"
@@ -199,6 +199,9 @@ def test_a_failed_store_reports_the_write_in_doubt_and_closes_at_the_next(tmp_pa
 
 
 def test_nodes_whose_modes_differ_are_a_note(tmp_path: Path) -> None:
-    with serving(tmp_path / "a", cluster="new", **DISABLED) as a, follower_of(a, tmp_path / "b"):
+    with (
+        serving(tmp_path / "a", cluster="new", **NODE) as a,
+        follower_of(a, tmp_path / "b", cluster_mode="compatible"),
+    ):
         notes = [each["text"] for each in status_with_notes(Target(*a.address()))["notes"]]
     assert any(text.startswith("cluster-mode is disabled on node") for text in notes), notes

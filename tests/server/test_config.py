@@ -377,11 +377,6 @@ def test_a_list_of_nodes_has_this_nodes_frame_port_unless_it_names_another() -> 
             ServerConfig(**options)
 
 
-def test_a_second_shard_cannot_be_started_with_the_cluster_mode_disabled() -> None:
-    with pytest.raises(InvalidArgument, match="needs --cluster-mode compatible"):
-        ServerConfig(cluster="other:7381", shard="new", cluster_mode="disabled")
-
-
 @pytest.mark.parametrize("service", ["MARRAM", "MARRAM_HTTP"])
 def test_the_variables_of_a_kubernetes_service_and_of_a_program_are_no_options(
     service: str,

@@ -90,6 +90,7 @@ OF_SYSTEMS = {
     "min_acks",
     "ack_timeout_s",
     "cluster",
+    "cluster_mode",
     "shard",
     "election_timeout_ms",
     "read_lease_ms",
@@ -104,7 +105,6 @@ OF_SYSTEMS = {
 """Those that follow from the plan: systems.py, servers.py and copies.py set them."""
 
 LEFT_OUT = {
-    "cluster_mode": "the writers on RESP find the leader by MOVED",
     "allow_network_without_password": "servers under test listen on loopback only",
     "pubsub_output_limit_bytes": "messages are not stored, so the model has nothing to say of them",
     "pubsub_output_soft_bytes": "as pubsub_output_limit_bytes",

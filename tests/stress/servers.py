@@ -227,6 +227,8 @@ class Cluster(Served):
         role.pop("restore_from", None)
         role |= {
             "cluster": self.nodes[0].at("frame") if self.nodes else "new",
+            # The writers on RESP find the leader by MOVED.
+            "cluster_mode": "compatible",
             "backup_dir": self.backups(name),
             "election_timeout_ms": self.plan.random("elections").choice((600, 1000)),
             "read_lease_ms": 200 * ("lease" in self.plan.traits),

@@ -31,3 +31,5 @@ def test_listed_nodes_keep_their_cluster_and_a_wiped_one_joins_the_old_ones(tmp_
                 assert group.ask(group.leader(), b"CLUSTER", b"REMOVE", node_id) == b"OK"
             until(lambda: group.status()["healthy"] and len(group.members()) == 3, "all to be well")
         assert group.ask(group.leader(), b"GET", b"key") == b"kept"
+        for name in NAMES:
+            assert group.ask(name, b"CONFIG", b"GET", b"cluster-mode")[1] == b"compatible"

@@ -125,6 +125,7 @@ class Node(Pipeline):
             self._make_password,
             self._upstream,
             lambda: self.role.shows_cluster(self.session),
+            lambda: self.replication.cluster_mode,
         )
         self.parameters.on_change = self._settings_changed
         store.expiry.began_ms = lambda: self.now_ms

@@ -322,11 +322,6 @@ class ServerConfig:
             raise InvalidArgument("--shard needs --cluster HOST:PORT, a node of another shard")
         if self.shard not in ("", "new") and "," not in self.shard:
             raise InvalidArgument(f"shard must be new or a list of nodes, not {_shown(self.shard)}")
-        if self.shard and self.cluster_mode == "disabled":
-            raise InvalidArgument(
-                "--shard needs --cluster-mode compatible on all nodes of the cluster, because "
-                "only Redis Cluster's clients reach several shards"
-            )
         if not self.cluster:
             return
         if self.durability != "sync":

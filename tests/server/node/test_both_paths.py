@@ -84,7 +84,7 @@ SYSTEMS: dict[str, tuple[dict[str, dict[str, Any]], list[str]]] = {
     ),
     "shard": (SHARD, ["CLUSTER HANDOVER"]),
     "cluster mode disabled": (
-        {name: {**given, "hides_cluster": True} for name, given in SHARD.items()},
+        {name: {**given, "cluster_mode": "disabled"} for name, given in SHARD.items()},
         ["CLUSTER HANDOVER"],
     ),
     "two shards": (

@@ -38,6 +38,10 @@ _LOSSES: Final = (
     "With several shards, programs have only keyspace 0, and need a client for Redis Cluster or\n"
     "marram's own. The keys of one command, script or transaction need a common {tag}."
 )
+_NEW_MODE: Final = (
+    "The first move changes the cluster mode from disabled to compatible. Programs that detect\n"
+    "Redis Cluster then behave differently, and JuiceFS no longer finds its volume."
+)
 _FORCE: Final = "With --force the slots move all the same"
 
 
@@ -75,6 +79,8 @@ def warnings_for(found: Json, moves: list[Move]) -> Iterator[str]:
     """Yield warnings about the features that sharding takes away, and keys that block a move."""
     if moves and sum(bool(shard["slots"]) for shard in found["groups"]) == 1:
         yield _LOSSES
+    if moves and any(shard.get("mode") == "disabled" for shard in found["groups"]):
+        yield _NEW_MODE
     targets = {move.target.hex() for move in moves}
     for shard in found["groups"]:
         if shard["id"] in targets and count_voters(shard) == 1:

@@ -142,8 +142,10 @@ class RedisSource:
             if url.user or url.password:
                 user = [url.user.encode()] if url.user else []
                 self._ask(b"AUTH", *user, url.password.encode())
-            # Name the connection for CLIENT LIST. Old or restricted servers may refuse that.
-            self._exchange([(b"CLIENT", b"SETNAME", b"marram-import")])
+            # Name the connection for CLIENT LIST, and so that a follower in a marram cluster names
+            # its leader instead of disconnecting. Old or restricted servers may refuse that.
+            ways = (b"SETNAME",), (b"SETINFO", b"LIB-NAME")
+            self._exchange([(b"CLIENT", *way, b"marram-import") for way in ways])
         except BaseException:
             self.close()
             raise

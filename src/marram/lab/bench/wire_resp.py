@@ -38,9 +38,12 @@ class RespWire:
         self._target = target
 
     def greeting(self) -> tuple[bytes, int]:
-        """AUTH where there is a password, and SELECT."""
+        """AUTH where there is a password, the name by which a cluster knows marram, and SELECT."""
         target = self._target
-        commands = [[b"SELECT", b"%d" % target.keyspace]]
+        commands = [
+            [b"CLIENT", b"SETINFO", b"LIB-NAME", b"marram-bench"],
+            [b"SELECT", b"%d" % target.keyspace],
+        ]
         if target.user or target.current_password():
             user = [target.user.encode()] if target.user else []
             commands.insert(0, [b"AUTH", *user, target.current_password().encode()])
@@ -128,7 +131,9 @@ class RespReplies(Replies):
                 self._open += size - (self._open > 0)
                 return 0
         elif kind == _ERROR:
-            self.count_error(wire_to_text(text))
+            # Redis before 7.2 refuses the greeting's name, and so may a user's rules.
+            if b"setinfo" not in text.lower():
+                self.count_error(wire_to_text(text))
         elif kind in _NULLS:
             self.count_misses(not self._open)
         elif kind not in _SCALARS:

@@ -34,6 +34,7 @@ from marram.lab.prove.relay import RELAY_HOST
 TIMEOUT_S: Final = 1.0
 """How long a client waits for a reply."""
 _WIDTH: Final = {"put": 1500, "append": 40}
+_SET_NAME: Final = [b"CLIENT", b"SETINFO", b"LIB-NAME", b"marram-prove"]
 _REDIRECTS_MAX: Final = 3
 
 Result = tuple[Outcome, list[Step], str]
@@ -159,8 +160,9 @@ class RespClient:
         try:
             if port not in self._connections:
                 self._connections[port] = socket.create_connection((RELAY_HOST, port), TIMEOUT_S)
-                # PING first, because a relay accepts connections even if its node is down.
-                exchange(self._connections[port], [b"PING"])
+                # Await a reply first, because a relay accepts connections even if its node is down.
+                # The name makes a node redirect this client in either cluster mode.
+                exchange(self._connections[port], _SET_NAME)
             outcome = "unknown"
             replies = exchange(self._connections[port], *commands)
         except OSError as error:

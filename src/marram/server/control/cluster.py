@@ -2,7 +2,7 @@
 
 The replies have the formats of Redis Cluster and Redis Sentinel, so that the clients of both find
 and follow the leader. A server that is not in a cluster refuses them, as a standalone Redis does.
-With `--cluster-mode disabled`, a node also refuses the commands by which clients detect Redis
+In the cluster mode `disabled`, a node also refuses the commands by which clients detect Redis
 Cluster.
 
 Not here: the state that they report and change (server/shard/membership.py).
@@ -57,7 +57,12 @@ def _figures(context: Context) -> Figures:
 
 def _shown_shards(context: Context) -> list[ShardMembers]:
     """Return all shards. Raises CommandError if Redis Cluster is hidden from this client."""
-    if not context.node.role.shows_cluster(context.session):
+    member = _member(context)
+    if not member.shows_cluster(context.session):
+        # A node without data does not know the mode yet, so its client must try another node.
+        if not member.membership.roster.members.all_nodes:
+            raise CommandError("CLUSTERDOWN this node has not joined its cluster yet")
+        member.sentinel.note_hidden_map(context.session)
         raise CommandError(_DISABLED)
     return _figures(context).shards()
 

@@ -202,6 +202,7 @@ class _Changeable:
         return partial(self._write, self._form.parse(text))
 
 
+_RESTART: Final = "this option needs a restart: change it where the server's options are given"
 _IMMUTABLE: Final = "can't set immutable config"
 
 
@@ -348,12 +349,14 @@ class Parameters:
         keep: Callable[[bytes], Password],
         upstream: Callable[[], str],
         shows_cluster: Callable[[], bool],
+        cluster_mode: Callable[[], str],
     ) -> None:
         """Build the table.
 
         keep: turns a password into the digests that are kept of it.
         upstream: returns the server that the node follows, in the form that `replicaof` has.
         shows_cluster: returns whether the client that asks sees a node of Redis Cluster.
+        cluster_mode: returns the mode that is in force, which the option `auto` does not tell.
         """
         self.on_change = None
         self._table: dict[bytes, _Parameter] = {
@@ -366,6 +369,7 @@ class Parameters:
             **_from_start(settings),
             **_compat(),
             b"cluster-enabled": _FixedLookup(shows_cluster, _SWITCH),
+            b"cluster_mode": _FixedLookup(cluster_mode, _TEXT, _RESTART),
             b"dir": _FixedLookup(lambda: store.directory, _TEXT, "can't set protected config"),
             b"replicaof": _FixedLookup(upstream, _TEXT),
         }
@@ -529,9 +533,10 @@ def _own_format(declared: Declaration) -> _Format:
 
 def _needing_restart(settings: Settings) -> dict[bytes, _Parameter]:
     """Return every option of `marram serve` as it was at the start, under its own name."""
-    why = "this option needs a restart: change it where the server's options are given"
     started_with = settings.started_with.items()
-    return {name.encode(): _Fixed(_option_text(value), _TEXT, why) for name, value in started_with}
+    return {
+        name.encode(): _Fixed(_option_text(value), _TEXT, _RESTART) for name, value in started_with
+    }
 
 
 def _option_text(value: Any) -> str:

@@ -102,13 +102,12 @@ class ReplicationSettings:
         "confirm for every read. A lease is safe only if all nodes of the shard have this option, "
         "and their clocks run at about the same rate", unit="ms", maximum=10**6,
     )
-    hides_cluster: bool = option(
-        "compatible", "what a cluster of one shard is to Redis's clients. compatible: a single "
-        "server, a Sentinel and a Redis Cluster at once. disabled: only a primary with Sentinel, "
-        "which closes a connection in place of a redirect. Failover works in both modes, but "
-        "Cluster clients and a second shard need compatible",
-        name="cluster_mode", choices=("compatible", "disabled"),
-        to_field=lambda mode: mode == "disabled",
+    cluster_mode: str = option(
+        "auto", "what a cluster of one shard is to Redis's clients. disabled: a primary with "
+        "Sentinel, which closes a connection in place of a redirect. compatible: also a Redis "
+        "Cluster. The cluster stores its mode, and auto keeps it. A new cluster gets disabled, and "
+        "the first move of slots makes it compatible",
+        choices=("auto", "disabled", "compatible"),
     )
     # fmt: on
 

@@ -289,6 +289,11 @@ class Replication(ServerRole):
             "at the leader, or take the position from POSITION NAMED at this shard"
         )
 
+    @property
+    def cluster_mode(self) -> str:
+        """The cluster mode that is in force; outside a cluster, the option's value."""
+        return self.node.settings.replication.cluster_mode
+
     def shows_cluster(self, session: Session) -> bool:
         """Whether a client sees a node of Redis Cluster, with its slot map and its redirects."""
         return False

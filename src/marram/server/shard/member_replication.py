@@ -119,9 +119,14 @@ class MemberReplication(Replication):
         address = self.primary.get("resp")
         return routing.redirect(0, address) if address else "CLUSTERDOWN no leader"
 
+    @property
+    def cluster_mode(self) -> str:
+        """See Replication."""
+        return self.membership.shard.mode
+
     def shows_cluster(self, session: Session) -> bool:
         """Whether a client sees a node of Redis Cluster. marram's own clients always do."""
-        return session.lib_name == OWN_CLIENT or not self.membership.shard.hides_cluster
+        return session.lib_name.startswith(OWN_CLIENT) or not self.membership.shard.hides_cluster
 
     def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
         """The error that sends a command to another node of the cluster; "" if it may run here."""

@@ -33,7 +33,6 @@ from marram.server.replication.record import HOW_TO_REJOIN, removal
 from marram.server.shard.health import AWAIT_FOLLOWER, NO_MAJORITY, NOT_FOLLOWING
 from marram.server.shard.membership import Membership
 from marram.server.shard.mesh import Failure
-from marram.server.shard.shard import HOW_TO_ALLOW_SHARDS
 from marram.version import HOW_TO_UPGRADE
 
 _FIX_VOTERS: Final = "If that lasts, fix the other voters: `marram cluster status` says how"
@@ -77,7 +76,6 @@ def find_problems(membership: Membership, own: Iterable[Problem]) -> Iterator[Pr
         yield from _of_old_shards(membership)
         yield from _of_strangers(membership)
         yield from _of_contact(membership)
-        yield from _of_mode(membership)
 
 
 def _not_joined(membership: Membership) -> Problem:
@@ -145,17 +143,6 @@ def _of_contact(membership: Membership) -> Iterator[Problem]:
             "`marram dump`, and start the node with an empty directory",
             membership.node_id,
         )
-
-
-def _of_mode(membership: Membership) -> Iterator[Problem]:
-    """Yield a note if `--cluster-mode disabled` is ignored because there are several shards."""
-    me, settings = membership.node_id, membership.replication.node.settings
-    if settings.replication.hides_cluster and not membership.shard.hides_cluster:
-        text = (
-            f"{membership.name_of(me)} ignores its --cluster-mode disabled, because the cluster "
-            "has several shards"
-        )
-        yield Note("mode_ignored", text, HOW_TO_ALLOW_SHARDS, me)
 
 
 def _of_nodes(membership: Membership) -> Iterator[Problem]:
@@ -360,12 +347,6 @@ def _of_shard(membership: Membership) -> Iterator[Problem]:
             f"`marram cluster recover --replaces {heir.hex()}` on this one's directory"
         )
         yield Problem("shard_ended", text, advice)
-    elif leader and leader.is_unwanted:
-        text = (
-            f"{name} cannot join the cluster at {shard.connections.contact}, whose --cluster-mode "
-            "is disabled"
-        )
-        yield Problem("not_joined", text, HOW_TO_ALLOW_SHARDS)
     elif shard.joins_others and shard.slot_map.is_blank:
         _, failure = _failure_at(membership, shard.connections.contacts)
         why = "no other shard has answered" if failure is None else failure.why

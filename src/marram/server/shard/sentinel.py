@@ -9,7 +9,7 @@ connect to the same address again:
 * redis-py 8 retries a command at the same address, and then keeps that connection. So a node that
   does not lead closes it after the refusal, and the client's next command asks for the leader.
 
-Rule close-instead-of-redirect: with `--cluster-mode disabled`, a client of Redis gets no error that
+Rule close-instead-of-redirect: in the cluster mode `disabled`, a client of Redis gets no error that
 means "ask another node". Its connection ends in place of that error, after the earlier replies, and
 no later request of it runs. Programs reconnect after a close, but many end at any error reply, even
 at READONLY. The RESP listener asks withholds() about each error, however its command has run.
@@ -45,6 +45,8 @@ or a script's own error reply.
 _INTERRUPTED: Final = (NOT_RUN, CATCHING_UP, CLOSED, f"ERR {STOPPING}")
 """The errors that reconnecting cures, whatever this node's role is now."""
 _LOG_EVERY_NS: Final = 10 * 10**9
+# Many healthy clients ask for the slot map only to find out what kind of server this is.
+_NOTE_MAP_EVERY_NS: Final = 600 * 10**9
 
 
 class Sentinel:
@@ -55,7 +57,7 @@ class Sentinel:
         self._node = membership.replication.node
         self._announced = ""
         self._withheld = 0
-        self._next_log_ns = 0
+        self._next_log_ns = self._next_note_ns = 0
 
     def announce(self, leader: str) -> None:
         """Publish Sentinel's events if the leader is a new one. leader: "host:port", or ""."""
@@ -64,7 +66,7 @@ class Sentinel:
         former, self._announced = self._announced or leader, leader
         old, new = _as_words(former), _as_words(leader)
         # Lettuce subscribes to `*` to get these events, but an application that subscribes to `*`
-        # expects only its own messages. So wildcards match only with `--cluster-mode disabled`.
+        # expects only its own messages. So wildcards match only in the mode `disabled`.
         wildcards = self._membership.shard.hides_cluster
         for channel, text in (
             (b"+switch-master", f"mymaster {old} {new}"),
@@ -89,15 +91,27 @@ class Sentinel:
         self._log_withheld(session, cause)
         return True
 
+    def note_hidden_map(self, session: Session) -> None:
+        """Log how a client that was refused the slot map gets it. Redis's error cannot say that."""
+        now_ns = self._node.env.monotonic_ns()
+        if now_ns >= self._next_note_ns:
+            self._next_note_ns = now_ns + _NOTE_MAP_EVERY_NS
+            _logger.warning(
+                "the client at %s has asked for Redis Cluster, but the cluster mode is disabled. "
+                "If it cannot use Sentinel or a proxy, restart the nodes with --cluster-mode "
+                "compatible, one at a time",
+                session.address,
+            )
+
     def _log_withheld(self, session: Session, cause: str) -> None:
         self._withheld += 1
         now_ns = self._node.env.monotonic_ns()
         if now_ns >= self._next_log_ns:
             self._next_log_ns = now_ns + _LOG_EVERY_NS
             _logger.warning(
-                "disconnected the client at %s (%d so far), because --cluster-mode is disabled and "
-                "this node cannot serve it: %.200s. Clients must find the leader by Sentinel or by "
-                "a proxy",
+                "disconnected the client at %s (%d so far), because the cluster mode is disabled "
+                "and this node cannot serve it: %.200s. Clients must find the leader by Sentinel "
+                "or by a proxy. Clients that follow redirects need --cluster-mode compatible",
                 session.address,
                 self._withheld,
                 cause,

@@ -42,7 +42,7 @@ from marram.server.shard.catch_up import CatchUp
 from marram.server.shard.exchange import Exchange
 from marram.server.shard.leadership import Leadership
 from marram.server.shard.member import MemberState
-from marram.server.shard.own_slots import NEW_KEY
+from marram.server.shard.own_slots import COMPATIBLE, NEW_KEY
 from marram.server.shard.shard import Shard
 from marram.server.shard.slot_migration import OrphanSweeper, SlotImporter
 from marram.server.shard.vetting import ASK_NS, GOSSIP_NS, Vetting, remarks_in
@@ -50,11 +50,6 @@ from marram.server.shard.vetting import ASK_NS, GOSSIP_NS, Vetting, remarks_in
 _logger = logging.getLogger("marram.server.node")
 
 _EMPTY_MAP: Final = SlotMap().encode()
-_ONE_SHARD: Final = "one_shard"
-"""The objection that a shard with `--cluster-mode disabled` sends to an unknown shard.
-
-Only a new shard obeys it. A shard that returns with slots must still be vetted (vetting.py).
-"""
 
 
 class ShardLeader:
@@ -74,8 +69,6 @@ class ShardLeader:
             for kind, definitions in ((b"users", node.users), (b"functions", node.libraries))
         }
         self._began_ns = shard.now_ns()
-        self.is_unwanted: bool = False
-        """Whether this new shard was refused, because the cluster has `--cluster-mode disabled`."""
         self._state = state
         self._leadership = leadership
         self._shard = shard
@@ -103,7 +96,7 @@ class ShardLeader:
             self.importer.probe_source()
 
     def advance(self) -> None:
-        """Continue vetting, catching up, importing, and deleting orphaned keys."""
+        """Continue vetting, catching up, importing and deleting orphans, and store the mode."""
         try:
             self.vetting.advance()
             self.catch_up.advance()
@@ -112,6 +105,7 @@ class ShardLeader:
                     self._state.append([delete(OWN_KEYSPACE, NEW_KEY)], is_row=False)
                 self.importer.advance()
                 self._sweeper.advance()
+                self._shard.store_mode()
         except (Error, OSError) as error:
             # The disk may be full, for example. The next tick tries again.
             self._shard.store.damage.note(error)
@@ -231,18 +225,17 @@ class ShardLeader:
         """
         shard = self._shard
         if text == _EMPTY_MAP:
-            return False, _ONE_SHARD if shard.hides_cluster else ""
+            return False, ""
         if text == self._gossip_text() and not shard.moves.leaving:
             # Both shards have the same map, so there is nothing to merge.
             self.vetting.heard(sender)
             return True, ""
         ours, theirs = shard.whole_map(), slot_map.decode(text)
-        is_tentative, their_objection, candidates = remarks_in(text)
-        self.is_unwanted = ours.is_blank and their_objection == _ONE_SHARD
+        is_tentative, _, candidates = remarks_in(text)
         belongs = self._belongs_here(
             sender, ours, theirs, is_reply=is_reply, is_tentative=is_tentative
         )
-        if not belongs or self.is_unwanted or shard.moves.ended_by:
+        if not belongs or shard.moves.ended_by:
             return False, ""
         if shard.moves.is_tentative:
             for candidate, address in candidates:
@@ -358,7 +351,10 @@ class ShardLeader:
             shard.write(
                 shard.slot_map.given(slots & shard.own, shard_id),
                 replace(shard.moves, leaving={**shard.moves.leaving, shard_id: leaving}),
-                [put(OWN_KEYSPACE, GIVEN_KEY, shard_id.hex().encode())],
+                [
+                    put(OWN_KEYSPACE, GIVEN_KEY, shard_id.hex().encode()),
+                    *shard.mode_rows(COMPATIBLE),
+                ],
             )
             _logger.info("this shard gave %d slots to shard %s", len(slots), shard_id.hex()[:8])
         node = self._state.replication.node

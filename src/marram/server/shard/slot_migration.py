@@ -73,7 +73,7 @@ from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.node.features.feeds import is_last
 from marram.server.shard.own_slots import OwnSlots
-from marram.server.shard.shard import KEYSPACES_IN_USE, ONE_SHARD_ONLY
+from marram.server.shard.shard import KEEPS_SLOTS
 from marram.server.shard.shard_connections import ShardConnections
 from marram.storage.store.clock import APART_MS
 
@@ -422,7 +422,7 @@ class SlotImporter:
     def _was_given(self, arrival: Arrival, is_first: bool, reply: Reply) -> None:
         if arrival is not self._arrival:
             return
-        if isinstance(reply, ErrorReply) and reply.text in (KEYSPACES_IN_USE, ONE_SHARD_ONLY):
+        if isinstance(reply, ErrorReply) and reply.text.startswith(KEEPS_SLOTS):
             if is_first:
                 # The source has given no slots away, so the import can be cancelled again.
                 moves = self._shard.moves

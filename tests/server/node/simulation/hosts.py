@@ -219,7 +219,8 @@ class Server:
             at if at in ("", "new") else ",".join(f"{name}:{FRAME_PORT}" for name in at.split(","))
             for at in (host.cluster, host.beside)
         )
-        settings = Settings(replication=ReplicationSettings(**host.replication))
+        given: dict[str, Any] = {"cluster_mode": "compatible", **host.replication}
+        settings = Settings(replication=ReplicationSettings(**given))
         if password := settings.replication.password:
             settings.password = Password(password, host.machine.random_bytes(RANDOM_BYTES))
         if host.users:
