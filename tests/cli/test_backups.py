@@ -14,6 +14,7 @@ import marram
 from marram.foundation.env import posix_env
 from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.options import Options
+from marram.foundation.protocol.replies import ErrorReply
 from marram.shared import local_host
 from marram.storage.bucket.upkeep import RENEW_MS
 from marram.storage.log.format import FRAME_HEADER_SIZE
@@ -114,15 +115,20 @@ EAGER = {"checkpoint_log_bytes": 1, "memtable_bytes": 1000}
 @contextmanager
 def opened_as_by_0_6(backup: Path):
     (backup / "backup.end").unlink(missing_ok=True)
+    with opened_as_by_0_10(backup) as db:
+        yield db
+
+
+@contextmanager
+def opened_as_by_0_10(backup: Path):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(opening, "record_before_opening", lambda *_: None)
-        patch.setattr(opening, "has_history", lambda *_: False)
+        patch.setattr(opening, "is_periodic", lambda *_: False)
         with marram.open(backup) as db:
             yield db
 
 
 @both_of_0_10
-def test_reading_a_backup_changes_nothing_that_a_restore_needs(folder, monkeypatch, caplog):
+def test_reading_a_backup_changes_nothing_that_a_restore_needs(folder, monkeypatch):
     with marram.open(folder.data) as db:
         db.put(b"brief", bytes(3000), ttl=0.001)
     folder.add_as_0_10()
@@ -131,26 +137,33 @@ def test_reading_a_backup_changes_nothing_that_a_restore_needs(folder, monkeypat
         with marram.open(folder.backup, shared=shared, **EAGER) as db:
             assert list(db) == [b"a", b"b"] and len(db.hash(b"brief")) == 0
             db.backup(folder.root / f"copy {shared}")
+            with pytest.raises(marram.ReadOnly, match="marram restore"):
+                db[b"x"] = b""
+            for spoil in (db.checkpoint, db.compact):
+                with pytest.raises(marram.Error):
+                    spoil()
     config = replace(config_for(folder.root), dir=str(folder.backup))
     with Running(config) as running, running.connect() as client:
         assert client.ask(b"EXISTS", b"a", b"brief") == 1
+        assert "marram restore" in client.ask(b"SET", b"x", b"").text
+        own_port = running.server.addresses["resp"].rpartition(":")[2].encode()
+        for command in ([b"CHECKPOINT"], [b"COMPACT"], [b"REPLICAOF", b"127.0.0.1", own_port]):
+            assert isinstance(client.ask(*command), ErrorReply)
         running.tick(1)
     monkeypatch.setattr(local_host, "_SHORT_LOG_BYTES", 0)
     with closing(opening.open_store(str(folder.backup), posix_env(), Options())) as store:
         assert not local_host.needs_checkpoint(store)
 
-    assert folder.needed_bytes() == before and "is being changed" not in caplog.text
+    assert folder.needed_bytes() == before
     assert folder.restore("--to", folder.before_b) == ("a", "")
     assert folder.restore(source=folder.root / "copy False") == ("ab", "")
     assert folder.add("c") == ""
 
 
 @both_of_0_10
-def test_a_write_to_a_backup_warns_and_is_not_restored_as_the_stores(folder, caplog):
-    with marram.open(folder.backup) as db:
-        for key in (b"x", b"y"):
-            db[key] = b""
-            assert caplog.text.count("is a backup, and is being changed") == 1
+def test_what_0_10_has_written_to_a_backup_is_not_restored_as_the_stores(folder):
+    with opened_as_by_0_10(folder.backup) as db:
+        db[b"x"] = db[b"y"] = b""
     keys, warnings = folder.restore()
     assert keys == "ab" and "not the store's: a restore leaves them out" in warnings
 
@@ -361,7 +374,7 @@ def test_a_folder_is_verified_and_listed_while_one_of_its_backups_is_served(fold
     closed = folder.verify()
     with Running(replace(config_for(folder.root), dir=str(folder.backup))):
         served = folder.verify()
-        assert served["ok"] and "is being served" in served["warnings"][0]
+        assert served["ok"] and folder.restore() == ("ab", "")
         assert all(served[name] == closed[name] for name in ("rows", "batches", "position"))
         assert folder.backup.name in folder.cli.ok("backup", "--list", folder.backups)
         flip(folder.backup / "checkpoint.0", 20)

@@ -452,7 +452,6 @@ def test_a_wiped_founder_does_not_take_the_bucket_from_its_shard(
 def test_a_served_backup_does_not_become_the_newest(tmp_path: Path, place: str) -> None:
     """The server has the options of production, as from marram.toml."""
     (root := tmp_path / "backups").mkdir()
-    (tmp_path / "elsewhere").mkdir()
     options = {place: str(root), "backup_every": "1h"}
     with marram.open(tmp_path / "data") as db:
         db.put(b"k", b"first")
@@ -464,8 +463,6 @@ def test_a_served_backup_does_not_become_the_newest(tmp_path: Path, place: str) 
     with serving(tmp_path, **options) as running:
         wait_uploaded(running)
     before = sorted(root.rglob("*"))
-    with serving(tmp_path / "old", backup_to=f"file://{tmp_path}/elsewhere") as running:
-        assert running.server.store.checkpointer.is_resting()
     with serving(tmp_path / "old", **options) as running:
         running.call(lambda server: server.node.upkeep.backups.tick())
         assert ask(running, b"GET", b"k") == b"old"
@@ -486,7 +483,9 @@ def test_an_upload_erases_no_points_in_time_of_a_backup(
         db.put(b"a", b"1")
         extend(db.store, path)
     (backup,), _ = stores_in(posix_env(), str(folder))
-    assert "restore it" in cli("backup", "--dir", backup.path, f"file://{tmp_path}/bucket").error
+    assert (
+        "marram restore" in cli("backup", "--dir", backup.path, f"file://{tmp_path}/bucket").error
+    )
     assert stores_in(posix_env(), str(folder))[0] == [backup]
 
 

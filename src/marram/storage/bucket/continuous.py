@@ -41,7 +41,6 @@ from marram.storage.bucket.uploader import (
     OtherStore,
     Replaced,
     Uploader,
-    has_points_in_time,
 )
 from marram.storage.store.store import Store
 
@@ -90,8 +89,11 @@ class ContinuousBackup:
     ) -> None:
         """A `keep_s` of 0 uses the archive's recorded retention.
 
-        standing() and on_replaced() may be called in a background thread.
+        standing() and on_replaced() may be called in a background thread. Raises InvalidArgument
+        if the store was opened for reading.
         """
+        if store.options.read_only:
+            raise InvalidArgument(f"nothing can be uploaded to {archive.url}: {store.read_only}")
         self.replaced = ""
         self._store = store
         self._env = store.env
@@ -99,7 +101,6 @@ class ContinuousBackup:
         self._every_s = every_s
         self._standing = standing
         self._on_replaced = on_replaced
-        self._had_points_in_time = has_points_in_time(store)
         self._uploader = Uploader(store, archive, self._is_leading)
         self._upkeep = Upkeep(archive, keep_s or None, self._check_going_on)
         self._has_stated_retention = False
@@ -137,8 +138,6 @@ class ContinuousBackup:
         setting, such as a wrong key file. An unreachable bucket raises nothing.
         """
         self._must_upload = must_upload
-        if why := self._why_suspended():
-            _logger.warning("%s", why)
         self._task = self._env.start("marram-backup", self._run)
         # Upload the last writes even if the program exits without closing its store.
         atexit.register(self.close, _EXIT_WAIT_S)
@@ -152,9 +151,8 @@ class ContinuousBackup:
         self._urgent = sequence
 
     def _has_uploaded(self, sequence: int) -> bool:
-        """Whether the last check found this position restorable, or uploads are suspended."""
-        is_there = self._uploader.is_restorable and self._uploader.confirmed >= sequence
-        return is_there or bool(self._why_suspended())
+        """Whether the last check found this position restorable."""
+        return self._uploader.is_restorable and self._uploader.confirmed >= sequence
 
     def upload_now(self) -> str:
         """Upload all that is committed, check the archive, and wait for a copy if one is needed.
@@ -236,7 +234,7 @@ class ContinuousBackup:
         uploader, end = self._uploader, self._uploader.end
         took_s = self._now_s() - self._round_began_s
         late = f"it is late: {self._url} has not taken the newest writes for {took_s:.0f} s"
-        error = self._last_error() or self._why_suspended()
+        error = self._last_error()
         return {
             "every_s": self._every_s,
             "running": self._is_job_running(),
@@ -254,26 +252,14 @@ class ContinuousBackup:
     def _last_error(self) -> str:
         return self.replaced or next(filter(None, self._errors.values()), self._uploader.damage)
 
-    def _why_suspended(self) -> str:
-        """Return why uploads are suspended, or "". They would erase an opened backup's history."""
-        store = self._store
-        if not self._had_points_in_time or not store.checkpointer.is_resting():
-            return ""
-        return (
-            f"{store.directory} is a backup, so nothing is uploaded to {self._url} until its first "
-            "write: restore it, and use the restored store"
-        )
-
     def _is_leading(self) -> bool:
-        is_live = self._store.closed is None and not self._why_suspended()
-        return is_live and self._standing() is Standing.LEADS
+        return self._store.closed is None and self._standing() is Standing.LEADS
 
     def _is_responsible(self) -> bool:
         """Whether the store may have writes that no other store will upload."""
         standing = self._standing()
         is_empty = standing is not Standing.LEADS and not self._store.committed
-        is_copy = standing is Standing.REPLICA or self._why_suspended()
-        return not (is_copy or is_empty)
+        return not (standing is Standing.REPLICA or is_empty)
 
     # -- the thread that uploads the log -----------------------------------------------------------
 

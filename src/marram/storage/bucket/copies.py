@@ -155,9 +155,8 @@ def upload_files(
     env = store.env
     listed = {f"{FILES}/{name}" for name in bucket.objects.sizes(FILES)} if known else set()
     # A checkpoint would turn an opened backup into an ordinary store, which later claims to have
-    # all writes up to the present time (rule backups-vouch). A single backup, not a scheduled one,
-    # needs no checkpoint, because it has no log.
-    if not store.checkpointer.is_resting() or store.generations.position < store.last:
+    # all writes up to the present time (rule backups-vouch). It needs none, because it has no log.
+    if not store.checkpointer.is_resting():
         store.checkpoint()
     prefix = f"{FILES}/{numbered(segment)}-{env.random_bytes(4).hex()}"
     with _pinned(store) as (generation, sequence, checkpoint, size_bytes, tables):

@@ -60,7 +60,6 @@ from marram.storage.engines.choice import LSM
 from marram.storage.engines.contract import Progress
 from marram.storage.log.reader import end_of
 from marram.storage.log.tail import Frame
-from marram.storage.store.backup_end import read_record
 from marram.storage.store.history import FIRST_EPOCH, Mark
 from marram.storage.store.store import Store
 from marram.storage.tools.order import promotions_of
@@ -605,16 +604,6 @@ def is_behind(store: Store, end: End) -> bool:
     return store.covered_ms() <= end.time_ms or store.history.newest() == end.mark
 
 
-def has_points_in_time(store: Store) -> bool:
-    """Whether the store is an unchanged backup, whose earlier states an upload would erase."""
-    if not store.checkpointer.is_resting() or store.history.oldest >= store.last:
-        return False
-    # is_resting() knows only of writes since the store was opened. The end that a scheduled backup
-    # has recorded also reveals the writes before that.
-    record = read_record(store.env, store.directory)
-    return record is None or record.sequence >= store.last
-
-
 def upload_once(
     store: Store,
     archive: Archive,
@@ -631,12 +620,7 @@ def upload_once(
     """
     store.check_open()
     if store.options.read_only:
-        raise ReadOnly(f"{store.read_only}, and a backup to a URL needs a checkpoint")
-    if has_points_in_time(store):
-        raise InvalidArgument(
-            f"{store.directory} is a backup, whose earlier points in time an upload would erase: "
-            "restore it, and upload the restored store"
-        )
+        raise ReadOnly(f"a backup to {archive.url} needs a checkpoint, but {store.read_only}")
     upkeep = Upkeep(archive, keep_s, report=report)
     with (
         store.until_closed(),

@@ -1,8 +1,9 @@
 """Finds where a backup ends, from its log and from the file `backup.end`.
 
 A backup is a store, so its log alone cannot say where the original's history ends. A program that
-opens the backup may append to the log, and an interrupted copy may cut it short. So whatever makes
-or extends a backup then records its end in the file `backup.end` (docs/formats/directory.md).
+opens the backup may append to the log, and an interrupted copy may cut it short. So a backup's
+end is recorded in the file `backup.end` (docs/formats/directory.md). Only releases up to 0.10 have
+extended a backup's log.
 
     the log                                     the backup ends
     ends at the recorded end                    at the recorded end
@@ -24,7 +25,7 @@ import logging
 import re
 import struct
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from typing import Final, NamedTuple
 
 from marram.errors import Corruption
@@ -41,6 +42,7 @@ from marram.storage.log.format import (
 )
 from marram.storage.log.reader import FrameReader, mark_before
 from marram.storage.store.clock import read_ahead
+from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.recovery import Recovered, generation_headers
 
 _logger = logging.getLogger("marram.backup")
@@ -109,7 +111,7 @@ class Reach(NamedTuple):
 
 
 def is_scheduled(path: str) -> bool:
-    """Return whether a directory's name is a timestamp, like the name of a scheduled backup."""
+    """Return whether a directory's name is a timestamp, as in a periodic backup up to 0.10."""
     return _SCHEDULED.match(path.rpartition("/")[2]) is not None
 
 
@@ -138,26 +140,32 @@ def _packed(record: Record) -> bytes:
     return fields + crc32(fields).to_bytes(4, "little")
 
 
-def record_before_opening(env: Env, directory: str) -> None:
-    """Update a scheduled backup's `backup.end`, before the opener can append to its log."""
-    if is_scheduled(directory):
-        # A full disk must not prevent the backup from being opened.
-        with suppress(OSError):
-            reach = reach_of(env, directory)
-            if not reach.damage and reach.record != read_record(env, directory):
-                write_record(env, directory, reach.record)
+def is_periodic(env: Env, directory: str) -> bool:
+    """Whether a store is a periodic backup of a release up to 0.10, which opens only for reading.
 
-
-def has_history(env: Env, directory: str, recovered: Recovered) -> bool:
-    """Whether the store being opened is a backup, whose log says which times it can restore.
-
-    A checkpoint would remove that log.
+    Its log is its history, which a checkpoint would erase. Once a program of such a release has
+    written to it, or a server has followed another one in it, it is an ordinary store.
     """
-    if recovered.logs != [0]:
+    if not (is_scheduled(directory) or env.exists(f"{directory}/{layout.BACKUP_END}")):
         return False
-    record = read_record(env, directory)
-    is_unchanged = record is not None and record.sequence >= recovered.last_sequence
-    return is_unchanged or is_scheduled(directory)
+    if any(env.exists(f"{directory}/{name}") for name in (layout.MEMBER, layout.ROLE)):
+        return False
+    try:
+        if layout.read_version(env, directory):
+            return False
+        env = readable(env, directory)[0]
+        record, (first, *_) = read_record(env, directory), live_headers(env, directory)
+        has_grown = record is not None and record.sequence > first.base_sequence
+        return (has_grown or is_scheduled(directory)) and not reach_of(env, directory).is_changed
+    except (Corruption, OSError):
+        # The opening reports this error.
+        return False
+
+
+def is_unchanged_copy(env: Env, directory: str, recovered: Recovered) -> bool:
+    """Whether the store being opened is a backup that no program has changed."""
+    record = read_record(env, directory) if recovered.logs == [0] else None
+    return record is not None and record.sequence >= recovered.last_sequence
 
 
 def live_headers(env: Env, directory: str) -> list[LogHeader]:

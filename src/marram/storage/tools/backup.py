@@ -74,8 +74,8 @@ def backup(store: Store, target: str, progress: Progress | None = None) -> Posit
     with store.until_closed(), new_directory(store.env, target) as env:
         write_ahead(env, target, store.clock.ahead_ms)
         write_compression(env, target, store.options.compression)
-        # Copying tables needs a flush. If the source is itself a backup, a flush would erase its
-        # earlier points in time, and a read-only store cannot flush. So copy their rows instead.
+        # Copying tables needs a flush. That would end the rest of an opened backup, and a read-only
+        # store cannot flush. So copy their rows instead.
         may_flush = not (store.checkpointer.is_resting() or store.options.read_only)
         if store.engine.name == engines.LSM and may_flush:
             position = _write_tables(env, store, target, progress)

@@ -20,7 +20,7 @@ from marram.errors import Corruption, Locked
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.storage.engines.contract import Progress
-from marram.storage.store.backup_end import is_scheduled, reach_of
+from marram.storage.store.backup_end import is_periodic, is_scheduled, reach_of
 from marram.storage.store.clock import wall_time
 from marram.storage.store.earlier.upgrade import readable
 from marram.storage.tools.order import Promotion
@@ -185,9 +185,10 @@ def verify_backup(
     try:
         report = verify_directory(env, path, progress)
     except Locked as error:
-        if not (is_in_series and error.owner_address):
+        if not (is_periodic(env, path) or (is_in_series and error.owner_address)):
             raise
-        _logger.warning("%s is being served, so a write to it could look like damage", path)
+        if error.owner_address:
+            _logger.warning("%s is being served, so a write to it could look like damage", path)
         report = verify_files(env, path, progress)
     if not report.ok:
         return report, None

@@ -162,7 +162,7 @@ def restore(
     """
     if not env.exists(f"{source}/{layout.VERSION}"):
         raise NotAStore(f"{source} holds no store")
-    lock = DirectoryLock.acquire(env, source, write=False)
+    lock = DirectoryLock.acquire(env, source, write=False, alone=False)
     try:
         env, problems = readable(lock.env, source)[0], verify_files(lock.env, source).problems
         is_in_series = is_in_series or is_scheduled(source)

@@ -130,7 +130,8 @@ class Backups:
         """
         self._leadership = replication
         plan = self.plan = of_programs or plan_of(self._settings, self._env)
-        if plan is None:
+        # Only a periodic backup is served read-only, and its old data must not be uploaded.
+        if plan is None or self._store.options.read_only:
             return
         from marram.storage.bucket.continuous import ContinuousBackup
 
@@ -213,7 +214,8 @@ class Backups:
                 late = f"it is late: it has been running for {took_s} s"
             elif self._is_unsure():
                 late = "it is late: this server makes no backups until it serves the store again"
-        suspended = _IS_BACKUP if self.every_s and self._store.checkpointer.is_resting() else ""
+        is_asked = self.every_s or self.plan is not None
+        suspended = _IS_BACKUP if is_asked and self._store.checkpointer.is_resting() else ""
         return {
             "every_s": self.every_s if self.plan is None else self.plan.every_s,
             "running": self._is_running,
