@@ -102,7 +102,7 @@ def unique_slices(records: Iterable[Record], report: Report) -> Iterator[list[En
                     kept.append(record)
                 else:
                     report.skip(
-                        line, f"the key {listed([key.decode()])} is on line {first} already"
+                        line, f"the key {listed([key.decode()])} is on line {first!r} already"
                     )
             if kept:
                 yield kept
