@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,7 +15,7 @@ from marram.server.node.settings import Settings
 from tests.server.node.harness import Client, World
 from tests.server.node.replicas import Net
 from tests.simulated.faulty import Fault
-from tests.storage.bucket.folders import periodic_backups
+from tests.storage.bucket.folders import periodic_backups, restore_from
 
 ROOT = "/backups"
 
@@ -132,6 +133,41 @@ def test_scheduled_backups_cover_every_point_in_time_and_report_failure() -> Non
     assert (figures["failures"], figures["last_ms"]) == (1, found.stop_ms), "the one on disk"
 
 
+def test_a_server_finds_damage_in_its_backup_within_a_day_and_at_its_start(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    settings = Settings(backup_dir=ROOT, backup_every_s=60)
+    world = World(settings=settings)
+    world.client()("SET", "k", "1")
+    for ms in (100, 60_000):
+        tick(world, ms)
+    world.machine.mutate(f"{ROOT}/archive/log/{1:012}", 100, b"damage")
+    tick(world, 24 * 3600_000)
+    assert caplog.text.count("a new series begins") == 1
+
+    for name in world.machine.list_dir(f"{ROOT}/archive/files"):
+        world.machine.mutate(f"{ROOT}/archive/files/{name}", 40, b"damage")
+    Backups(world.node.store, settings, world.env).tick()
+    world.settle()
+    assert caplog.text.count("a new series begins") == 2
+    assert restore_from(world.machine, ROOT, "/restored").position.sequence == 1
+
+
+def test_a_server_that_a_witness_has_stopped_makes_no_backup_and_says_so() -> None:
+    world = World()
+    world.client()("SET", "k", "v")
+    role = SimpleNamespace(is_leading=False, is_member=False, read_refusal="MASTERDOWN")
+    backups = Backups(world.node.store, Settings(backup_dir=ROOT, backup_every_s=60), world.env)
+    backups.open(role)
+    for is_leading in (False, True):
+        role.is_leading = is_leading
+        world.machine.advance(3600_000)
+        backups.tick()
+        world.settle()
+        assert world.machine.exists(ROOT) == is_leading
+        assert ("makes no backups" in backups.figures()["last_error"]) != is_leading
+
+
 def test_a_new_replica_waits_for_its_data_before_its_first_backup() -> None:
     world = World()
     world.node.store.follow()
@@ -166,6 +202,7 @@ def test_scheduled_backups_do_not_move_to_the_stores_disk_unnoticed(
     world = World(settings=settings)
     assert not run(world, is_mounted=True)
     assert "mount its disk again" in run(world, is_mounted=False)
+    assert "mount its disk again" in world.client().error("BACKUP", "name")
     assert not run(world, is_mounted=True)
 
     restarted = World(settings=settings)

@@ -160,6 +160,21 @@ def test_a_damaged_backup_is_followed_by_a_whole_one(
 
 
 @on_memory
+def test_a_folder_that_has_lost_its_newest_segments_says_so(written: Written) -> None:
+    machine = written.machine
+    for _ in range(2):
+        written.write(1)
+        run(written)
+    machine.remove(max(sizes_in(machine, f"{ROOT}/archive/log")))
+    with pytest.raises(Corruption, match=r"newest segment is missing. `--to 1-3` restores"):
+        written.restored(ROOT, None)
+    assert written.restored(ROOT, RestorePoint(0, 1, 3)) == written.states[3]
+    assert not verify_folder(machine, ROOT, "/scratch")[0].ok
+    run(written)
+    assert written.restored(ROOT, None) == written.state
+
+
+@on_memory
 def test_damage_to_earlier_objects_fails_no_later_run(
     written: Written, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -215,7 +230,7 @@ def test_one_wrong_date_prunes_no_backup(written: Written, boots: bool, wrong_ms
     for _ in range(4):
         written.write(1, every_ms=DAY_MS)
         run(written, 3 * DAY_S)
-    before = set(sizes_in(machine))
+    before = {path for path in sizes_in(machine) if "/end/" not in path}
     machine.set_wall_ms(machine.wall_ms() + wrong_ms)
     if boots:
         written.store.close()

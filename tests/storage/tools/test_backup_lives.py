@@ -222,7 +222,7 @@ class Life:
     def harm(self) -> None:
         """Delete, cut or damage one file."""
         env, sizes = self.env, self._sizes()
-        paths = [path for path in sizes if sizes[path] and not re.search("/LOCK$|/keep/", path)]
+        paths = [path for path in sizes if sizes[path] and not re.search("LOCK|/keep|/end", path)]
         if not paths:
             return
         path = self.random.choice(paths + [each for each in paths if "/log" in each] * 3)
@@ -258,8 +258,8 @@ class Life:
             assert self.is_harmed and not (is_whole and last is self.runs[-1]), error
             return
         assert all(state in self._states_at(reached.time_ms) for state, reached in found)
-        # Nothing in an archive shows that its newest objects are lost, but for the time reached.
-        if is_whole:
+        # Nothing in a bucket shows that its newest objects are lost, but for the time reached.
+        if is_whole or not (self.is_bucket or self.went_back or self.was_emptied):
             state, reached = max(found, key=lambda each: each[1].time_ms)
             assert reached.time_ms >= last.time_ms, "the newest state was not restored"
             assert last is not self.runs[-1] or state == last.state_at(last.time_ms)

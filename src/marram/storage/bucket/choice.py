@@ -24,7 +24,7 @@ from marram.errors import Corruption, InvalidArgument, NotAStore, UnsupportedFor
 from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
-from marram.storage.bucket.folder import archive_in
+from marram.storage.bucket.folder import archive_in, check_end
 from marram.storage.bucket.restore import NoBackups, reached_by, restorable, verify
 from marram.storage.engines.contract import Progress
 from marram.storage.log.tail import chain_within
@@ -53,6 +53,8 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> str:
     of several histories do; Corruption, OSError.
     """
     (found, unreadable), archives = stores_in(env, root), archives_in(env, root)
+    if to is None and archives:
+        check_end(archive_in(env, archives[-1]))
     if len(archives) == 1 and not (found or unreadable):
         return archives[0]
     if to is None and archives:
@@ -227,7 +229,10 @@ def verify_folder(
         if path in archives:
             archive = archive_in(env, path)
             try:
+                check_end(archive)
                 report = verify(archive, f"{scratch}/{name}", progress)
+            except Corruption as error:
+                report.problems.append(str(error))
             except NotAStore as error:
                 # Its first run has not finished.
                 _logger.warning("%s", error)

@@ -5,6 +5,7 @@ backups. So a store that all archives refuse begins the next one: `archive-2`, a
 another store, one that was put back or restored, or one whose newest segment is damaged.
 
 * A run changes and prunes only the archive that it adds to.
+* A run records the number of its last segment, so the loss of the newest objects is noticed.
 * A follower or a replica may share its leader's folder. While it lags, its runs change nothing.
 * A server whose successor has taken over the archive fails its runs (rule successor-wins).
 * The store records each run (store/backup_places.py). So it keeps the log for the next run, and
@@ -24,10 +25,11 @@ from contextlib import suppress
 from typing import Final
 
 from marram.errors import Corruption, InvalidArgument, UnsupportedFormat
+from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.paths import is_on_disk_of
-from marram.storage.bucket.archive import Archive
+from marram.storage.bucket.archive import Archive, segment_name
 from marram.storage.bucket.bucket import Bucket
 from marram.storage.bucket.objects import DirectoryObjects
 from marram.storage.bucket.plan import HOLDER, PROBE
@@ -42,6 +44,7 @@ from marram.storage.tools.order import history_of
 
 _logger = logging.getLogger("marram.backup")
 
+_END: Final = "end"
 # Releases up to 0.10 have recorded a folder's retention in the name of such a file.
 _EARLIER_RETENTION: Final = re.compile(r"\.keep-[0-9a-f]+-(\d+)", re.ASCII)
 
@@ -51,21 +54,27 @@ def archive_in(env: Env, path: str) -> Archive:
     return Archive(Bucket(env, DirectoryObjects(env, path)), is_in_folder=True)
 
 
-def check_disk(store: Store, root: str) -> bool:
-    """Return whether a folder is on another disk than the store.
+def check_end(archive: Archive) -> None:
+    """Raise Corruption if an archive has lost its newest segments, as in an unfinished `cp`."""
+    # Read the record first, because a run may add to the archive meanwhile.
+    recorded = max(_recorded_ends(archive), default=0)
+    if recorded and not archive.listing(recorded).last:
+        way = ""
+        if (end := archive.end()) is not None:
+            way = f". `--to {Position(end.epoch, end.mark.sequence)}` restores an earlier state"
+        path = archive.bucket.path_of(segment_name(recorded))
+        raise Corruption(f"the newest segment is missing{way}", path)
 
-    Raises OSError if that was so at the last run, and is no longer. The folder's disk is then not
-    mounted, and a run would create the folder again.
-    """
-    if not is_on_disk_of(root, store.directory):
-        return True
-    last = read_places(store.env, store.directory).get(root)
-    if last is not None and last.is_on_other_disk:
-        raise OSError(
-            f"{root} is now on the store's own disk: mount its disk again, or name another folder. "
-            f"If it is meant to be there, delete {store.directory}/{layout.BACKUP_PLACES}"
-        )
-    return False
+
+def _recorded_ends(archive: Archive) -> set[int]:
+    return {int(name) for name in archive.bucket.objects.sizes(_END) if name.isdecimal()}
+
+
+def _record_end(archive: Archive, end: End) -> None:
+    """Record the newest segment's number. A crash leaves the earlier record too."""
+    archive.bucket.ensure(f"{_END}/{end.number}", b"")
+    others = _recorded_ends(archive) - {end.number}
+    archive.bucket.objects.delete([f"{_END}/{number}" for number in others])
 
 
 def _check_not_succeeded(store: Store, archive: Archive, end: End) -> None:
@@ -112,12 +121,26 @@ class FolderBackup:
             raise InvalidArgument(f"{root} is a backup itself: name another directory")
         if env.exists(f"{root}/{PROBE}"):
             raise InvalidArgument(f"{root} has the backups of a URL: name another directory")
-        self.is_on_other_disk = check_disk(store, root)
+        self.check_disk()
         self.end = end = self._add(verifies)
         store.history.hold(HOLDER, end.mark.sequence)
         place = Place(end.mark.sequence, self.is_on_other_disk)
         record_place(env, store.directory, store.history, root, place)
         return end
+
+    def check_disk(self) -> None:
+        """Raise OSError if the folder was on another disk at the last run, and is on the store's.
+
+        Its disk is then not mounted, and a backup would create the folder again.
+        """
+        directory, root = self._store.directory, self._root
+        self.is_on_other_disk = not is_on_disk_of(root, directory)
+        last = read_places(self._env, directory).get(root)
+        if last is not None and last.is_on_other_disk and not self.is_on_other_disk:
+            raise OSError(
+                f"{root} is now on the store's own disk: mount its disk again, or name another "
+                f"folder. If it is meant to be there, delete {directory}/{layout.BACKUP_PLACES}"
+            )
 
     def _add(self, verifies: bool) -> End:
         """Add to the first archive that takes the store, or else to a new one."""
@@ -173,6 +196,7 @@ class FolderBackup:
         upload_once(self._store, archive, self._keep_s, report=self._report, verifies=verifies)
         end = archive.end()
         assert end is not None
+        _record_end(archive, end)
         return end
 
     def _inherited_s(self) -> int:

@@ -25,6 +25,7 @@ from __future__ import annotations
 import json
 import logging
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from marram.errors import InvalidArgument
@@ -106,7 +107,8 @@ class Backups:
         self._leadership: Leadership | None = None
         self._folder: FolderBackup | None = None
         if self.every_s and not settings.backup_to:
-            # A server without backups never loads this module.
+            # A server without backups never loads these (rule one-release-per-process).
+            import_module("marram.storage.bucket.continuous")
             from marram.storage.bucket.folder import FolderBackup
 
             self._folder = FolderBackup(store, settings.backup_dir, settings.backup_keep_s or None)
@@ -225,6 +227,11 @@ class Backups:
             "last_sequence": 0 if newest is None else newest.mark.sequence,
             "last_error": self._last_error or late or suspended,
         }
+
+    def check_disk(self, folder: str) -> None:
+        """Raise OSError if this is the folder of the periodic backups, and its disk is missing."""
+        if self._folder is not None and folder == self._settings.backup_dir:
+            self._folder.check_disk()
 
     def lack(self) -> str:
         """Return a message if the bucket has lacked committed writes for too long, else ""."""

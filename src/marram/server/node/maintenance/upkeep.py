@@ -220,6 +220,7 @@ class Upkeep:
 
         def run() -> Reply:
             self._check_not_in_bucket(os.path.dirname(path))
+            self.backups.check_disk(os.path.dirname(path))
             return answer(backup(self._store, path))
 
         return self._run("backup", run)
