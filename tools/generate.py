@@ -27,6 +27,7 @@ TWINS = (
     "api/handles/aio_operations.py",
     "api/handles/aio_readers.py",
     "api/typed/aio_methods.py",
+    "api/typed/aio_part_methods.py",
     "api/typed/aio_scans.py",
     "shared/aio_forwarding.py",
 )

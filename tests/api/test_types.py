@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import date, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, assert_type
 
@@ -70,6 +71,33 @@ def test_run_has_the_type_of_its_function(tmp_path: Path) -> None:
     with marram.open(tmp_path / "data") as db:
         assert_type(db.run(size), int)
         assert_type(db.run(lambda t: t.get(b"k")), bytes | None)
+        assert_type(db.run(size, exclusive=True, once="name", keep=timedelta(1)), int)
+
+
+def test_a_dict_keeps_its_types_with_an_upgrade_and_in_a_transaction(tmp_path: Path) -> None:
+    def upgrade(data: dict[str, Any]) -> None:
+        data.setdefault("name", "")
+
+    async def on_a_loop(users: AsyncTypedDB[str, User], t: AsyncTransaction) -> int:
+        assert_type(await users.on(t).edit("ada", print, default=User("Ada")), User)
+        assert_type(await users.on(t).get_many(["ada"]), list[User | None])
+        assert_type(await users.on(t).pop("ada", None), User | None)
+        return 1
+
+    async def main() -> None:
+        async with marram.open_async(tmp_path / "data") as db:
+            users = db.dict("users", User, upgrade=upgrade)
+            assert_type(await db.run(partial(on_a_loop, users), exclusive=True, once="a"), int)
+
+    asyncio.run(main())
+    with marram.open(tmp_path / "data") as db, db.transaction() as t:
+        users = db.dict("users", User, upgrade=upgrade)
+        assert_type(users, TypedDB[str, User])
+        assert_type(users.on(t).edit("ada", print, default=User("Ada")), User)
+        assert_type(users.on(t).get_many(["ada"]), list[User | None])
+        assert_type(list(users.on(t).scan(after="a")), list[tuple[str, User]])
+        assert_type(users.on(t).pop("ada", None), User | None)
+        assert_type(db.dict("n", int).on(t).increment("a"), int)
 
 
 def test_a_remembered_function_has_the_types_of_the_function(tmp_path: Path) -> None:

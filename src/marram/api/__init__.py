@@ -1,8 +1,8 @@
 """What programs call: the handles that marram.open() and marram.connect() return.
 
 handles/       every method on keys, once; the batch, the snapshot and the transaction; collections
-recipes/       what the features below are built from: retries, steps and leases
 codecs/        how Python's values become bytes, and come back
+recipes/       what the features below are built from: retries, steps and leases
 typed/         typed() and dict(): a mapping of typed keys and values
 memo/          memoize(): a cache of a function's results
 queues/        queue(): jobs, and the workers that run them

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
+Upgrade = Callable[[Any], Any]
 
 
 class AsyncHandle(AsyncRetrying):
@@ -248,14 +249,24 @@ class AsyncHandle(AsyncRetrying):
         return Memoize(self, ttl, ignore, name, version, value, hold, key, track_code, allow_pickle)
 
     @overload
-    def dict(self, name: str, value: type[V] | Codec[V]) -> AsyncTypedDB[str, V]: ...
+    def dict(
+        self, name: str, value: type[V] | Codec[V], *, upgrade: Upgrade | None = None
+    ) -> AsyncTypedDB[str, V]: ...
     @overload
-    def dict(self, name: str, value: Literal["str"]) -> AsyncTypedDB[str, str]: ...
+    def dict(
+        self, name: str, value: Literal["str"], *, upgrade: Upgrade | None = None
+    ) -> AsyncTypedDB[str, str]: ...
     @overload
-    def dict(self, name: str, value: Literal["bytes"]) -> AsyncTypedDB[str, bytes]: ...
+    def dict(
+        self, name: str, value: Literal["bytes"], *, upgrade: Upgrade | None = None
+    ) -> AsyncTypedDB[str, bytes]: ...
     @overload
-    def dict(self, name: str, value: Any = "auto") -> AsyncTypedDB[str, Any]: ...
-    def dict(self, name: str, value: Any = "auto") -> AsyncTypedDB[str, Any]:
+    def dict(
+        self, name: str, value: Any = "auto", *, upgrade: Upgrade | None = None
+    ) -> AsyncTypedDB[str, Any]: ...
+    def dict(
+        self, name: str, value: Any = "auto", *, upgrade: Upgrade | None = None
+    ) -> AsyncTypedDB[str, Any]:
         """Return the durable dict with this name, which maps `str` keys to Python's data.
 
             async with marram.open_async("example") as db:
@@ -267,32 +278,57 @@ class AsyncHandle(AsyncRetrying):
 
         value: the type or format of the values, as for typed(). By default they may be numbers,
         strings, tuples, sets, dates and other plain data, and come back exactly.
+        upgrade: converts the stored data of an older class at each read, as for typed().
 
         Raises InvalidArgument if the name is empty, has a "/", or is one of marram's own.
         """
         from marram.api.typed.coding import prefix_of
 
-        return self.typed(str, value, prefix_of(name))
+        return self.typed(str, value, prefix_of(name), upgrade=upgrade)
 
     @overload
     def typed(
-        self, key: type[K] | Codec[K], value: type[V] | Codec[V], prefix: bytes | str = b""
+        self,
+        key: type[K] | Codec[K],
+        value: type[V] | Codec[V],
+        prefix: bytes | str = b"",
+        *,
+        upgrade: Upgrade | None = None,
     ) -> AsyncTypedDB[K, V]: ...
     @overload
     def typed(
-        self, key: type[K] | Codec[K], value: Literal["str"], prefix: bytes | str = b""
+        self,
+        key: type[K] | Codec[K],
+        value: Literal["str"],
+        prefix: bytes | str = b"",
+        *,
+        upgrade: Upgrade | None = None,
     ) -> AsyncTypedDB[K, str]: ...
     @overload
     def typed(
-        self, key: type[K] | Codec[K], value: Literal["bytes"], prefix: bytes | str = b""
+        self,
+        key: type[K] | Codec[K],
+        value: Literal["bytes"],
+        prefix: bytes | str = b"",
+        *,
+        upgrade: Upgrade | None = None,
     ) -> AsyncTypedDB[K, bytes]: ...
     @overload
     def typed(
-        self, key: type[K] | Codec[K], value: Any, prefix: bytes | str = b""
+        self,
+        key: type[K] | Codec[K],
+        value: Any,
+        prefix: bytes | str = b"",
+        *,
+        upgrade: Upgrade | None = None,
     ) -> AsyncTypedDB[K, Any]: ...
     @overload
-    def typed(self, key: str, value: Any, prefix: bytes | str = b"") -> AsyncTypedDB[Any, Any]: ...
-    def typed(self, key: Any, value: Any, prefix: bytes | str = b"") -> AsyncTypedDB[Any, Any]:
+    def typed(
+        self, key: str, value: Any, prefix: bytes | str = b"", *, upgrade: Upgrade | None = None
+    ) -> AsyncTypedDB[Any, Any]: ...
+    def typed(
+        self, key: Any, value: Any, prefix: bytes | str = b"", *, upgrade: Upgrade | None = None
+    ) -> AsyncTypedDB[Any, Any]:
         """Return a view of this store with typed keys and values, as an ordered mapping.
 
             async with marram.open_async("example") as db:
@@ -306,6 +342,9 @@ class AsyncHandle(AsyncRetrying):
         prefix: what all keys of the view start with; it sees no other keys. End it with a "/",
         because the view "user" also has the keys of the view "users". The keys of locks, queues
         and memoized results belong to no view, unless its prefix begins like them.
+        upgrade: gets the stored data of each value that is read, before it is checked: for a class,
+        a dict of all stored fields. It returns the data for today's class, or changes it in place.
+        It must leave today's data as it is, or writes raise InvalidType.
 
         `key` and `value` may also be a marram.Codec, which is a pair of functions. Raises
         InvalidType if there is no codec for a type, and Unsupported if a package is missing.
@@ -314,4 +353,4 @@ class AsyncHandle(AsyncRetrying):
         from marram.api.typed.aio_view import AsyncTypedDB
         from marram.api.typed.coding import codecs_of
 
-        return AsyncTypedDB(self, *codecs_of(key, value, prefix))
+        return AsyncTypedDB(self, *codecs_of(key, value, prefix, upgrade))

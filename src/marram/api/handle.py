@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
+Upgrade = Callable[[Any], Any]
 
 
 class Handle(Retrying):
@@ -249,14 +250,24 @@ class Handle(Retrying):
         return Memoize(self, ttl, ignore, name, version, value, hold, key, track_code, allow_pickle)
 
     @overload
-    def dict(self, name: str, value: type[V] | Codec[V]) -> TypedDB[str, V]: ...
+    def dict(
+        self, name: str, value: type[V] | Codec[V], *, upgrade: Upgrade | None = None
+    ) -> TypedDB[str, V]: ...
     @overload
-    def dict(self, name: str, value: Literal["str"]) -> TypedDB[str, str]: ...
+    def dict(
+        self, name: str, value: Literal["str"], *, upgrade: Upgrade | None = None
+    ) -> TypedDB[str, str]: ...
     @overload
-    def dict(self, name: str, value: Literal["bytes"]) -> TypedDB[str, bytes]: ...
+    def dict(
+        self, name: str, value: Literal["bytes"], *, upgrade: Upgrade | None = None
+    ) -> TypedDB[str, bytes]: ...
     @overload
-    def dict(self, name: str, value: Any = "auto") -> TypedDB[str, Any]: ...
-    def dict(self, name: str, value: Any = "auto") -> TypedDB[str, Any]:
+    def dict(
+        self, name: str, value: Any = "auto", *, upgrade: Upgrade | None = None
+    ) -> TypedDB[str, Any]: ...
+    def dict(
+        self, name: str, value: Any = "auto", *, upgrade: Upgrade | None = None
+    ) -> TypedDB[str, Any]:
         """Return the durable dict with this name, which maps `str` keys to Python's data.
 
             with marram.open("example") as db:
@@ -268,32 +279,57 @@ class Handle(Retrying):
 
         value: the type or format of the values, as for typed(). By default they may be numbers,
         strings, tuples, sets, dates and other plain data, and come back exactly.
+        upgrade: converts the stored data of an older class at each read, as for typed().
 
         Raises InvalidArgument if the name is empty, has a "/", or is one of marram's own.
         """
         from marram.api.typed.coding import prefix_of
 
-        return self.typed(str, value, prefix_of(name))
+        return self.typed(str, value, prefix_of(name), upgrade=upgrade)
 
     @overload
     def typed(
-        self, key: type[K] | Codec[K], value: type[V] | Codec[V], prefix: bytes | str = b""
+        self,
+        key: type[K] | Codec[K],
+        value: type[V] | Codec[V],
+        prefix: bytes | str = b"",
+        *,
+        upgrade: Upgrade | None = None,
     ) -> TypedDB[K, V]: ...
     @overload
     def typed(
-        self, key: type[K] | Codec[K], value: Literal["str"], prefix: bytes | str = b""
+        self,
+        key: type[K] | Codec[K],
+        value: Literal["str"],
+        prefix: bytes | str = b"",
+        *,
+        upgrade: Upgrade | None = None,
     ) -> TypedDB[K, str]: ...
     @overload
     def typed(
-        self, key: type[K] | Codec[K], value: Literal["bytes"], prefix: bytes | str = b""
+        self,
+        key: type[K] | Codec[K],
+        value: Literal["bytes"],
+        prefix: bytes | str = b"",
+        *,
+        upgrade: Upgrade | None = None,
     ) -> TypedDB[K, bytes]: ...
     @overload
     def typed(
-        self, key: type[K] | Codec[K], value: Any, prefix: bytes | str = b""
+        self,
+        key: type[K] | Codec[K],
+        value: Any,
+        prefix: bytes | str = b"",
+        *,
+        upgrade: Upgrade | None = None,
     ) -> TypedDB[K, Any]: ...
     @overload
-    def typed(self, key: str, value: Any, prefix: bytes | str = b"") -> TypedDB[Any, Any]: ...
-    def typed(self, key: Any, value: Any, prefix: bytes | str = b"") -> TypedDB[Any, Any]:
+    def typed(
+        self, key: str, value: Any, prefix: bytes | str = b"", *, upgrade: Upgrade | None = None
+    ) -> TypedDB[Any, Any]: ...
+    def typed(
+        self, key: Any, value: Any, prefix: bytes | str = b"", *, upgrade: Upgrade | None = None
+    ) -> TypedDB[Any, Any]:
         """Return a view of this store with typed keys and values, as an ordered mapping.
 
             with marram.open("example") as db:
@@ -307,6 +343,9 @@ class Handle(Retrying):
         prefix: what all keys of the view start with; it sees no other keys. End it with a "/",
         because the view "user" also has the keys of the view "users". The keys of locks, queues
         and memoized results belong to no view, unless its prefix begins like them.
+        upgrade: gets the stored data of each value that is read, before it is checked: for a class,
+        a dict of all stored fields. It returns the data for today's class, or changes it in place.
+        It must leave today's data as it is, or writes raise InvalidType.
 
         `key` and `value` may also be a marram.Codec, which is a pair of functions. Raises
         InvalidType if there is no codec for a type, and Unsupported if a package is missing.
@@ -315,4 +354,4 @@ class Handle(Retrying):
         from marram.api.typed.coding import codecs_of
         from marram.api.typed.view import TypedDB
 
-        return TypedDB(self, *codecs_of(key, value, prefix))
+        return TypedDB(self, *codecs_of(key, value, prefix, upgrade))

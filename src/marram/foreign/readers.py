@@ -71,10 +71,10 @@ class ForeignTransactionReader(ForeignReader):
         self._shown: dict[bytes, int] = {}
 
     async def get(self, key: bytes) -> bytes | None:
-        row = await self._row(key)
-        # Keep the first revision. A key that has expired since is missing from a second read.
-        self._shown.setdefault(key, 0 if row is None else row.changed)
-        return value_of(row)
+        return self._show(key, await self._row(key))
+
+    async def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        return list(map(self._show, keys, (await self._keys.read(keys, self._read_at.at)).rows))
 
     def overlaid_chunks(self, wanted: Scan, overlay: Overlay) -> AsyncChunks:
         # Keep the chunks small, because each row that is read becomes a check in the commit.
@@ -96,6 +96,11 @@ class ForeignTransactionReader(ForeignReader):
             for key, row in zip(kept, found.rows, strict=True):
                 self._shown[key] = 0 if row is None else row.changed
         await self._keys.commit(done.writes, self._shown, done.ranges, self._position)
+
+    def _show(self, key: bytes, row: Row | None) -> bytes | None:
+        # Keep the first revision. A key that has expired since is missing from a second read.
+        self._shown.setdefault(key, 0 if row is None else row.changed)
+        return value_of(row)
 
 
 class _Noted:

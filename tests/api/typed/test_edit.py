@@ -10,8 +10,10 @@ from typing import NamedTuple
 import pytest
 
 import marram
-from marram.api.typed import coding
+from marram.api.recipes import retry
+from tests.api.client.faces import url_of
 from tests.depth import SEED, deep
+from tests.server.serving import Running, config_for
 
 CHANGES = [
     lambda user: user.pop("token", ""),
@@ -89,9 +91,9 @@ def test_after_50_attempts_and_30_seconds_edit_gives_up_and_update_logs_once(
     def countdown(seconds):
         return lambda: seconds - (len(calls) - 1) * seconds_each
 
-    monkeypatch.setattr(coding, "countdown", countdown)
+    monkeypatch.setattr(retry, "countdown", countdown)
     calls = []
-    with pytest.raises(marram.Conflict, match="exclusive transaction"):
+    with pytest.raises(marram.Conflict, match="exclusive=True"):
         users.edit("ada", overtaken, default=[])
     assert users["ada"] == [attempts]
     calls.clear()
@@ -244,3 +246,14 @@ def test_edit_ignores_a_result_that_is_a_part_or_the_same_or_if_the_value_has_ch
     users.edit("ada", dict)
     users.edit("ada", lambda user: {"not storable": object()})
     assert users["ada"] == {"settings": {"a": 1}}
+
+
+def test_tasks_that_increment_one_key_in_one_transaction_all_count(tmp_path):
+    async def main(url):
+        async with marram.connect_async(url) as db:
+            hits = db.dict("hits", int)
+            await db.run(lambda t: asyncio.gather(*(hits.on(t).increment("a") for _ in range(3))))
+            assert await hits.get("a") == 3
+
+    with Running(config_for(tmp_path)) as server:
+        asyncio.run(main(url_of(server)))

@@ -118,6 +118,9 @@ class TransactionReader(SnapshotReader):
         entry = self._seen(key)
         return entry if entry is None or isinstance(entry, bytes) else string_of(entry)
 
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        return [self.get(key) for key in keys]
+
     @shielded_read
     def commit(self, done: ReadsAndWrites) -> None:
         if not done.writes:

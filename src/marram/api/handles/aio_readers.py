@@ -298,6 +298,7 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
 
     __slots__ = (
         "__weakref__",
+        "_awaits_marker",
         "_block",
         "_db",
         "_done",
@@ -322,6 +323,8 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
         self._has_failed = False  # commit() has begun, and has not succeeded
         # This is set if the transaction has conflicted, and run() continues with a new one.
         self._is_repeated = False
+        # This is set while the function of run(once=...) runs, before run() has put its marker.
+        self._awaits_marker = False
         # Reads see the transaction's own writes, also after the commit, but not once the writes are
         # discarded.
         self._shows_writes = True
@@ -354,6 +357,11 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
             raise InvalidArgument("commit() has not succeeded, and cannot be repeated: begin again")
         if self._has_ended:
             return
+        if self._awaits_marker:
+            raise InvalidArgument(
+                "the function of run(once=...) must not commit, because run() commits its result "
+                "with its writes: return instead"
+            )
         try:
             self._has_ended, self._has_failed, self._shows_writes = True, True, False
             self._end_block()
@@ -414,6 +422,14 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
             return done.written.newest[key]
         done.keys[key] = None
         return await self._reader.get(key)
+
+    async def _values(self, keys: list[bytes]) -> list[bytes | None]:
+        """Like get() for each key, in one call of the store."""
+        written = self._done.written.newest if self._shows_writes else {}
+        stored = [key for key in dict.fromkeys(keys) if key not in written]
+        self._done.keys.update(dict.fromkeys(stored))
+        found = dict(zip(stored, await self._reader.get_many(stored), strict=True))
+        return [written[key] if key in written else found[key] for key in keys]
 
     def _chunks(self, wanted: Scan) -> AsyncChunks:
         chunks = self._reader.overlaid_chunks(wanted, self._done.written.overlay())

@@ -5,12 +5,14 @@ Threading: as the handle.
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import TypeVar, overload
 
 from marram.api.handles.aio_operations import AsyncOperations
 from marram.api.handles.aio_readers import AsyncTransaction
-from marram.api.recipes.retry import run
+from marram.api.recipes.retry import KEEP_S, Acquirable, run_for
+from marram.foundation.arguments import Duration
 
 T = TypeVar("T")
 
@@ -22,14 +24,38 @@ class AsyncRetrying(AsyncOperations):
 
     @overload
     async def run(
-        self, function: Callable[[AsyncTransaction], Awaitable[T]], attempts: int = 50
+        self,
+        function: Callable[[AsyncTransaction], Awaitable[T]],
+        attempts: int | None = None,
+        *,
+        exclusive: bool = False,
+        once: str | None = None,
+        keep: Duration = KEEP_S,
     ) -> T: ...
 
     @overload
-    async def run(self, function: Callable[[AsyncTransaction], T], attempts: int = 50) -> T: ...
+    async def run(
+        self,
+        function: Callable[[AsyncTransaction], T],
+        attempts: int | None = None,
+        *,
+        exclusive: bool = False,
+        once: str | None = None,
+        keep: Duration = KEEP_S,
+    ) -> T: ...
 
     async def run(
-        self, function: Callable[[AsyncTransaction], object], attempts: int = 50
+        self,
+        function: Callable[[AsyncTransaction], object],
+        attempts: int | None = None,
+        *,
+        exclusive: bool = False,
+        once: str | None = None,
+        keep: Duration = KEEP_S,
     ) -> object:
         """As Handle.run(). `function` may be a coroutine function."""
-        return await run(self, function, attempts, is_guarded=True)
+        return await run_for(self, self.lock, function, attempts, exclusive, once, keep)
+
+    @abstractmethod
+    def lock(self, name: str, ttl: Duration = 30.0) -> Acquirable:
+        """See AsyncHandle."""

@@ -1,32 +1,61 @@
 """run(): call a function in a transaction, and retry it after a conflict.
 
 The function's writes are committed once or not at all, but its other effects happen once per
-attempt. Only Conflict is retried, because it guarantees that nothing was written. OutcomeUnknown is
-passed on to the caller.
+attempt. Only Conflict is retried here, because it guarantees that nothing was written.
 
+Several shards, etcd and PostgreSQL have no write lock. There, exclusive calls take turns through an
+ordinary lock. It only spares them conflicts with each other: their commits are checked as always,
+so a lost lock does no harm.
+
+Not here: once=, which also retries after an OutcomeUnknown (once.py).
 Threading: as the handle; run() runs on both kinds (coroutines.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, Protocol, TypeVar
 
 from marram.api.handles.operations import Operations
 from marram.api.handles.readers import Transaction
+from marram.api.handles.writes import ReadsAndWrites
 from marram.api.recipes.coroutines import (
     AnyHandle,
+    AnyTransaction,
     backoff,
+    countdown,
     done,
     finished,
     pause,
 )
-from marram.errors import Conflict, InvalidArgument
+from marram.errors import Conflict, Error, InvalidArgument, Locked, Unsupported
+from marram.foundation.arguments import Duration
 
 T = TypeVar("T")
 
+KEEP_S: Final = 7 * 24 * 3600
+"""How long a marker of once= is kept by default. Senders of webhooks retry for several days."""
+
 _PAUSE_S: Final = 0.001
 _PAUSE_MAX_S: Final = 0.1
+# A call reports its conflicts only after this many attempts, and _PATIENCE_S. Fewer would not do:
+# among eight equally fast writers of one key, one has needed 47 attempts.
+_ATTEMPTS: Final = 50
+_PATIENCE_S: Final = 30.0
+_TURNS: Final = "marram-run"
+_TURN_TTL_S: Final = 10.0
+_NAMED_KEYS_MAX: Final = 3
+
+
+class Acquirable(Protocol):
+    """What run() needs of a lock, whose own module builds on run()."""
+
+    def acquire(self, *, timeout: Duration | None) -> Awaitable[bool] | bool: ...
+
+    def release(self) -> Awaitable[None] | None: ...
 
 
 class Retrying(Operations):
@@ -34,7 +63,15 @@ class Retrying(Operations):
 
     __slots__ = ()
 
-    def run(self, function: Callable[[Transaction], T], attempts: int = 50) -> T:
+    def run(
+        self,
+        function: Callable[[Transaction], T],
+        attempts: int | None = None,
+        *,
+        exclusive: bool = False,
+        once: str | None = None,
+        keep: Duration = KEEP_S,
+    ) -> T:
         """Call `function` with a transaction, commit it, and return the function's result.
 
             def deposit(t):
@@ -43,56 +80,180 @@ class Retrying(Operations):
                 return balance
 
             with marram.open("example") as db:
-                print(db.run(deposit))  # 30
+                print(db.run(deposit, once="payment/1"))  # 30
+                print(db.run(deposit, once="payment/1"))  # 30
+                print(db.run(deposit))  # 60
 
         After a conflict the function is called again, with a growing pause between attempts, so its
         other side effects must be safe to repeat. A write through the handle inside the function
-        raises InvalidArgument.
-        Raises Conflict if all `attempts` conflict. If the function raises, nothing is written and
-        the exception is passed on.
+        raises InvalidArgument. If the function raises, nothing is written and the exception is
+        passed on.
+
+        attempts: raise Conflict after this many conflicts. By default that happens only after both
+        50 attempts and 30 seconds.
+        exclusive: take turns instead of conflicting, as for a key that many callers change. Raises
+        Locked if the turn does not come within 30 seconds.
+        once: a name for this operation. The result is committed with the writes, and a later call
+        with that name returns it without calling `function`. So run() can find out by itself what
+        has become of a commit whose outcome is unknown. A result that is not plain data raises
+        InvalidType, and nothing is written. With several shards, the name needs the keys' {tag}.
+        keep: the seconds for which the name and the result are kept; by default, 7 days.
         """
-        result: T = finished(run(self, function, attempts, is_guarded=True))
+        result: T = finished(run_for(self, self.lock, function, attempts, exclusive, once, keep))
         return result
+
+    @abstractmethod
+    def lock(self, name: str, ttl: Duration = 30.0) -> Acquirable:
+        """See Handle."""
+
+
+class Patience:
+    """The rule by which run(), edit() and update() give up. Create it at the first conflict."""
+
+    def __init__(self, attempts: int | None = None) -> None:
+        """attempts: give up after exactly this many, however little time they have taken."""
+        self._attempts = attempts or _ATTEMPTS
+        self._left_s = countdown(0 if attempts else _PATIENCE_S)
+
+    def ends_at(self, conflicts: int) -> bool:
+        """Return whether a call with that many conflicts should give up now."""
+        return conflicts >= self._attempts and self._left_s() <= 0
+
+
+class _NoWriteLock(Exception):
+    """The store has no exclusive transactions."""
+
+
+def run_for(
+    db: AnyHandle,
+    lock: Callable[[str, Duration], Acquirable],
+    function: Callable[..., Any],
+    attempts: int | None,
+    exclusive: bool,
+    once: str | None,
+    keep: Duration,
+) -> Awaitable[Any]:
+    """Check the arguments of a program's run(), and return its work. lock: the handle's lock()."""
+    if not callable(function):
+        raise InvalidArgument(f"run() takes a function of a transaction, not {function!r}")
+    if attempts is not None and attempts < 1:
+        raise InvalidArgument(f"attempts must be at least 1, not {attempts!r}")
+
+    def commit(work: Callable[..., Any]) -> Awaitable[Any]:
+        if exclusive:
+            return _exclusively(db, lock, partial(run, db, work, attempts, is_guarded=True))
+        return run(db, work, attempts, is_guarded=True)
+
+    if once is None:
+        return commit(function)
+    from marram.api.recipes.once import Once
+
+    return Once(db, function, once, keep).run(commit)
 
 
 async def run(
     db: AnyHandle,
     function: Callable[..., Any],
-    attempts: int,
+    attempts: int | None,
     reads: Sequence[bytes] = (),
     *,
     is_guarded: bool = False,
+    has_write_lock: bool = False,
 ) -> Any:
     """Return the function's result once its transaction has committed.
 
+    attempts: as for Patience.
     reads: keys that the function will get. A handle may fetch them as it opens the transaction.
     is_guarded: the function is the program's, so refuse its writes that bypass the transaction.
 
-    Raises Conflict if all `attempts` conflict. If the function raises, the transaction is rolled
-    back and the exception is passed on.
+    Raises Conflict if all attempts conflict. If the function raises, the transaction is rolled back
+    and the exception is passed on.
     """
-    if not callable(function):
-        raise InvalidArgument(f"run() takes a function of a transaction, not {function!r}")
-    if attempts < 1:
-        raise InvalidArgument(f"attempts must be at least 1, not {attempts!r}")
-    pause_s = backoff(_PAUSE_S, _PAUSE_MAX_S)
+    pause_s, patience, conflicts = backoff(_PAUSE_S, _PAUSE_MAX_S), None, 0
     while True:
-        attempts -= 1
-        begun = db._transaction_with(reads)
-        transaction = begun if isinstance(begun, Transaction) else await begun
+        is_last = attempts == 1 if patience is None else patience.ends_at(conflicts + 1)
+        begun = _begin_exclusive(db) if has_write_lock else db._transaction_with(reads)
+        transaction: AnyTransaction = begun if isinstance(begun, Transaction) else await begun
+        seen: dict[bytes, bytes | None] = {}
         try:
             if is_guarded:
                 transaction._begin_block()
             result = await done(function(transaction))
+            if is_last and conflicts:
+                seen = await _values_read(transaction)
             await done(transaction.commit())
-        except Conflict:
+        except Conflict as error:
             await done(transaction.rollback())
-            if not attempts:
-                raise
+            conflicts += 1
+            if is_last:
+                suspects = await _changed(db, seen) or _what_was_read(transaction._done)
+                raise _given_up(conflicts, suspects, error) from error
             transaction._is_repeated = True
         except BaseException:
             await done(transaction.rollback())
             raise
         else:
             return result
+        patience = patience or Patience(attempts)
         await pause(db, pause_s())
+
+
+async def _exclusively(
+    db: AnyHandle, lock: Callable[[str, Duration], Acquirable], work: Callable[..., Awaitable[T]]
+) -> T:
+    """Await work(), which is run(), with the store's write lock, or else in a turn."""
+    with suppress(_NoWriteLock):
+        return await work(has_write_lock=True)
+    turn = lock(_TURNS, _TURN_TTL_S)
+    if not await done(turn.acquire(timeout=_PATIENCE_S)):
+        raise Locked(
+            f"other calls of run(exclusive=True) have had their turns for {_PATIENCE_S:g} "
+            "seconds, and nothing was written: make their functions faster"
+        )
+    try:
+        return await work()
+    finally:
+        # An error here would tell the caller that its commit has failed. The turn then expires.
+        with suppress(Error):
+            await done(turn.release())
+
+
+async def _begin_exclusive(db: AnyHandle) -> AnyTransaction:
+    try:
+        begun = db.transaction(exclusive=True, timeout=_PATIENCE_S)
+        return begun if isinstance(begun, Transaction) else await begun
+    except Unsupported:
+        raise _NoWriteLock from None
+
+
+# -- the error of the last attempt -----------------------------------------------------------------
+
+
+async def _values_read(t: AnyTransaction) -> dict[bytes, bytes | None]:
+    """Return what the store had in the keys that were read. No store says which has conflicted."""
+    keys = list(t._done.keys)
+    with suppress(Error):
+        return dict(zip(keys, await done(t._reader.get_many(keys)), strict=True))
+    return {}
+
+
+async def _changed(db: AnyHandle, seen: dict[bytes, bytes | None]) -> list[str]:
+    """Name the keys that have other values now."""
+    with suppress(Error):
+        now = await done(db.get_many(seen)) if seen else []
+        return [repr(key) for key, value in zip(seen, now, strict=True) if value != seen[key]]
+    return []
+
+
+def _what_was_read(read: ReadsAndWrites) -> list[str]:
+    ranges = [f"the keys from {start!r} to {stop!r}" for start, stop in read.ranges]
+    return [*ranges, *map(repr, read.keys)]
+
+
+def _given_up(conflicts: int, suspects: list[str], last: Conflict) -> Conflict:
+    more = " or others" if len(suspects) > _NAMED_KEYS_MAX else ""
+    on = f" on {' or '.join(suspects[:_NAMED_KEYS_MAX])}{more}" if suspects else ""
+    return Conflict(
+        f"run() has written nothing, and gives up at its conflict number {conflicts}{on}: {last}. "
+        "If many callers change one key, let them take turns with run(function, exclusive=True)"
+    )

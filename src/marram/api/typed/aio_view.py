@@ -3,7 +3,8 @@
     AsyncTypedDB     a view of a handle
     AsyncTypedPart   a view of a transaction, snapshot or batch: view.on(transaction)
 
-A method is awaited exactly if the same method of the handle, transaction or batch is.
+A method is awaited exactly if it calls the store, and does not only add a write to a transaction or
+a batch.
 
 Not here: most methods of AsyncTypedDB (aio_methods.py), and the encoding (coding.py).
 Threading: as the handle.
@@ -23,6 +24,7 @@ from marram.api.handles.places import check_place
 from marram.api.handles.scans import AsyncChunks
 from marram.api.recipes.aio_retry import AsyncRetrying
 from marram.api.typed.aio_methods import AsyncTypedMethods
+from marram.api.typed.aio_part_methods import AsyncPartMethods
 from marram.api.typed.aio_scans import async_chunks_between, async_chunks_of
 from marram.api.typed.coding import (
     Bound,
@@ -184,8 +186,11 @@ class _AsyncReads(TypedBase[K, V], WithoutSubscripts):
         return self.keys()
 
 
-class AsyncTypedPart(_AsyncReads[K, V]):
-    """A typed view of an asynchronous transaction, snapshot or batch. Writes are not awaited."""
+class AsyncTypedPart(_AsyncReads[K, V], AsyncPartMethods[K, V]):
+    """A typed view of an asynchronous transaction, snapshot or batch.
+
+    put() and delete() are not awaited, because they read nothing.
+    """
 
     __slots__ = ()
 

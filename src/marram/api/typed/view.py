@@ -23,11 +23,11 @@ from marram.api.recipes.retry import Retrying
 from marram.api.typed.coding import (
     Bound,
     K,
-    TypedBase,
     V,
     Writes,
 )
 from marram.api.typed.methods import TypedMethods
+from marram.api.typed.part_methods import PartMethods
 from marram.api.typed.scans import chunks_between, chunks_of
 from marram.errors import NotFound
 from marram.foundation.arguments import MISSING, Duration
@@ -63,7 +63,7 @@ class _Part(Writes, Protocol):
     ) -> Chunks: ...
 
 
-class TypedPart(TypedBase[K, V]):
+class TypedPart(PartMethods[K, V]):
     """A typed view of a transaction, of a snapshot (reads only) or of a batch (writes only)."""
 
     __slots__ = ()

@@ -2,8 +2,9 @@
 
 In a keyspace of up to FEW keys the victim is exactly the one that the policy names. In a larger one
 some keys are sampled for each eviction, as in Redis; a pool keeps the best candidates of all
-samples. A sampled key that has expired comes first. The keys of locks and queues, the claims of
-memoize(), and the keys of slots that are not served here are never chosen.
+samples. A sampled key that has expired comes first. The keys of locks and queues, the markers of
+run(once=...), the claims of memoize(), and the keys of slots that are not served here are never
+chosen.
 
 A sample may consist mostly of such protected keys, for example if a queue has a large backlog. The
 sample is then filled up by a *hand*: a cursor that cycles through the unprotected keys in order, as
@@ -51,7 +52,7 @@ _ALL_KEYS: Final = 1 << 40
 # _pass_hand() reads this many times more keys than a random sample would, because adjacent keys
 # tend to have similar scores.
 _HAND_SAMPLES: Final = 8
-_KEPT: Final = (LOCK_KEYS, QUEUES)
+_KEPT: Final = (LOCK_KEYS, b"marram-once/", QUEUES)
 _NOT_KEPT: Final = tuple(zip((b"", *map(after_prefix, _KEPT)), (*_KEPT, None), strict=True))
 
 Chosen = dict[tuple[int, bytes], Change]
@@ -384,7 +385,7 @@ def _tagged(key: bytes) -> bytes:
 
 
 def _keys_from(space: Space, start: bytes, limit: int) -> list[bytes]:
-    """Return up to `limit` keys from `start` on, leaving out those of locks and queues."""
+    """Return up to `limit` keys from `start` on, leaving out those below _KEPT."""
     keys: list[bytes] = []
     for first, stop in _NOT_KEPT:
         if len(keys) < limit and (stop is None or start < stop):
