@@ -204,6 +204,23 @@ def test_exclusive_calls_do_not_conflict(db):
         assert sorted(results) == list(range(1, 9))
 
 
+def test_a_call_that_does_not_get_its_turn_writes_nothing_and_delays_no_later_one(db, monkeypatch):
+    def refused():
+        with pytest.raises(marram.Locked):
+            db.run(sale, exclusive=True)
+
+    async def hold(_):
+        monkeypatch.setattr(retry, "_PATIENCE_S", 0.01)
+        with ThreadPoolExecutor(1) as other:
+            second = other.submit(refused)
+            await asyncio.wrap_future(second) if isinstance(db, Blocking) else second.result()
+        monkeypatch.undo()
+
+    sale = Sale(db)
+    db.run(hold, exclusive=True)
+    assert db.run(sale, exclusive=True) == 1
+
+
 def test_an_exclusive_call_that_fails_gives_up_its_turn(db):
     def fail(_):
         raise marram.Unsupported("of the function")

@@ -8,6 +8,7 @@ lets threads run them without an event loop.
     retry.py        run(): a transaction that is retried after a conflict
     aio_retry.py    its signature for asyncio
     once.py         run(once=name): a transaction that takes effect once
+    exclusive.py    run(exclusive=True) on a store without a write lock
     stepping.py     runs a step of a lock or a queue, next to the store or in a transaction
     leases.py       keeps a key with a TTL alive while its owner lives
     clean_ups.py    gives jobs, locks and claims back in spite of further cancellations

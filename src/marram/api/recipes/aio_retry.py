@@ -7,12 +7,15 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable
-from typing import TypeVar, overload
+from typing import TYPE_CHECKING, TypeVar, overload
 
 from marram.api.handles.aio_operations import AsyncOperations
 from marram.api.handles.aio_readers import AsyncTransaction
-from marram.api.recipes.retry import KEEP_S, Acquirable, run_for
+from marram.api.recipes.retry import KEEP_S, run_for
 from marram.foundation.arguments import Duration
+
+if TYPE_CHECKING:
+    from marram.api.recipes.exclusive import Acquirable
 
 T = TypeVar("T")
 

@@ -3,11 +3,8 @@
 The function's writes are committed once or not at all, but its other effects happen once per
 attempt. Only Conflict is retried here, because it guarantees that nothing was written.
 
-Several shards, etcd and PostgreSQL have no write lock. There, exclusive calls take turns through an
-ordinary lock. It only spares them conflicts with each other: their commits are checked as always,
-so a lost lock does no harm.
-
-Not here: once=, which also retries after an OutcomeUnknown (once.py).
+Not here: once=, which also retries after an OutcomeUnknown (once.py), and exclusive= for a store
+without a write lock (exclusive.py).
 Threading: as the handle; run() runs on both kinds (coroutines.py).
 """
 
@@ -17,7 +14,7 @@ from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from marram.api.handles.operations import Operations
 from marram.api.handles.readers import Transaction
@@ -31,8 +28,11 @@ from marram.api.recipes.coroutines import (
     finished,
     pause,
 )
-from marram.errors import Conflict, Error, InvalidArgument, Locked, Unsupported
+from marram.errors import Conflict, Error, InvalidArgument, Unsupported
 from marram.foundation.arguments import Duration
+
+if TYPE_CHECKING:
+    from marram.api.recipes.exclusive import Acquirable
 
 T = TypeVar("T")
 
@@ -45,17 +45,7 @@ _PAUSE_MAX_S: Final = 0.1
 # among eight equally fast writers of one key, one has needed 47 attempts.
 _ATTEMPTS: Final = 50
 _PATIENCE_S: Final = 30.0
-_TURNS: Final = "marram-run"
-_TURN_TTL_S: Final = 10.0
 _NAMED_KEYS_MAX: Final = 3
-
-
-class Acquirable(Protocol):
-    """What run() needs of a lock, whose own module builds on run()."""
-
-    def acquire(self, *, timeout: Duration | None) -> Awaitable[bool] | bool: ...
-
-    def release(self) -> Awaitable[None] | None: ...
 
 
 class Retrying(Operations):
@@ -204,18 +194,9 @@ async def _exclusively(
     """Await work(), which is run(), with the store's write lock, or else in a turn."""
     with suppress(_NoWriteLock):
         return await work(has_write_lock=True)
-    turn = lock(_TURNS, _TURN_TTL_S)
-    if not await done(turn.acquire(timeout=_PATIENCE_S)):
-        raise Locked(
-            f"other calls of run(exclusive=True) have had their turns for {_PATIENCE_S:g} "
-            "seconds, and nothing was written: make their functions faster"
-        )
-    try:
-        return await work()
-    finally:
-        # An error here would tell the caller that its commit has failed. The turn then expires.
-        with suppress(Error):
-            await done(turn.release())
+    from marram.api.recipes.exclusive import in_turn
+
+    return await in_turn(db, lock, work, _PATIENCE_S)
 
 
 async def _begin_exclusive(db: AnyHandle) -> AnyTransaction:
