@@ -13,10 +13,13 @@ import pytest
 import marram
 from marram.api.client.connection import handshake
 from marram.api.client.url import Target
+from marram.cli.app import run
 from marram.cli.cluster.notes import status_with_notes
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.frames import Op, encode_request
 from marram.foundation.protocol.replies import OK, PONG, QUEUED
+from marram.lab.bench.protocols import make_wire
+from marram.lab.bench.target import Endpoint
 from tests.e2e.cluster import until
 from tests.server.serving import GatedEnv, Running, serving, wire
 from tests.server.two_shards import follower_of
@@ -196,6 +199,20 @@ def test_a_failed_store_reports_the_write_in_doubt_and_closes_at_the_next(tmp_pa
         env.add(Fault("sync_data", "*logfile*", times=None))
         assert client.ask(b"SET", b"k", b"2").code == "OUTCOMEUNKNOWN"
         assert until_closed(node, "SET k 3") == b""
+
+
+def test_import_and_bench_get_a_followers_redirect(
+    pair: tuple[Running, Running], tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    leader, follower = pair
+    url = "redis://{}:{}".format(*follower.address())
+    assert run(["import", url, "--dir", str(tmp_path)]) == 1
+    assert f":{leader.address()[1]}" in capfd.readouterr().err
+    bench = make_wire(Endpoint("resp", Target(*follower.address())))
+    with follower.connect() as client:
+        greeting, count = bench.greeting()
+        client.send(greeting + bench.get(b"k"))
+        assert [client.reply() for _ in range(count + 1)][-1].code == "MOVED"
 
 
 def test_nodes_whose_modes_differ_are_a_note(tmp_path: Path) -> None:

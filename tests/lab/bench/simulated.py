@@ -82,8 +82,10 @@ class FakeServer:
 
     def take(self, data: bytes, connection: Connection) -> None:
         """Bytes from a client."""
-        if data.startswith(b"*2\r\n$6\r\nSELECT"):
-            self._loop.call_soon(connection.data_received, b"+OK\r\n")
+        if b"SETINFO" in data:
+            # Answer the greeting as Redis 7.0 does.
+            replies = b"-ERR unknown subcommand 'SETINFO'. Try CLIENT HELP.\r\n+OK\r\n"
+            self._loop.call_soon(connection.data_received, replies)
             return
         for _ in range(data.count(b"GET")):
             self.received += 1

@@ -137,12 +137,13 @@ def test_resp_requests_are_the_commands_they_should_be():
     data = greeting + wire.get(b"k\r\n") + wire.put(b"k", b"\0v") + wire.scan(b"k", 7)
     assert RequestParser().feed(data) == [
         [b"AUTH", b"u", b"p"],
+        [b"CLIENT", b"SETINFO", b"LIB-NAME", b"marram-bench"],
         [b"SELECT", b"3"],
         [b"GET", b"k\r\n"],
         [b"SET", b"k", b"\0v"],
         [b"SCANRANGE", b"k", b"", b"LIMIT", b"7"],
     ]
-    assert count == 2
+    assert count == 3
 
 
 def test_frame_requests_are_the_frames_they_should_be():
