@@ -338,10 +338,10 @@ def test_backups_are_added_to_listed_checked_and_restored_to_a_position(cli, sto
         cli.ok("backup", "--dir", store, "--add", tmp_path / "backups")
         cli.ok("put", "--dir", store, "later", "1")
     (found,) = json.loads(cli.ok("backup", "--list", tmp_path / "backups", "--json"))
-    assert (found["from_position"], found["to_position"]) == (2, 3)
-    assert "positions 2 to 3" in cli.ok("backup", "--list", tmp_path / "backups")
+    assert (found["from_position"], found["to_position"]) == (0, 3)
+    assert "positions 0 to 3" in cli.ok("backup", "--list", tmp_path / "backups")
     assert "does not exist" in cli("backup", "--list", tmp_path / "not-mounted").error
-    assert cli.ok("verify", "--dir", tmp_path / "backups").endswith("1 batches in the log)\n")
+    assert cli.ok("verify", "--dir", tmp_path / "backups").endswith("3 batches in the log)\n")
 
     cli.ok("restore", "--dir", tmp_path / "early", tmp_path / "backups", "--to", "1-2")
     cli.ok("restore", "--dir", tmp_path / "late", tmp_path / "backups", "--to", found["to"])

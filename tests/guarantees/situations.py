@@ -954,19 +954,20 @@ def _marram(*words: object) -> None:
     AT_REST,
     LINEARIZABLE,
     served(ALL),
-    Excuse("the manual forbids writes and checkpoints in a backup", WRITES | TENDS),
+    Excuse("a periodic backup opens only for reading", WRITES | TENDS),
 )
 def the_directory_of_a_backup(trial: Trial) -> None:
     """Release 0.10 has made it in a folder. It must still restore the time before the change."""
     server, folder = trial.serve("server"), trial.folder / "backups"
     trial.fill(server)
     server.stop()
-    trial.directory = folder / "20231114T221320.000Z"
-    _marram("backup", trial.directory, "--dir", server.server.directory)
+    backup = folder / "20231114T221320.000Z"
+    _marram("backup", backup, "--dir", server.server.directory)
     server = trial.restart(server)
     _stop_with_expired_key(trial, server, server)
     with closing(open_store(server.server.directory, posix_env(), Options(), "test")) as store:
-        extend(store, str(trial.directory))
+        extend(store, str(backup))
+    trial.directory = backup
     trial.call()
     _marram("restore", folder, "--to", trial.start, "--dir", trial.folder / "earlier")
     _marram("restore", folder, "--dir", trial.folder / "restored" / "data")
@@ -978,7 +979,7 @@ def the_directory_of_a_backup(trial: Trial) -> None:
     NO_CLUSTER,
     AT_REST,
     served(ALL),
-    Excuse("the manual forbids writes and checkpoints in a backup", WRITES | TENDS),
+    Excuse("a write or a checkpoint makes the copy an ordinary store", WRITES | TENDS),
 )
 def the_directory_of_a_single_copy(trial: Trial) -> None:
     server = trial.serve("server")
@@ -990,7 +991,7 @@ def the_directory_of_a_single_copy(trial: Trial) -> None:
     trial.end(trial.serve("copy"))
 
 
-@situation(NO_SERVER, served(ALL))
+@situation(NO_SERVER, served(ALL), Excuse("the restore goes back before the calls", WRITES))
 def a_directory_whose_last_writes_are_not_backed_up(trial: Trial) -> None:
     """The change is in a log from before the last checkpoint, and must remain restorable."""
     server, folder = trial.serve("server"), trial.folder / "backups"

@@ -172,6 +172,9 @@ def test_a_folder_that_has_lost_its_newest_segments_says_so(written: Written) ->
     assert not verify_folder(machine, ROOT, "/scratch")[0].ok
     run(written)
     assert written.restored(ROOT, None) == written.state
+    machine.rename(f"{ROOT}/archive/copies", "/away")
+    with pytest.raises(Corruption, match="copies are missing"):
+        written.restored(ROOT, None)
 
 
 @on_memory

@@ -29,7 +29,7 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.paths import is_on_disk_of
-from marram.storage.bucket.archive import Archive, segment_name
+from marram.storage.bucket.archive import COPIES, Archive, segment_name
 from marram.storage.bucket.bucket import Bucket
 from marram.storage.bucket.objects import DirectoryObjects
 from marram.storage.bucket.plan import HOLDER, PROBE
@@ -55,9 +55,11 @@ def archive_in(env: Env, path: str) -> Archive:
 
 
 def check_end(archive: Archive) -> None:
-    """Raise Corruption if an archive has lost its newest segments, as in an unfinished `cp`."""
+    """Raise Corruption if an archive has lost what its last run wrote, as in an unfinished `cp`."""
     # Read the record first, because a run may add to the archive meanwhile.
     recorded = max(_recorded_ends(archive), default=0)
+    if recorded and not archive.copies():
+        raise Corruption("the lists of the copies are missing", archive.bucket.path_of(COPIES))
     if recorded and not archive.listing(recorded).last:
         way = ""
         if (end := archive.end()) is not None:
