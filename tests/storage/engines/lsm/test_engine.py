@@ -8,6 +8,7 @@ import pytest
 
 from marram.api.embedded.db import DB
 from marram.foundation.coding.batch import (
+    OWN_KEYSPACE,
     Change,
     delete,
     delete_range,
@@ -152,6 +153,26 @@ def test_counts_are_exact_though_writes_do_not_look() -> None:
     assert engine.map.about(0) == (4, 0), "quick, and about: what was written counts as new"
     assert engine.map.count(0) == (2, 0)
     assert engine.map.about(0) == (2, 0)
+
+
+@pytest.mark.parametrize(
+    ("sizes", "is_open"),
+    [({0: 3000, OWN_KEYSPACE: 1}, False), ({0: 3000, 3: 600, OWN_KEYSPACE: 1}, True)],
+)
+def test_keyspaces_that_share_a_table_are_estimated_by_their_own_rows(
+    sizes: dict[int, int], is_open: bool
+) -> None:
+    db = open_lsm()
+    db.commit([put(n, b"%05d" % at, bytes(100)) for n in sizes for at in range(sizes[n])])
+    flush(db)
+    map_ = engine_of(db).map
+    for n in sizes:
+        map_.table_counts[n] = None
+    if is_open:
+        db.get(b"00000")
+
+    for n, size in sizes.items():
+        assert map_.about(n)[0] == pytest.approx(size, rel=0.1, abs=1)
 
 
 def test_keys_are_recounted_after_a_range_deletion() -> None:

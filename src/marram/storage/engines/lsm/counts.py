@@ -27,7 +27,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from math import ceil
 
-from marram.foundation.coding.batch import KEYSPACES
+from marram.foundation.coding.batch import KEYSPACES, OWN_KEYSPACE
 from marram.foundation.coding.entry import Stored, deadline_of
 from marram.storage.engines.lsm.memtable.memtable import DELETED, Memtable, Tree
 from marram.storage.engines.lsm.versions.meta import TableMeta
@@ -44,6 +44,9 @@ CountFrom = Callable[[int], tuple[int, int]]
 
 If n is past the last memtable, only the tables are counted.
 """
+
+LeastRows = Callable[[TableMeta, range], list[int]]
+"""least_rows(table, keyspaces): a lower bound of the table's rows in each keyspace."""
 
 
 class Drift:
@@ -100,7 +103,9 @@ def provisional(
     return (None if known is None else (keys + known[0], volatile + known[1])), unsure
 
 
-def estimate(tree: Tree, table_counts: Sequence[Counts], keyspace: int) -> tuple[int, int]:
+def estimate(
+    tree: Tree, table_counts: Sequence[Counts], keyspace: int, least_rows: LeastRows
+) -> tuple[int, int]:
     """Estimate (keys, keys with a deadline). The first is 0 only if the keyspace has no keys."""
     found, _ = provisional(tree.memtables, table_counts, keyspace)
     if found is not None:
@@ -112,33 +117,43 @@ def estimate(tree: Tree, table_counts: Sequence[Counts], keyspace: int) -> tuple
         volatile += space.volatile
         if tally.cleared:
             return keys, volatile
-    for table, share in shares(tree.version, table_counts, keyspace):
+    for table, share in shares(tree.version, table_counts, keyspace, least_rows):
         keys += ceil(share * (table.rows - table.tombstones))
         volatile += ceil(share * table.expirable_rows)
     return keys, volatile
 
 
 def shares(
-    version: Version, table_counts: Sequence[Counts], keyspace: int
+    version: Version, table_counts: Sequence[Counts], keyspace: int, least_rows: LeastRows
 ) -> Iterator[tuple[TableMeta, float]]:
     """Yield (table, estimated fraction of its rows) for the tables that overlap a keyspace.
 
-    A table can span keyspaces, and only the file says how many rows each keyspace has. So each
-    keyspace is weighted by its known count, and those with unknown counts share the remaining rows
-    evenly.
+    A table can span keyspaces, and only the file says how many rows each keyspace has. The index of
+    an open table accounts for all rows but those of the blocks at the keyspaces' borders. The rows
+    that it does not account for are shared by _weights().
     """
     for level in version.occupied:
         for table in level.overlapping(bytes([keyspace]), bytes([keyspace + 1])):
-            first, last = table.start[0], min(table.stop[0], KEYSPACES - 1)
-            if first == last:
+            spanned = range(table.start[0], min(table.stop[0] + 1, KEYSPACES))
+            if len(spanned) == 1:
                 yield table, 1.0
                 continue
-            spanned = [table_counts[number] for number in range(first, last + 1)]
-            rest = max(1, table.rows - sum(max(0, known[0]) for known in spanned if known))
-            weights = [
-                max(0, known[0]) if known else rest / spanned.count(None) for known in spanned
-            ]
-            yield table, weights[keyspace - first] / (sum(weights) or 1)
+            least, at = least_rows(table, spanned), keyspace - spanned.start
+            weights = _weights(table, table_counts, spanned)
+            rest = max(1, table.rows - sum(least))
+            rows = least[at] + rest * weights[at] / (sum(weights) or 1)
+            yield table, rows / (sum(least) + rest)
+
+
+def _weights(table: TableMeta, table_counts: Sequence[Counts], spanned: range) -> list[float]:
+    """Weight each spanned keyspace by its known count. The others share the remaining rows.
+
+    The databases share them evenly. The internal keyspace has few keys, so it gets only one row.
+    """
+    known = {n: max(0, count[0]) for n in spanned if (count := table_counts[n]) is not None}
+    databases = [n for n in spanned if n not in known and n != OWN_KEYSPACE]
+    rest = max(1, table.rows - sum(known.values()))
+    return [rest / len(databases) if n in databases else known.get(n, 1) for n in spanned]
 
 
 def exact_or_none(

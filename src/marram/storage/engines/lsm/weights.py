@@ -367,7 +367,7 @@ class Weights:
             for space, tally in zip(memtable.spaces, memtable.tallies, strict=True):
                 rows += len(space.map) - tally.tombstones
                 size_bytes += space.data_bytes
-        keys = [counts.estimate(tree, self._map.table_counts, n)[0] for n in range(KEYSPACES)]
+        keys = [self._map.about(n)[0] for n in range(KEYSPACES)]
         rows = max(1, rows)
         return [Account(count * size_bytes // rows, count * blob_bytes // rows) for count in keys]
 

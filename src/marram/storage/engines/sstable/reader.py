@@ -319,6 +319,12 @@ class Table(CacheEntry):
         rows = sum([index.row_count(number) for number in range(low, high)])
         return min(rows, self.size_bytes // ENDS_SIZE)
 
+    def least_rows(self, start: bytes, stop: bytes) -> int:
+        """Count the rows of the blocks that lie wholly within [start, stop), from the index."""
+        index = self._index
+        low = index.find(start)
+        return sum([index.row_count(number) for number in range(low + 1, index.find(stop, low))])
+
     def keep_blocks(self, start: int, count: int) -> int:
         """Load `count` data blocks from `start` on into the cache; return the next one's number.
 

@@ -24,6 +24,7 @@ class TableNotes:
     deadlines: by physical keyspace, the deadline of each key that has one, the earliest first.
     search_from: the stored key at which the first search for expired keys resumes; None at its end.
     due_blocks: a heap of the blocks before that key in which a key has yet to expire.
+    least_rows: the result of Tables.least_rows().
     """
 
     coverage: Coverage | None = None
@@ -32,3 +33,4 @@ class TableNotes:
     deadlines: dict[int, dict[bytes, int]] = field(default_factory=dict)
     search_from: bytes | None = b""
     due_blocks: list[DueBlock] = field(default_factory=list)
+    least_rows: list[int] | None = None

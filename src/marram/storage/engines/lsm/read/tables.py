@@ -294,6 +294,19 @@ class Tables:
         properties = self.get(meta).properties
         return sum([int(properties.get(f"table.{part}_bytes", 0)) for part in ("key", "value")])
 
+    def least_rows(self, meta: TableMeta, keyspaces: range) -> list[int]:
+        """Return a lower bound of a table's rows in each of the keyspaces that it spans.
+
+        This reads nothing from disk, so the bounds are 0 until the table has been opened.
+        """
+        notes = self.notes[meta.number]
+        if notes.least_rows is None:
+            table = self._cache.open_tables.get(meta.number)
+            if table is None:
+                return [0] * len(keyspaces)
+            notes.least_rows = [table.least_rows(bytes([n]), bytes([n + 1])) for n in keyspaces]
+        return notes.least_rows
+
     def stored_share(self, version: Version, keyspace: int, key: bytes) -> tuple[int, float] | None:
         """Return the number of the table with a key's newest row, and Table.stored_share() of it.
 
