@@ -131,8 +131,11 @@ def figures(t: Ranges, name: str) -> Figures:
         )
 
 
-def jobs(t: Ranges, name: str, state: str, limit: int) -> list[Summary]:
-    """Return the first jobs in one of STATES. Raises WrongType."""
+def jobs(t: Ranges, name: str, state: str, limit: int, after: str = "") -> list[Summary]:
+    """Return the first jobs in one of STATES. Raises WrongType.
+
+    after: for the state "dead", the id after which the jobs begin.
+    """
     keys = QueueKeys(root_of(name))
     leases: list[Row] = []
     if state == "ready":
@@ -140,7 +143,7 @@ def jobs(t: Ranges, name: str, state: str, limit: int) -> list[Summary]:
     elif state == "delayed":
         rows = t.rows(keys.delayed, limit, _not_yet_due(t))
     elif state == "dead":
-        rows = t.rows(keys.dead, limit)
+        rows = t.rows(keys.dead, limit, after.encode() + b"\0" if after else b"")
     else:
         most = max(limit, _ROWS_READ)
         rows, leases = t.rows(keys.taken, most), t.rows(keys.held, most)

@@ -83,6 +83,7 @@ _DATABASE: Final = query_parameter("database", "Its number.", type="integer", de
 PARAMETERS: Final = (
     query_parameter("name", "Only this queue."),
     query_parameter("state", "With name: also its first jobs in this state.", enum=list(STATES)),
+    query_parameter("after", "With the state dead: only the jobs after this id."),
     _DATABASE,
 )
 RESPONSES: Final = {200: ("The queues.", NamedSchema("Queues", _ANSWER))}
@@ -97,13 +98,15 @@ RESPONSES: Final = {200: ("The queues.", NamedSchema("Queues", _ANSWER))}
     responses=RESPONSES,
 )
 async def _get_queues(api: Api, request: Request) -> Response:
-    name, state = _read_choice(request)
+    name, state, after = _read_choice(request)
     async with _snapshot(api, request) as snapshot:
         names = await snapshot.names(_QUEUES_MAX + 1) if name is None else [name]
         queues = await snapshot.figures(names[:_QUEUES_MAX])
         jobs = []
         if name is not None and state is not None:
-            jobs = await snapshot.read(lambda t: queue_figures.jobs(t, name, state, _JOBS_MAX))
+            jobs = await snapshot.read(
+                lambda t: queue_figures.jobs(t, name, state, _JOBS_MAX, after)
+            )
     return JsonResponse(
         {
             "queues": [asdict(each) for each in queues],
@@ -130,8 +133,8 @@ async def _get_gauges(api: Api, request: Request) -> Response:
     return Response(queue_figures.gauges(queues), headers=SAFE_HEADERS, media_type=PROMETHEUS)
 
 
-def _read_choice(request: Request) -> tuple[str | None, str | None]:
-    """Return the parameters `name` and `state`. Raises Refused."""
+def _read_choice(request: Request) -> tuple[str | None, str | None, str]:
+    """Return the parameters `name`, `state` and `after`. Raises Refused."""
     try:
         given = {name: text.decode() for name, text in read_query(request).items()}
     except UnicodeDecodeError:
@@ -141,7 +144,9 @@ def _read_choice(request: Request) -> tuple[str | None, str | None]:
         raise bad_request("'name' must not be empty")
     if state is not None and (name is None or state not in STATES):
         raise bad_request(f"'state' needs 'name', and must be one of {', '.join(STATES)}")
-    return name, state
+    if "after" in given and state != "dead":
+        raise bad_request("'after' needs the state dead")
+    return name, state, given.get("after", "")
 
 
 @asynccontextmanager
